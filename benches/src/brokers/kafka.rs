@@ -104,7 +104,7 @@ impl Kafka {
         }
         let log = fs::File::create(self.home(id).join("output.txt"))?;
         // 1 GiB is Kafka's default. With a memory limit, half of it leaves room for the page cache.
-        let heap = if self.memory_limit.is_some() { "512m" } else { "1g" };
+        let heap = self.memory_limit.as_ref().map_or(1 << 30, |limit| limit.bytes() / 2);
         let child = self
             .java()
             .args(JVM_FLAGS)
@@ -152,6 +152,10 @@ impl Brokers for Kafka {
     fn start(&mut self) -> Result<(), Failure> {
         (0..self.children.len()).try_for_each(|id| self.spawn(id))?;
         self.wait_for_ports()
+    }
+
+    fn folder(&self) -> &Path {
+        &self.folder
     }
 
     fn kill(&mut self) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! Limits the memory of broker processes with cgroup v2.
+//! Limits the memory of broker processes with cgroups, version 1 or 2.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,8 @@ const MOUNT: &str = "/sys/fs/cgroup";
 pub struct MemoryLimit {
     /// The cgroup in which the others are created.
     parent: PathBuf,
+    /// The file that contains the limit.
+    file: &'static str,
     bytes: u64,
     groups: Vec<PathBuf>,
 }
@@ -23,18 +25,19 @@ impl MemoryLimit {
     /// # Errors
     /// No cgroup is suitable. The message states why.
     pub fn new(bytes: u64) -> Result<MemoryLimit, Failure> {
-        let mount = Path::new(MOUNT);
-        if !mount.join("cgroup.controllers").exists() {
-            return Err(format!("cgroup v2 is not mounted at {MOUNT}").into());
-        }
         let groups = fs::read_to_string("/proc/self/cgroup")?;
-        let own = own_group(&groups).ok_or("/proc/self/cgroup has no cgroup v2")?;
-        let own = mount.join(own);
-        let mut parents = own.ancestors().take_while(|group| group.starts_with(mount));
+        let Hierarchy { mount, own, file } =
+            hierarchy(&groups).ok_or("/proc/self/cgroup has no memory controller")?;
+        let mut parents = own.ancestors().take_while(|group| group.starts_with(&mount));
         let parent = parents
-            .find(|group| can_limit_memory(group))
+            .find(|group| can_limit_memory(group, file))
             .ok_or("no parent cgroup is writable and has the memory controller")?;
-        Ok(MemoryLimit { parent: parent.to_owned(), bytes, groups: Vec::new() })
+        Ok(MemoryLimit { parent: parent.to_owned(), file, bytes, groups: Vec::new() })
+    }
+
+    /// The limit in bytes.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// Limits the memory of a process that has just started. Memory that it already uses does not
@@ -43,7 +46,7 @@ impl MemoryLimit {
         let group = self.parent.join(format!("varve-compare-{id}"));
         fs::create_dir(&group)?;
         self.groups.push(group.clone());
-        fs::write(group.join("memory.max"), self.bytes.to_string())?;
+        fs::write(group.join(self.file), self.bytes.to_string())?;
         fs::write(group.join("cgroup.procs"), id.to_string())?;
         Ok(())
     }
@@ -60,33 +63,58 @@ impl Drop for MemoryLimit {
     }
 }
 
-/// The path of this process's cgroup, relative to the mount point.
-fn own_group(groups: &str) -> Option<&str> {
-    groups.lines().find_map(|line| line.strip_prefix("0::/"))
+/// The cgroups that can limit memory.
+#[derive(Debug, PartialEq)]
+struct Hierarchy {
+    mount: PathBuf,
+    /// The cgroup of this process.
+    own: PathBuf,
+    /// The file with the limit, in each cgroup.
+    file: &'static str,
+}
+
+/// Finds the memory controller in `groups`, the content of `/proc/self/cgroup`. It has lines such as
+/// `4:memory:/PATH` (version 1) and `0::/PATH` (version 2). The controller belongs to one version.
+fn hierarchy(groups: &str) -> Option<Hierarchy> {
+    let at =
+        |mount: PathBuf, path: &str, file| Some(Hierarchy { own: mount.join(path), mount, file });
+    let version_1 = groups.lines().find_map(|line| line.split_once(":memory:/"));
+    if let Some((_, path)) = version_1 {
+        return at(Path::new(MOUNT).join("memory"), path, "memory.limit_in_bytes");
+    }
+    let version_2 = groups.lines().find_map(|line| line.strip_prefix("0::/"));
+    at(MOUNT.into(), version_2?, "memory.max")
 }
 
 /// Whether this process may create cgroups with a memory limit in `group`, and move processes there.
-fn can_limit_memory(group: &Path) -> bool {
-    let controllers = fs::read_to_string(group.join("cgroup.subtree_control")).unwrap_or_default();
+fn can_limit_memory(group: &Path, file: &str) -> bool {
     let probe = group.join(format!("varve-compare-probe-{}", std::process::id()));
-    controllers.split_whitespace().any(|controller| controller == "memory")
-        // Moving a process into a new cgroup needs this permission.
-        && fs::OpenOptions::new().write(true).open(group.join("cgroup.procs")).is_ok()
-        && fs::create_dir(&probe).is_ok()
-        && fs::remove_dir(&probe).is_ok()
+    // Moving a process into a new cgroup needs this permission.
+    if fs::OpenOptions::new().write(true).open(group.join("cgroup.procs")).is_err()
+        || fs::create_dir(&probe).is_err()
+    {
+        return false;
+    }
+    let has_controller = probe.join(file).exists();
+    fs::remove_dir(&probe).is_ok() && has_controller
 }
 
 #[cfg(test)]
 mod tests {
-    use super::own_group;
+    use super::*;
+
+    #[track_caller]
+    fn check(groups: &str, own: &str, file: &str) {
+        let found = hierarchy(groups).expect("a memory controller");
+        assert_eq!((found.own.to_str(), found.file), (Some(own), file));
+    }
 
     #[test]
-    fn only_the_line_of_version_2_counts() {
-        assert_eq!(
-            own_group("4:memory:/jobs\n0::/user.slice/a.scope\n"),
-            Some("user.slice/a.scope")
-        );
-        assert_eq!(own_group("0::/\n"), Some(""));
-        assert_eq!(own_group("4:memory:/jobs\n"), None);
+    fn the_memory_controller_belongs_to_one_version() {
+        check("0::/user.slice/a.scope\n", "/sys/fs/cgroup/user.slice/a.scope", "memory.max");
+        check("0::/\n", "/sys/fs/cgroup/", "memory.max");
+        let both = "4:memory:/jobs\n0::/\n";
+        check(both, "/sys/fs/cgroup/memory/jobs", "memory.limit_in_bytes");
+        assert_eq!(hierarchy("3:cpu:/jobs\n"), None);
     }
 }

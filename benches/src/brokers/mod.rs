@@ -11,6 +11,8 @@ pub use memory_limit::MemoryLimit;
 pub use process::{Process, Processes, child_command};
 pub use varve::Varve;
 
+use std::path::Path;
+
 use crate::Failure;
 
 /// A broker or a cluster. Its data is on the disk that is measured.
@@ -30,6 +32,8 @@ pub trait Brokers {
     fn restart_one(&mut self, id: i32) -> Result<(), Failure>;
     /// Shuts the brokers down and deletes their data.
     fn discard(&mut self) -> Result<(), Failure>;
+    /// The folder that contains the data of all brokers.
+    fn folder(&self) -> &Path;
     /// The bootstrap addresses.
     fn bootstrap(&self) -> &str;
     /// The broker processes.

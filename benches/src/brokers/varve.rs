@@ -97,7 +97,13 @@ impl Brokers for Varve {
             return Ok(());
         }
         let log = std::fs::File::create(self.folder.join("output.txt"))?;
-        let child = child_command(&self.binary)
+        let mut command = child_command(&self.binary);
+        if let Some(limit) = &self.memory_limit {
+            // The brokers start without the limit, so they cannot choose this value themselves.
+            let page_cache = (limit.bytes() / 4).to_string();
+            command.env("VARVE_MEMORY__PAGE_CACHE_BYTES_MAX", page_cache);
+        }
+        let child = command
             .args(["dev", "--nodes", &self.nodes.to_string(), "--no-profile", "--persist"])
             .arg(&self.folder)
             .args(["--port", &self.port.to_string()])
@@ -125,6 +131,10 @@ impl Brokers for Varve {
 
     fn kill(&mut self) -> Result<(), Failure> {
         self.end("KILL")
+    }
+
+    fn folder(&self) -> &Path {
+        &self.folder
     }
 
     fn discard(&mut self) -> Result<(), Failure> {

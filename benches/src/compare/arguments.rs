@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use crate::Failure;
 
 /// The tests, in the order in which they run.
-pub(crate) const TESTS: [&str; 13] = [
+pub(crate) const TESTS: [&str; 14] = [
     "idle",
     "throughput",
     "small",
@@ -15,6 +15,7 @@ pub(crate) const TESTS: [&str; 13] = [
     "paced",
     "e2e",
     "many",
+    "catch-up",
     "restart",
     "failover",
     LIMITED,
@@ -39,6 +40,7 @@ const USAGE: &str = "options:
   --warm N               the duration of full load before the first measurement (20)
   --kills N              how often the leader is killed in each round (3)
   --restart-gigabytes N  what is stored before the restart (5)
+  --memory-limit-mib N   the memory of each broker in the test limited (1024)
   --no-kafka             only varve
   --folder DIR           the data folder of the brokers (target/compare)
   --page FILE            the HTML page (target/compare.html)
@@ -61,6 +63,8 @@ pub(crate) struct Arguments {
     pub(crate) nodes: u16,
     /// How often the leader is killed.
     pub(crate) kills: usize,
+    /// The memory of each broker in the test [`LIMITED`], in MiB.
+    pub(crate) memory_limit_mib: u64,
     /// Whether to include Apache Kafka.
     pub(crate) with_kafka: bool,
     /// The number of gigabytes that are stored before the restart.
@@ -87,6 +91,7 @@ impl Arguments {
             folder: PathBuf::from("target/compare"),
             nodes: 1,
             kills: if is_short { 1 } else { 3 },
+            memory_limit_mib: 1024,
             with_kafka: true,
             restart_gigabytes: if is_short { 1 } else { 5 },
             rounds: 3,
@@ -106,6 +111,7 @@ impl Arguments {
                 "--warm" => arguments.warm_seconds = value.parse()?,
                 "--folder" => arguments.folder = PathBuf::from(value),
                 "--restart-gigabytes" => arguments.restart_gigabytes = value.parse()?,
+                "--memory-limit-mib" => arguments.memory_limit_mib = value.parse()?,
                 "--nodes" => arguments.nodes = value.parse()?,
                 "--kills" => arguments.kills = value.parse()?,
                 "--rounds" => arguments.rounds = value.parse()?,

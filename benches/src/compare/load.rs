@@ -206,10 +206,20 @@ fn noise(pool: usize, extra: usize) -> Vec<u8> {
 
 /// Reads `records` records from the start of all partitions.
 pub(crate) fn consume(bootstrap: &str, topic: &str, records: u64) -> Result<Outcome, Failure> {
+    consume_while(bootstrap, topic, records, || true)
+}
+
+/// Reads up to `records` records from the start of all partitions while the condition is true.
+pub(crate) fn consume_while(
+    bootstrap: &str,
+    topic: &str,
+    records: u64,
+    mut condition: impl FnMut() -> bool,
+) -> Result<Outcome, Failure> {
     let consumer = assigned(bootstrap, topic, Offset::Beginning, "100")?;
     let started = Instant::now();
     let mut outcome = Outcome::default();
-    while outcome.records < records {
+    while outcome.records < records && condition() {
         match consumer.poll(Duration::from_secs(10)) {
             Some(message) => {
                 outcome.bytes += message?.payload_len() as u64;

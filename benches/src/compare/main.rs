@@ -12,6 +12,7 @@
 )]
 
 mod arguments;
+mod catch_up;
 mod failover;
 mod load;
 mod machine;
@@ -28,9 +29,6 @@ use varve_benches::brokers::{Brokers, Kafka, MemoryLimit, Varve};
 use arguments::{Arguments, LIMITED, TRANSACTIONS};
 use page::Page;
 use report::Results;
-
-/// The memory of each broker in the test [`LIMITED`].
-const MEMORY_LIMIT_BYTES: u64 = 1 << 30;
 
 /// Whether each system syncs the records to disk.
 const SYNCS: [(&str, &str); 2] = [
@@ -57,9 +55,9 @@ fn run() -> Result<(), Failure> {
     std::fs::create_dir_all(&arguments.folder)?;
     let mut notes = Vec::new();
     if arguments.has(LIMITED)
-        && let Err(reason) = MemoryLimit::new(MEMORY_LIMIT_BYTES)
+        && let Err(reason) = MemoryLimit::new(arguments.memory_limit_mib << 20)
     {
-        notes.push(format!("The rows with a memory limit of 1 GiB are left out: {reason}."));
+        notes.push(format!("The rows with a memory limit are left out: {reason}."));
         arguments.only.retain(|test| test != LIMITED);
     }
     let mut facts = machine::describe(&arguments.folder)?;
@@ -116,7 +114,7 @@ fn measure(
         let arguments = Arguments { only, nodes, ..arguments.clone() };
         let mut brokers = prepare(nodes)?;
         if arguments.has(LIMITED) {
-            brokers.limit_memory(MemoryLimit::new(MEMORY_LIMIT_BYTES)?);
+            brokers.limit_memory(MemoryLimit::new(arguments.memory_limit_mib << 20)?);
         }
         suite::run(&arguments, brokers.as_mut(), results)?;
     }

@@ -8,7 +8,7 @@ use crate::Failure;
 use crate::arguments::{Arguments, LIMITED, TRANSACTIONS};
 use crate::load::{self, Outcome, Produce};
 use crate::report::{Figure, Results};
-use crate::{failover, restart};
+use crate::{catch_up, failover, restart};
 
 /// The pause before the idle measurement, so that brokers can complete syncs and replication.
 const IDLE_SETTLING: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ pub(crate) fn run<'a>(
 ) -> Result<(), Failure> {
     let mut suite = Suite { arguments, broker, results, topics: Vec::new() };
     let mut is_warm = false;
-    let tests: [(&str, Test<'a>); 13] = [
+    let tests: [(&str, Test<'a>); 14] = [
         ("idle", Suite::idle),
         ("throughput", Suite::throughput),
         ("small", Suite::small),
@@ -40,6 +40,7 @@ pub(crate) fn run<'a>(
         ("paced", Suite::paced),
         ("e2e", Suite::end_to_end),
         ("many", Suite::many),
+        ("catch-up", Suite::catch_up),
         ("restart", Suite::restart),
         ("failover", Suite::failover),
         (LIMITED, Suite::limited),
@@ -282,6 +283,14 @@ impl Suite<'_> {
         Ok(())
     }
 
+    fn catch_up(&mut self) -> Result<(), Failure> {
+        let bootstrap = self.broker.bootstrap().to_owned();
+        self.create("catch-up", 6, &[])?;
+        let figures = catch_up::measure(self.broker, &self.work(&bootstrap, "catch-up"))?;
+        self.results.figures.extend(figures);
+        Ok(())
+    }
+
     fn restart(&mut self) -> Result<(), Failure> {
         let figure = restart::measure(
             self.broker,
@@ -319,10 +328,10 @@ impl Suite<'_> {
         let (speed, read_speed) =
             (produced.megabytes_per_second(), consumed.megabytes_per_second());
         self.results.figures.extend([
-            Figure::lower("memory limit 1 GiB: produce, broker CPU", "s/GB", cost),
-            Figure::higher("memory limit 1 GiB: produce", "MB/s", speed),
-            Figure::lower("memory limit 1 GiB: consume, broker CPU", "s/GB", read_cost),
-            Figure::higher("memory limit 1 GiB: consume", "MB/s", read_speed),
+            Figure::lower("memory limit: produce, broker CPU", "s/GB", cost),
+            Figure::higher("memory limit: produce", "MB/s", speed),
+            Figure::lower("memory limit: consume, broker CPU", "s/GB", read_cost),
+            Figure::higher("memory limit: consume", "MB/s", read_speed),
         ]);
         Ok(())
     }

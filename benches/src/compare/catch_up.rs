@@ -1,0 +1,79 @@
+//! Measures a consumer that starts far behind, while a producer continues at a fixed rate.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::thread;
+use std::time::Duration;
+
+use rustix::fs::{Advice, fadvise};
+use varve_benches::brokers::Brokers;
+
+use crate::Failure;
+use crate::load::{self, Produce};
+use crate::report::Figure;
+
+/// Records of 1 KiB that are stored before the consumer starts.
+const BACKLOG_RECORDS: u64 = 3_000_000;
+/// The maximum time for producing the backlog.
+const BACKLOG_SECONDS: u64 = 600;
+/// Records per second while the consumer reads. Both systems can handle at least twice as much on
+/// two cores.
+const RATE: u64 = 20_000;
+/// The consumer starts this long before the latencies are measured.
+const CONSUMER_HEAD_START: Duration = Duration::from_secs(2);
+
+/// Stores records, removes them from the page cache, and measures the producer with and without a
+/// consumer that reads them.
+pub(crate) fn measure(
+    brokers: &dyn Brokers,
+    backlog: &Produce<'_>,
+) -> Result<Vec<Figure>, Failure> {
+    let (records_max, seconds) = (BACKLOG_RECORDS, BACKLOG_SECONDS);
+    let stored = load::produce(&Produce { records_max, seconds, ..backlog.clone() })?;
+    evict(brokers.folder())?;
+    let at_a_rate = Produce {
+        rate: Some(RATE),
+        idempotent: false,
+        unmeasured_seconds: 5,
+        seconds: 5 + backlog.seconds,
+        ..backlog.clone()
+    };
+    let mut alone = load::produce(&at_a_rate)?;
+    let (mut beside, consumed) = thread::scope(|scope| {
+        let producer = scope.spawn(|| load::produce(&at_a_rate).map_err(|error| error.to_string()));
+        thread::sleep(Duration::from_secs(at_a_rate.unmeasured_seconds) - CONSUMER_HEAD_START);
+        let consumed =
+            load::consume_while(backlog.bootstrap, backlog.topic, stored.records, || {
+                !producer.is_finished()
+            });
+        let produced = producer.join().expect("the producer does not panic");
+        Ok::<_, Failure>((produced?, consumed?))
+    })?;
+    let p99 = |outcome: &mut load::Outcome| {
+        outcome.latencies.percentile_ms(0.99).ok_or("no latency was measured")
+    };
+    let (alone, beside) = (p99(&mut alone)?, p99(&mut beside)?);
+    let speed = consumed.megabytes_per_second();
+    eprintln!("  {speed:.0} MB/s consumed, p99 {beside:.1} ms, {alone:.1} ms without the consumer");
+    Ok(vec![
+        Figure::higher("catching up at 20 MB/s of new records: consume", "MB/s", speed),
+        Figure::lower("20 MB/s of new records: p99", "ms", alone),
+        Figure::lower("20 MB/s of new records and a consumer that catches up: p99", "ms", beside),
+    ])
+}
+
+/// Removes all files below `folder` from the page cache, as if they had not been read for a long
+/// time.
+fn evict(folder: &Path) -> Result<(), Failure> {
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            evict(&path)?;
+        } else if let Ok(file) = File::open(&path) {
+            // The kernel only removes pages that are on the disk. A broker may delete files at any time.
+            file.sync_data()?;
+            fadvise(&file, 0, None, Advice::DontNeed)?;
+        }
+    }
+    Ok(())
+}
