@@ -125,6 +125,10 @@ mixed *options:
 many-partitions *options:
     cargo run --release -p varve-tests --bin many-partitions -- {{options}}
 
+# Three brokers with 5,000 idle connections, 1,000 groups, and 1,000 members of one group: the cost of each client
+many-clients *options:
+    cargo run --release -p varve-tests --bin many-clients -- {{options}}
+
 # --strike kill|pause|terminate|kill-all; --client crate|crate-quic|librdkafka|java|franz-go
 # Three brokers, the leader struck 30 times: silences, losses, all replicas compared byte for byte
 failover-rounds *options:

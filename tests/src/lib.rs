@@ -20,6 +20,7 @@ pub mod history;
 pub mod http;
 pub mod lossy;
 pub mod lossy_link;
+pub mod many_clients;
 pub mod many_partitions;
 pub mod mixed;
 pub mod peers;

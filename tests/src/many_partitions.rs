@@ -2,6 +2,7 @@
 //! leader is killed, and to restart a broker. Also measures their memory, and the processor time of
 //! a thousand idle partitions.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -41,20 +42,22 @@ pub struct Figures {
 /// If a step takes longer than two minutes.
 pub fn run(folder: &Path, partitions: i32, mut progress: impl FnMut(&str)) -> Figures {
     let mut cluster = Cluster::start(folder, 3, &[]);
-    let mut figures = Figures { created_in: create(&cluster, partitions), ..Figures::default() };
+    let created_in = create_topic(&cluster, TOPIC, partitions);
+    let mut figures = Figures { created_in, ..Figures::default() };
     progress(&format!("created in {:?}", figures.created_in));
     let victim = 1;
-    let led = partitions_of(&cluster, None).iter().filter(|it| it.leader_id == victim).count();
+    let before = partitions_of(&cluster, TOPIC, None);
+    let led = before.iter().filter(|it| it.leader_id == victim).count();
     let began = now();
     cluster.broker(victim).kill();
-    wait_for_all(&cluster, Some(victim), |it| it.leader_id > 0 && it.leader_id != victim);
+    wait_for_all(&cluster, TOPIC, Some(victim), |it| it.leader_id > 0 && it.leader_id != victim);
     (figures.moved, figures.moved_in) = (led, now() - began);
     progress(&format!("{led} leaders moved in {:?}", figures.moved_in));
     let began = now();
     cluster.broker(victim).restart();
     figures.served_in = cluster.broker(victim).started_in();
     progress(&format!("served again in {:?}", figures.served_in));
-    wait_for_all(&cluster, None, |it| it.isr_nodes.len() == 3);
+    wait_for_all(&cluster, TOPIC, None, |it| it.isr_nodes.len() == 3);
     figures.in_sync_in = now() - began;
     progress(&format!("all in sync again in {:?}", figures.in_sync_in));
     for broker in cluster.brokers() {
@@ -71,7 +74,7 @@ pub fn run(folder: &Path, partitions: i32, mut progress: impl FnMut(&str)) -> Fi
 /// If the partitions cannot be created.
 pub fn idle_cost(folder: &Path, partitions: i32, time: Duration) -> Vec<f64> {
     let cluster = Cluster::start(folder, 3, &[]);
-    create(&cluster, partitions);
+    create_topic(&cluster, TOPIC, partitions);
     // Background work after the creation is complete by then.
     pause(Duration::from_secs(5));
     let cpu = || cluster.brokers().iter().map(|broker| broker.figures().cpu);
@@ -81,12 +84,36 @@ pub fn idle_cost(folder: &Path, partitions: i32, time: Duration) -> Vec<f64> {
     cpu().zip(before).map(|(after, before)| (after - before).as_secs_f64() / took).collect()
 }
 
-fn create(cluster: &Cluster, partitions: i32) -> Duration {
+/// Creates a topic with three replicas, and waits until all of them are in sync. Returns how long
+/// that took.
+///
+/// # Panics
+/// If the topic cannot be created, or takes longer than two minutes.
+pub(crate) fn create_topic(cluster: &Cluster, topic: &str, partitions: i32) -> Duration {
     let began = now();
-    let created = cluster.connect_except(None).create_replicated_topic(TOPIC, partitions, 3, &[]);
+    let created = cluster.connect_except(None).create_replicated_topic(topic, partitions, 3, &[]);
     created.expect("the topic is created");
-    wait_for_all(cluster, None, |it| it.leader_id > 0 && it.isr_nodes.len() == 3);
+    wait_for_replicas(cluster, topic);
     now() - began
+}
+
+/// Waits until each partition of a topic has a leader and three in-sync replicas.
+///
+/// # Panics
+/// If that takes longer than two minutes.
+#[track_caller]
+pub(crate) fn wait_for_replicas(cluster: &Cluster, topic: &str) {
+    wait_for_all(cluster, topic, None, |it| it.leader_id > 0 && it.isr_nodes.len() == 3);
+}
+
+/// The partitions of a topic, each with the address of its leader. All of them must have a leader.
+pub(crate) fn leaders(cluster: &Cluster, topic: &str) -> Vec<(i32, SocketAddr)> {
+    let address = |leader: i32| {
+        let index = usize::try_from(leader - 1).expect("brokers count from 1");
+        cluster.brokers()[index].address()
+    };
+    let partitions = partitions_of(cluster, topic, None).into_iter();
+    partitions.map(|found| (found.partition_index, address(found.leader_id))).collect()
 }
 
 /// Waits until all partitions satisfy `condition`. The responses are long, so it pauses between
@@ -94,11 +121,12 @@ fn create(cluster: &Cluster, partitions: i32) -> Duration {
 #[track_caller]
 fn wait_for_all(
     cluster: &Cluster,
+    topic: &str,
     excluded: Option<i32>,
     condition: impl Fn(&MetadataResponsePartition) -> bool,
 ) {
     wait_for("all partitions", STEP_LIMIT, || {
-        let found = partitions_of(cluster, excluded);
+        let found = partitions_of(cluster, topic, excluded);
         let is_done = !found.is_empty() && found.iter().all(&condition);
         if !is_done {
             pause(Duration::from_millis(50));
@@ -107,10 +135,14 @@ fn wait_for_all(
     });
 }
 
-/// The partitions as a broker other than `excluded` reports them. Returns none if the broker does
-/// not answer.
-fn partitions_of(cluster: &Cluster, excluded: Option<i32>) -> Vec<MetadataResponsePartition> {
-    let name = Some(TOPIC.to_owned());
+/// The partitions of a topic as a broker other than `excluded` reports them. Returns none if the
+/// broker does not answer.
+fn partitions_of(
+    cluster: &Cluster,
+    topic: &str,
+    excluded: Option<i32>,
+) -> Vec<MetadataResponsePartition> {
+    let name = Some(topic.to_owned());
     let wanted = MetadataRequestTopic { name, ..MetadataRequestTopic::default() };
     let request = MetadataRequest {
         topics: Some(vec![wanted]),
