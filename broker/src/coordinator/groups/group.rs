@@ -1,8 +1,7 @@
 //! One group: its state, its members, the vote for a protocol.
 //!
-//! What the requests do to it stands in `join`, `sync`, `membership` and `commit`; this file holds
-//! the value and what must stay true of it. Source: Kafka's classic group protocol (KIP-62, 345,
-//! 394), `ClassicGroup`.
+//! This file defines the group and its invariants. `join`, `sync`, `membership` and `commit` handle
+//! the requests. Source: Kafka's classic group protocol (KIP-62, 345, 394), `ClassicGroup`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,14 +21,14 @@ use super::timer::Timer;
 use crate::coordinator::state_machine::{AppendId, Token};
 use crate::coordinator::time::{Millis, Now};
 
-/// How many generations may be given out above the last one that the log knows.
+/// How many generations can be assigned above the last stored one.
 ///
-/// JoinGroup answers with a new generation before anything of it is stored. A coordinator that
-/// loads the group therefore goes on a whole stride above the stored generation, so that none is
-/// ever given out twice (invariant B3).
+/// JoinGroup returns a new generation before it is stored. A coordinator that loads the group
+/// therefore continues a whole stride above the stored generation, so that no generation is
+/// assigned twice (invariant B3).
 pub(super) const GENERATION_STRIDE: i32 = 64;
 
-/// Where a group stands.
+/// The state of a group.
 ///
 /// ```text
 ///             first join                        all joined, or the rebalance timeout
@@ -47,23 +46,23 @@ pub(super) enum State {
     Empty,
     /// Members are asked to join again.
     PreparingRebalance(JoinPhase),
-    /// The generation is made; the leader's assignment is awaited.
+    /// The new generation exists, and the group waits for the leader's assignment.
     CompletingRebalance {
-        /// Who has not asked for its assignment.
+        /// The members that have not sent SyncGroup yet.
         sync: SyncPhase,
         /// The append that stores the assignment.
         storing: Option<AppendId>,
     },
-    /// Everybody has an assignment.
+    /// Every member has an assignment.
     Stable(SyncPhase),
-    /// Its end is being written.
+    /// The removal of the group is being written to the log.
     Dead,
 }
 
 /// The join phase.
 #[derive(Debug)]
 pub(super) struct JoinPhase {
-    /// The phase ends then, or the initial delay is checked again.
+    /// When the phase ends, or when the initial delay is checked again.
     pub(super) deadline: Option<Millis>,
     /// Set in the first rebalance of an empty group, which waits for more members.
     pub(super) initial: Option<InitialDelay>,
@@ -79,7 +78,7 @@ pub(super) struct InitialDelay {
     pub(super) member_added: bool,
 }
 
-/// Who still has to call SyncGroup in this generation, and until when.
+/// The members that must still send SyncGroup in this generation, and their deadline.
 #[derive(Debug, Default)]
 pub(super) struct SyncPhase {
     pub(super) unsynced: BTreeSet<MemberId>,
@@ -111,7 +110,7 @@ impl StateName {
         Self::Dead,
     ];
 
-    /// The wire's spelling.
+    /// The name in the protocol.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -124,7 +123,7 @@ impl StateName {
     }
 }
 
-/// Somebody who was given a member id and has not joined with it yet (KIP-394).
+/// A client that has received a member id and has not joined with it yet (KIP-394).
 #[derive(Debug, Default)]
 pub(super) struct PendingMember {
     pub(super) session: Session,
@@ -136,13 +135,13 @@ pub struct Group {
     pub(super) id: GroupId,
     pub(super) state: State,
     pub(super) generation: i32,
-    /// The highest generation that the log holds; `None` when the log does not know the group.
+    /// The highest stored generation; `None` if the log has no record of the group.
     pub(super) persisted_generation: Option<i32>,
     /// The next generation is at least this.
     pub(super) generation_floor: i32,
     pub(super) protocol_type: Option<String>,
     pub(super) protocol_name: Option<String>,
-    /// Invariant: a member whenever there are members.
+    /// Invariant: if the group has members, this is one of them.
     pub(super) leader: Option<MemberId>,
     pub(super) members: BTreeMap<MemberId, Member>,
     /// Instance id to member id. Invariant: the members with instance ids, each once.
@@ -152,7 +151,7 @@ pub struct Group {
     supported: BTreeMap<String, usize>,
     /// Topics that the members subscribe to, where that can be known.
     pub(super) subscribed: Option<BTreeSet<String>>,
-    /// Since when it is in its state, by the wall clock.
+    /// The wall-clock time of the last state change.
     pub(super) state_since: Option<TimestampMs>,
     pub(super) offsets: Offsets,
     pub(super) pending_offsets: PendingOffsets,
@@ -258,7 +257,7 @@ impl Group {
         self.state_since = Some(now.wall);
     }
 
-    /// How long a rebalance waits: the longest that any member asks for.
+    /// The rebalance timeout of the group: the highest one of its members.
     pub(super) fn rebalance_timeout_ms(&self) -> i64 {
         self.members
             .values()
@@ -267,7 +266,7 @@ impl Group {
             .unwrap_or(0)
     }
 
-    /// Whether everybody, and everybody announced, has joined.
+    /// Whether all members have joined, and no member is pending.
     pub(super) fn all_joined(&self) -> bool {
         self.pending_members.is_empty()
             && self.members.values().all(|member| member.awaiting_join.is_some())
@@ -293,7 +292,7 @@ impl Group {
         if self.members.contains_key(member_id) { Ok(()) } else { Err(ErrorCode::UnknownMemberId) }
     }
 
-    /// Whether somebody with these protocols can be in this group.
+    /// Whether a member with these protocols can join this group.
     pub(super) fn supports(&self, protocol_type: &str, protocols: &[Protocol]) -> bool {
         if matches!(self.state, State::Empty) {
             return !protocol_type.is_empty() && !protocols.is_empty();
@@ -307,7 +306,7 @@ impl Group {
     }
 
     /// The protocol with the most votes among those that all members support. Each member votes for
-    /// its first; a tie goes to the one that the leader likes better.
+    /// its first one. The leader's order of preference breaks a tie.
     pub(super) fn choose_protocol(&self) -> Option<String> {
         let mut votes: BTreeMap<&str, usize> = BTreeMap::new();
         for member in self.members.values() {
@@ -346,8 +345,8 @@ impl Group {
         assert!(earlier.is_none(), "a member joins once");
     }
 
-    /// Takes a member out; what it waits for is answered with UNKNOWN_MEMBER_ID, so that a client
-    /// that is still there joins anew.
+    /// Removes a member. Its waiting requests get UNKNOWN_MEMBER_ID, so that a client that is still
+    /// running joins again.
     pub(super) fn remove_member(&mut self, step: &mut Step<'_>, member_id: &str) -> bool {
         self.pending_members.remove(member_id);
         let Some(member) = self.take_member(member_id) else { return false };
@@ -363,7 +362,7 @@ impl Group {
         true
     }
 
-    /// Takes a member out and keeps its waiting tokens.
+    /// Removes and returns a member, without answering its waiting requests.
     pub(super) fn take_member(&mut self, member_id: &str) -> Option<Member> {
         let member = self.members.remove(member_id)?;
         self.forget_protocols(&member.protocols);
@@ -389,7 +388,7 @@ impl Group {
         }
     }
 
-    /// What a joining member brings replaces what it brought before.
+    /// Replaces the protocols and timeouts of a member that joins again.
     pub(super) fn update_member(
         &mut self,
         member_id: &str,
@@ -407,7 +406,7 @@ impl Group {
         }
     }
 
-    /// Makes the request the one that the member waits with. An earlier one, from a connection
+    /// Stores the JoinGroup request that the member waits on. An earlier one, from a connection
     /// that the client has abandoned, gets a retriable error.
     pub(super) fn await_join(&mut self, step: &mut Step<'_>, member_id: &str, token: Token) {
         let member = self.members.get_mut(member_id).expect("the caller has found the member");
@@ -432,7 +431,7 @@ impl Group {
             .map(|member| member.id.clone())
     }
 
-    /// Makes sure that the leader has joined; false when nobody has.
+    /// Makes sure that the leader is a member that has joined. Returns false if none has.
     pub(super) fn elect_joined_leader(&mut self) -> bool {
         let has_joined = |member: &Member| member.awaiting_join.is_some();
         let present = self.leader.as_ref().and_then(|leader| self.members.get(leader));
@@ -477,7 +476,7 @@ impl Group {
         }
     }
 
-    /// Starts a member's session anew.
+    /// Restarts the session timer of a member.
     pub(super) fn extend_session(&mut self, step: &mut Step<'_>, member_id: &str, ms: i64) {
         let deadline = step.now.monotonic.after(ms);
         let Some(member) = self.members.get_mut(member_id) else { return };
@@ -486,15 +485,15 @@ impl Group {
         }
     }
 
-    /// Starts a member's session anew with its own timeout.
+    /// Restarts the session timer of a member, with the member's own timeout.
     pub(super) fn renew_session(&mut self, step: &mut Step<'_>, member_id: &str) {
         let Some(member) = self.members.get(member_id) else { return };
         let timeout = i64::from(member.session_timeout_ms);
         self.extend_session(step, member_id, timeout);
     }
 
-    /// The union of the members' subscriptions; `None` when this is not a group of consumers, or
-    /// somebody's metadata cannot be read.
+    /// The union of the members' subscriptions; `None` if this is not a group of consumers, or if
+    /// the metadata of a member cannot be decoded.
     pub(super) fn compute_subscribed(&self) -> Option<BTreeSet<String>> {
         if self.protocol_type.as_deref() != Some(subscription::CONSUMER) {
             return None;
@@ -553,10 +552,10 @@ impl Group {
         }
     }
 
-    /// Checks what must be true between two inputs.
+    /// Checks the invariants that hold between two inputs.
     ///
     /// # Panics
-    /// When a bug has broken it.
+    /// If an invariant is violated.
     pub fn assert_invariants(&self) {
         assert_eq!(self.leader.is_some(), !self.members.is_empty(), "a leader is a member");
         if let Some(leader) = &self.leader {

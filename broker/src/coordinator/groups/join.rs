@@ -23,16 +23,16 @@ pub struct Join {
     pub group_id: String,
     /// The member's id, or empty.
     pub member_id: String,
-    /// The id that the member gets if it has none: client id or instance id, `-`, and something
-    /// that nobody can guess.
+    /// The id that the member gets if it has none: client id or instance id, `-`, and a random
+    /// suffix.
     pub new_member_id: String,
     /// The instance id of a static member.
     pub instance_id: Option<String>,
     /// `consumer`, `connect`, …
     pub protocol_type: String,
-    /// What the member supports, in order of preference; of equal names only the first counts.
+    /// The member's protocols, in order of preference. Repeated names are ignored.
     pub protocols: Vec<Protocol>,
-    /// How long it may be silent.
+    /// The session timeout of the member.
     pub session_timeout_ms: i32,
     /// How long a rebalance waits for it.
     pub rebalance_timeout_ms: i32,
@@ -40,7 +40,7 @@ pub struct Join {
     pub client_id: String,
     /// The connection's address.
     pub client_host: String,
-    /// Whether a new member must come again with the id that it is given (v4 and later, KIP-394).
+    /// Whether a new member must join again with the id that it receives (v4 and later, KIP-394).
     pub requires_known_member_id: bool,
     /// Whether the version has `skip_assignment` (v9 and later, KIP-814).
     pub supports_skipping_assignment: bool,
@@ -49,7 +49,7 @@ pub struct Join {
 }
 
 impl Group {
-    /// A member asks to be in the next generation.
+    /// Handles JoinGroup.
     pub(super) fn on_join(&mut self, step: &mut Step<'_>, join: Join, token: Token) {
         if !self.accepts(&join.member_id, step.settings.members_max) {
             self.remove_member(step, &join.member_id);
@@ -71,8 +71,8 @@ impl Group {
         }
     }
 
-    /// Whether there is room. While members are joining again those that wait count, so that a
-    /// group above a lowered limit loses the last that come; otherwise those that are in it.
+    /// Whether the size limit of the group allows this member. During the join phase, only members
+    /// that have joined again count. A group above a lowered limit therefore rejects the last ones.
     fn accepts(&self, member_id: &str, members_max: usize) -> bool {
         let member = self.members.get(member_id);
         match self.state {
@@ -117,7 +117,7 @@ impl Group {
         let is_unchanged = self.members[member_id].matches(&join.protocols);
         match self.state {
             State::PreparingRebalance(_) => self.update_and_rebalance(step, join, token),
-            // The answer to its first join may have been lost.
+            // The response to its first join may have been lost.
             State::CompletingRebalance { .. } if is_unchanged => {
                 let answer = self.join_answer(member_id);
                 step.join(token, answer);
@@ -174,7 +174,7 @@ impl Group {
         self.rebalance(step, RebalanceCause::JoinedAgain, &reason);
     }
 
-    /// Begins a rebalance, or goes on with the one under way.
+    /// Starts a rebalance, or continues the current one.
     pub(super) fn rebalance(&mut self, step: &mut Step<'_>, cause: RebalanceCause, reason: &str) {
         match self.state {
             State::PreparingRebalance(_) => self.maybe_complete_join(step),
@@ -225,7 +225,7 @@ impl Group {
         }
     }
 
-    /// Ends the join phase when all members have joined. The initial delay runs its time.
+    /// Ends the join phase if all members have joined. Does not shorten the initial delay.
     pub(super) fn maybe_complete_join(&mut self, step: &mut Step<'_>) {
         if let State::PreparingRebalance(JoinPhase { initial: None, .. }) = self.state
             && self.all_joined()
@@ -234,7 +234,7 @@ impl Group {
         }
     }
 
-    /// The join phase's timer came due.
+    /// Handles the timer of the join phase.
     pub(super) fn on_join_timer(&mut self, step: &mut Step<'_>, entry: Millis) {
         let State::PreparingRebalance(phase) = &mut self.state else { return };
         if phase.deadline != Some(entry) {
@@ -255,7 +255,7 @@ impl Group {
         self.complete_join(step);
     }
 
-    /// Makes the new generation of those who have joined.
+    /// Starts the new generation with the members that have joined.
     pub(super) fn complete_join(&mut self, step: &mut Step<'_>) {
         assert!(matches!(self.state, State::PreparingRebalance(_)), "only a join phase completes");
         self.drop_absent_members(step);
@@ -267,7 +267,8 @@ impl Group {
             phase.initial = None;
         }
         if !self.elect_joined_leader() {
-            // Only static members are left, none of them here; their sessions decide.
+            // Only static members are left, and none has joined. They stay until their sessions
+            // expire.
             self.arm_join(step, self.rebalance_timeout_ms().max(1));
             return;
         }
@@ -297,7 +298,8 @@ impl Group {
         }
     }
 
-    /// Dynamic members that have not come back are out; static ones have their session.
+    /// Removes dynamic members that have not joined again. Static members stay until their sessions
+    /// expire.
     fn drop_absent_members(&mut self, step: &mut Step<'_>) {
         let absent: Vec<MemberId> = self
             .members
@@ -322,7 +324,7 @@ impl Group {
     }
 
     fn next_generation(&self) -> i32 {
-        // After two thousand million generations they start again, as Kafka's counter would not.
+        // After `i32::MAX`, generations restart at 1. Kafka's counter would overflow.
         self.generation.checked_add(1).unwrap_or(1).max(self.generation_floor)
     }
 
@@ -332,7 +334,7 @@ impl Group {
         })
     }
 
-    /// Writes the group down, before a generation is given out that a reload could give out again.
+    /// Stores the group before it assigns a generation that could be assigned again after a reload.
     /// This also writes the first record of a new group.
     fn reserve_generation(&mut self, step: &mut Step<'_>) {
         let next = self.next_generation();
@@ -400,8 +402,8 @@ impl Group {
         }
     }
 
-    /// A static member is back without its member id: it gets a new one, whoever holds the old one
-    /// is fenced, and the group goes on if nothing else has changed (KIP-345).
+    /// Handles a static member that rejoins without its member id. It gets a new id, and the old
+    /// one is fenced. If nothing else has changed, the group does not rebalance (KIP-345).
     fn replace_static(
         &mut self,
         step: &mut Step<'_>,
@@ -469,8 +471,8 @@ impl Group {
         before.is_some() && after.is_some() && before != after
     }
 
-    /// Moves a static member to a new id and fences whoever waits under the old one. Returns the
-    /// member as it was, without its waiting requests.
+    /// Moves a static member to a new id, and fences the requests that wait under the old one.
+    /// Returns the previous state of the member, without its waiting requests.
     fn rename_static(&mut self, step: &mut Step<'_>, old_id: &str, new_id: &MemberId) -> Member {
         let was_leader = self.is_leader(old_id);
         let mut old = self.take_member(old_id).expect("a static id names a member");
@@ -505,7 +507,7 @@ impl Group {
         let Replacement { generation, old, new_id, token, old_leader, .. } = replacement;
         let is_waiting =
             self.members.get(&new_id).is_some_and(|member| member.awaiting_join == Some(token));
-        // A rebalance that began meanwhile has taken the request over.
+        // A rebalance has started in the meantime, and will answer the request.
         if !matches!(self.state, State::Stable(_)) || self.generation != generation || !is_waiting {
             return;
         }

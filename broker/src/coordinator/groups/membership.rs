@@ -23,7 +23,7 @@ pub struct Heartbeat<'a> {
     pub generation: i32,
 }
 
-/// A member that leaves, or is made to leave by its instance id.
+/// A member that leaves, or that an administrator removes by its instance id.
 #[derive(Clone, Debug)]
 pub struct Leaving {
     /// Its id; empty when an administrator removes a static member.
@@ -35,7 +35,7 @@ pub struct Leaving {
 }
 
 impl Group {
-    /// A member is alive.
+    /// Handles Heartbeat.
     pub(super) fn on_heartbeat(&mut self, step: &mut Step<'_>, beat: &Heartbeat<'_>) -> ErrorCode {
         if self.is_dead() {
             return ErrorCode::CoordinatorNotAvailable;
@@ -53,7 +53,7 @@ impl Group {
         }
     }
 
-    /// Members leave. Returns one result for each.
+    /// Handles LeaveGroup. Returns one result for each member.
     pub(super) fn on_leave(&mut self, step: &mut Step<'_>, leaving: &[Leaving]) -> Vec<ErrorCode> {
         let mut reason = None;
         let mut had_pending = false;
@@ -100,28 +100,28 @@ impl Group {
         }
     }
 
-    /// The group goes on without somebody.
+    /// Starts or continues a rebalance after a member was removed.
     fn after_removal(&mut self, step: &mut Step<'_>, cause: RebalanceCause, reason: &str) {
         match self.state {
             State::Stable(_) | State::CompletingRebalance { .. } => {
                 self.rebalance(step, cause, reason);
             }
-            // Nobody is left to wait for; those who are only announced find an empty group.
+            // No member is left to wait for. Pending members will join an empty group.
             State::PreparingRebalance(_) if self.members.is_empty() => self.complete_join(step),
             State::PreparingRebalance(_) => self.maybe_complete_join(step),
             State::Empty | State::Dead => {}
         }
     }
 
-    /// A pending member, which got an id and has not joined with it, is gone. It had no partitions,
-    /// so that no rebalance begins; one that waited for it may complete.
+    /// Handles the removal of a pending member. It had no partitions, so no rebalance starts. A
+    /// rebalance that waited for it may complete.
     fn after_pending_removal(&mut self, step: &mut Step<'_>) {
         if matches!(self.state, State::PreparingRebalance(_)) {
             self.maybe_complete_join(step);
         }
     }
 
-    /// A session's timer came due.
+    /// Handles a session timer.
     pub(super) fn on_session_timer(&mut self, step: &mut Step<'_>, id: &MemberId, entry: Millis) {
         let now = step.now.monotonic;
         let session = match (self.members.get_mut(id), self.pending_members.get_mut(id)) {

@@ -1,7 +1,7 @@
 //! The committed offsets of one group.
 //!
-//! Only durable commits stand here: the map is at every moment what a replay of the partition's
-//! durable records gives.
+//! The map contains only durable commits. It always equals the result of replaying the durable
+//! records of the partition.
 
 use std::collections::BTreeMap;
 
@@ -17,13 +17,13 @@ pub struct Committed {
     pub offset: i64,
     /// The leader epoch of the last record read, or −1.
     pub leader_epoch: i32,
-    /// The consumer's own text, returned as it came.
+    /// The consumer's metadata, which is returned unchanged.
     pub metadata: String,
     /// When it was committed, by the broker's wall clock.
     pub committed_at: TimestampMs,
-    /// When it expires, if the request said so (OffsetCommit v2 to v4).
+    /// When it expires, if the request had a retention time (OffsetCommit v2 to v4).
     pub expires_at: Option<TimestampMs>,
-    /// The topic that it belongs to; `ZERO` in records that do not say.
+    /// The id of its topic; `ZERO` if the record has none.
     pub topic_id: TopicId,
 }
 

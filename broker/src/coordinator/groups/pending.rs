@@ -1,4 +1,4 @@
-//! What waits for an append to be durable.
+//! Actions that wait until an append is durable.
 
 use std::collections::BTreeMap;
 
@@ -27,17 +27,17 @@ pub(super) enum Pending {
     TransactionalCommit { token: Token },
     /// The offsets of a transaction become visible if it was committed. Otherwise they are deleted.
     EndTransaction { producer_id: ProducerId, groups: Vec<EndedOffsets>, token: Token },
-    /// The join phase goes on: generations up to a stride above this one may be given out.
+    /// The join phase continues. Generations up to a stride above this one can be assigned.
     Reserve { group: GroupId, generation: i32 },
     /// The group becomes stable with these assignments.
     Assignment { group: GroupId, generation: i32, assignments: BTreeMap<MemberId, Bytes> },
     /// A static member has been replaced.
     Replacement(Box<Replacement>),
-    /// A group without members has been noted.
+    /// The record of an empty group is stored.
     Emptied { group: GroupId, generation: i32 },
-    /// The group is forgotten.
+    /// The group is removed.
     DeleteGroup { group: GroupId, token: Option<Token> },
-    /// These offsets are forgotten.
+    /// These offsets are removed.
     RemoveOffsets {
         group: GroupId,
         offsets: Positions,
@@ -64,13 +64,13 @@ pub(super) struct Replacement {
     pub(super) old: Member,
     pub(super) new_id: MemberId,
     pub(super) token: Token,
-    /// The leader before the replacement; versions without `skip_assignment` get this one, so
-    /// that a returning leader does not assign anew.
+    /// The leader before the replacement. Versions without `skip_assignment` receive this id, so
+    /// that a returning leader does not compute a new assignment.
     pub(super) old_leader: String,
     pub(super) supports_skipping_assignment: bool,
 }
 
-/// What a commit is answered when its append failed, as Kafka maps it.
+/// The error code for a commit whose append failed, as in Kafka.
 pub(super) fn commit_error(append: ErrorCode) -> ErrorCode {
     match append {
         ErrorCode::UnknownTopicOrPartition
@@ -85,7 +85,7 @@ pub(super) fn commit_error(append: ErrorCode) -> ErrorCode {
     }
 }
 
-/// What members are answered when their group's metadata could not be stored, as Kafka maps it.
+/// The error code for members whose group metadata could not be stored, as in Kafka.
 pub(super) fn metadata_error(append: ErrorCode) -> ErrorCode {
     match commit_error(append) {
         ErrorCode::InvalidCommitOffsetSize => ErrorCode::UnknownServerError,

@@ -1,4 +1,4 @@
-//! SyncGroup: the leader's assignment, stored before anybody gets it.
+//! SyncGroup: stores the leader's assignment, and then sends it to the members.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +33,7 @@ pub struct Sync {
 }
 
 impl Group {
-    /// A member asks for its assignment; the leader brings everybody's.
+    /// Handles SyncGroup. The leader's request contains the assignments of all members.
     pub(super) fn on_sync(&mut self, step: &mut Step<'_>, sync: Sync, token: Token) {
         if let Err(error) = self.validate_sync(&sync) {
             step.sync(token, SyncAnswer::error(error));
@@ -81,13 +81,13 @@ impl Group {
         Ok(())
     }
 
-    /// Asks for the append that makes the group stable. A leader that asks twice has its first
-    /// assignment stored: one append a generation.
+    /// Requests the append that makes the group stable. There is one append for each generation: if
+    /// the leader sends two assignments, the first one is stored.
     fn store_assignments(&mut self, step: &mut Step<'_>, received: Vec<(String, Bytes)>) {
         let State::CompletingRebalance { storing: None, .. } = self.state else { return };
         let mut assignments: BTreeMap<MemberId, Bytes> = BTreeMap::new();
         for (id, assignment) in received {
-            // Bytes for somebody who is not in the group go nowhere.
+            // Assignments for unknown members are ignored.
             if let Some((id, _)) = self.members.get_key_value(id.as_str()) {
                 assignments.insert(id.clone(), Bytes::copy_from_slice(&assignment));
             }
@@ -144,8 +144,8 @@ impl Group {
         self.answer_syncs(step, error);
     }
 
-    /// Answers everybody who waits; their sessions begin anew, since waiting members are not
-    /// expected to send heartbeats.
+    /// Answers all waiting members. Their session timers restart, because members do not send
+    /// heartbeats while they wait.
     fn answer_syncs(&mut self, step: &mut Step<'_>, error: ErrorCode) {
         let ids: Vec<MemberId> = self.members.keys().cloned().collect();
         for id in ids {
@@ -162,7 +162,7 @@ impl Group {
         }
     }
 
-    /// The sync phase's timer came due: members that never asked for their assignment are out.
+    /// Handles the timer of the sync phase: removes members that have not sent SyncGroup.
     pub(super) fn on_sync_timer(&mut self, step: &mut Step<'_>, entry: Millis) {
         let (State::CompletingRebalance { sync, .. } | State::Stable(sync)) = &mut self.state
         else {
