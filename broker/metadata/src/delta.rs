@@ -1,4 +1,4 @@
-//! What a batch of metadata records changed, for those who follow the image.
+//! What a batch of metadata records changed, for the subscribers of the image.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
 //! The metadata log on the disk.
 //!
-//! An entry of storage's [`EntryLog`] is an entry of the quorum, mostly one batch of records (see
-//! [`varve_metadata::encode_batch`]), durable once [`QuorumLog::persist`] has returned. A snapshot
-//! is the image as one batch; it replaces the entries before it, so that replay stays short. Beside
-//! the vote lies whose log it is, and who voted at first: a file that says otherwise later does not
-//! change what the log means.
+//! Each entry of storage's [`EntryLog`] is an entry of the quorum, usually one batch of records
+//! (see [`varve_metadata::encode_batch`]). It is durable when [`QuorumLog::persist`] returns. A
+//! snapshot is the image as one batch. It replaces the entries before it, so that replay stays
+//! short. The owner of the log and the initial voters are stored with the vote. A later change of
+//! the configuration file therefore cannot change the meaning of the log.
 
 use std::collections::BTreeMap;
 
@@ -21,10 +21,10 @@ use varve_storage::{Disk, Entry, EntryLog, EntryLogError};
 
 use crate::peers::internal_address;
 
-/// Where the metadata log lies in the data directory.
+/// The directory of the metadata log, inside the data directory.
 pub const METADATA_DIRECTORY: &str = "metadata";
-/// A snapshot is due after so many bytes of entries, or as many as the last snapshot had, if more:
-/// so that all snapshots together cost no more than the entries.
+/// A snapshot is written after this many bytes of entries, or after the size of the last snapshot
+/// if that is larger. All snapshots together therefore cost no more than the entries.
 const SNAPSHOT_ENTRY_BYTES_MIN: u64 = 1 << 20;
 
 /// A durable log of the quorum's entries, its vote and a snapshot.
@@ -40,20 +40,20 @@ pub trait QuorumLog: Send {
     /// [`AppendError::Full`].
     ///
     /// # Errors
-    /// [`AppendError::Full`]: there is no room. [`AppendError::Failed`]: it is unknown which
-    /// bytes are on the disk, and nothing may be written until a restart.
+    /// [`AppendError::Full`]: the disk is full. [`AppendError::Failed`]: it is unknown which bytes
+    /// are on the disk, and nothing may be written until a restart.
     fn persist(&mut self, persist: &Persist) -> Result<(), AppendError>;
 
-    /// Other voters were the first, as is known before there is any entry. Durable on return.
+    /// Replaces the initial voters while the log has no entries. Durable on return.
     ///
     /// # Errors
     /// [`AppendError`].
     fn adopt_voters(&mut self, voters: &[BrokerId]) -> Result<(), AppendError>;
 
-    /// Whether a snapshot is worth its cost by now.
+    /// Whether a snapshot should be written now.
     fn is_snapshot_due(&self) -> bool;
 
-    /// Replaces the entries up to a snapshot by it.
+    /// Stores a snapshot, and removes the entries that it covers.
     ///
     /// # Errors
     /// [`AppendError::Failed`]: nothing may be written until a restart. A full disk is no error:
@@ -61,21 +61,21 @@ pub trait QuorumLog: Send {
     fn compact(&mut self, snapshot: &QuorumSnapshot) -> Result<(), AppendError>;
 }
 
-/// Whose log it is.
+/// The owner of a metadata log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogOwner {
     /// The broker.
     pub broker: BrokerId,
-    /// Of the data directory; chosen when it was made.
+    /// The id of the data directory, chosen when it was created.
     pub directory: u128,
-    /// Those who vote as long as the log says nothing else.
+    /// The initial voters. Entries of the log can change them.
     pub voters: Vec<BrokerId>,
 }
 
-/// Why the metadata log did not take a change.
+/// Why a write to the metadata log failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
-    /// There is no room; nothing has changed.
+    /// The disk is full; nothing has changed.
     #[error("failed to change the metadata: the disk is full; free some space and try again")]
     Full,
     /// The disk failed.
@@ -100,7 +100,7 @@ pub enum OpenError {
     /// A snapshot, an entry or the vote is not one that this version wrote.
     #[error("failed to decode the metadata log at {place}: {reason}")]
     Entry {
-        /// Which.
+        /// Which snapshot, entry or vote.
         place: Place,
         /// What is wrong with it.
         reason: MalformedBytes,
@@ -123,23 +123,23 @@ pub enum OpenError {
          {found}, or choose an empty data directory"
     )]
     OtherBroker {
-        /// Whose it is.
+        /// The broker that owns the directory.
         found: BrokerId,
-        /// Who opens it.
+        /// The broker that tries to open it.
         expected: BrokerId,
     },
-    /// The file names another cluster.
+    /// The configuration names another cluster.
     #[error(
         "the data directory belongs to cluster {found}, but cluster.id is {expected}; set it to \
          {found}, or choose an empty data directory"
     )]
     OtherCluster {
-        /// Whose it is.
+        /// The cluster id in the log.
         found: String,
-        /// What the file says.
+        /// The cluster id in the configuration.
         expected: String,
     },
-    /// The file makes this a cluster of one, but it is not.
+    /// The configuration describes a single broker, but the log belongs to a larger cluster.
     #[error(
         "the data directory belongs to a cluster with the brokers {found:?}, but cluster.voters \
          has no other broker; restore cluster.voters"
@@ -164,7 +164,7 @@ pub enum OpenError {
 /// A place in the metadata log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
-    /// The snapshot that stands for all entries up to this index.
+    /// The snapshot that replaces all entries up to this index.
     Snapshot(u64),
     /// The entry of this index.
     Entry(u64),
@@ -189,22 +189,22 @@ pub struct MetadataStore<D: Disk> {
     owner: LogOwner,
     /// As it was written last.
     hard_state: HardState,
-    /// Entries are snapshot once they have so many bytes.
+    /// A snapshot is written after at least this many bytes of entries.
     snapshot_due_bytes: u64,
     snapshot_bytes_min: u64,
 }
 
-/// What a metadata log held.
+/// The state that was recovered from a metadata log.
 #[derive(Debug)]
 pub struct RecoveredMetadata {
-    /// What the quorum takes up.
+    /// The state from which the quorum continues.
     pub quorum: RecoveredQuorum,
     /// The image of the snapshot; the entries after it are not applied.
     pub image: MetadataImage,
     /// The cluster's id, as far as it is known to be committed.
     pub cluster_id: Option<String>,
-    /// Where the brokers of the entries listen for each other, committed or not: before anything is
-    /// committed again, they must find each other.
+    /// The internal addresses in all entries, committed or not. Brokers must reach each other
+    /// before they can commit anything again.
     pub addresses: BTreeMap<BrokerId, String>,
 }
 
@@ -263,7 +263,7 @@ impl<D: Disk> MetadataStore<D> {
             let place = Place::Entry(index);
             let payload =
                 Payload::decode(data).map_err(|reason| OpenError::Entry { place, reason })?;
-            // What cannot be understood is refused now, not when it is committed.
+            // An entry that cannot be decoded is rejected now, not when it is committed.
             if let Payload::Data(data) = &payload {
                 let records = decode_batch(data);
                 let records = records.map_err(|reason| OpenError::Decode { place, reason })?;
@@ -288,7 +288,7 @@ impl<D: Disk> MetadataStore<D> {
         Ok((store, RecoveredMetadata { quorum, image, cluster_id, addresses }))
     }
 
-    /// Whose log it is.
+    /// The owner of the log.
     #[must_use]
     pub fn owner(&self) -> &LogOwner {
         &self.owner
@@ -316,8 +316,8 @@ impl<D: Disk> QuorumLog for MetadataStore<D> {
             self.log.append(&entries).map_err(refused)?;
         }
         if let Some(state) = &persist.hard_state {
-            // How much is committed is learned again from the leader: alone it is not worth a sync,
-            // beside entries or a vote it costs none.
+            // The leader sends the commit index again after a restart. It is therefore written only
+            // together with entries or a vote, which need a sync anyway.
             let has_voted =
                 (state.term, state.vote) != (self.hard_state.term, self.hard_state.vote);
             let is_alone = persist.entries.is_empty() && persist.snapshot.is_none();
@@ -373,10 +373,10 @@ fn replay(image: &mut MetadataImage, data: &[u8], place: Place) -> Result<(), Op
     applied.map(drop).map_err(|reason| OpenError::Apply { place, reason })
 }
 
-/// With five voters it has 74 at most.
+/// With five voters, the vote has at most 74 bytes.
 const VOTE_BYTES_MAX: usize = 256;
 
-/// What lies beside the entries; one of before logs had owners ends after the hard state.
+/// Encodes the vote and the owner of the log. In older logs, the vote ends after the hard state.
 ///
 /// ```text
 /// hard state, 22 or 30 bytes · broker i32 · directory u128 · number of voters u32 · their ids

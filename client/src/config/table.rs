@@ -138,7 +138,7 @@ pub(super) fn suggestion(name: &str, nearest: &str) -> String {
     }
 }
 
-/// Checks a property that the configuration at hand does not have.
+/// Checks a property that this kind of configuration does not have.
 fn check_other(property: Property<'_>) -> Result<(), ConfigError> {
     match row::<ClientConfig>(property.name) {
         Some(Row(_, effect)) => effect.refusal(property).map_or(Ok(()), Err),

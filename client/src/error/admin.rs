@@ -21,7 +21,7 @@ pub enum AdminError {
         /// About what.
         context: Box<ErrorContext>,
     },
-    /// No answer came; the broker may have acted all the same.
+    /// No response arrived. The request may still have taken effect.
     #[error(
         "{what} failed: {source}{context}; check the connection, and whether the request took \
          effect before you retry"

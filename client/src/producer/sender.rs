@@ -58,7 +58,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let (events, mut inbox) = mpsc::channel(EVENTS_MAX);
     let config = shared.cluster.config();
     let refresh_backoff = Backoff::new(REFRESH_BACKOFF, REFRESH_BACKOFF_MAX);
-    // Zero is allowed, as in Kafka's clients; time has to pass all the same.
+    // Zero is allowed, as in Kafka's clients, but time must still pass.
     let max_age = config.metadata_max_age.max(Duration::from_millis(1));
     let mut metadata = shared.cluster.watch();
     let mut aging = tokio::time::interval(max_age);

@@ -101,7 +101,8 @@ impl Transaction {
     /// Aborts the transaction, and waits until the cluster has confirmed it. Records that were not sent yet are dropped.
     ///
     /// # Errors
-    /// [`TransactionError`] if the cluster has not confirmed it. The transaction is never committed all the same.
+    /// [`TransactionError`] if the cluster has not confirmed it. Even then, the transaction is
+    /// never committed.
     pub async fn abort(mut self) -> Result<(), TransactionError> {
         let result = self.transactions().abort(&self.producer.handle.shared).await;
         // Otherwise it is tried again in the background.

@@ -22,8 +22,9 @@
 //! ```
 //!
 //! # Time
-//! Everything runs in one thread, in virtual time: the cluster follows tokio's clock, which stands still while somebody works
-//! and jumps to the next deadline when all wait. A test of an hour takes seconds. Either write
+//! Everything runs in one thread, in virtual time. The cluster follows tokio's clock, which stops
+//! while a task runs and jumps to the next deadline when all tasks wait. A test of an hour takes
+//! seconds. Either write
 //!
 //! ```ignore
 //! #[tokio::test(start_paused = true)]

@@ -43,7 +43,7 @@ pub fn plan_fence(
     records
 }
 
-/// Plans that a broker counts as alive: it leads what waited for it.
+/// Plans the unfencing of a broker. It can then lead its partitions that have no leader.
 #[must_use]
 pub fn plan_unfence(
     image: &MetadataImage,
@@ -113,7 +113,7 @@ pub fn plan_maintenance(
     let Some(broker) = broker else { return Vec::new() };
     let mut records = vec![changed(broker, |record| record.is_draining = Some(is_draining))];
     if !is_draining {
-        // Its leaderships come back with the preferred ones.
+        // It leads partitions again after the next election of preferred leaders.
         return records;
     }
     let broker_state =

@@ -1,4 +1,4 @@
-//! Registration of brokers (KIP-631, KIP-903), and their end.
+//! Registration and removal of brokers (KIP-631, KIP-903).
 
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex};
@@ -16,9 +16,9 @@ use crate::topic_config::StaticConfig;
 /// What a broker reports when it registers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerRegistration {
-    /// Its number.
+    /// The broker id.
     pub id: BrokerId,
-    /// Of this run of its process, never used before.
+    /// A unique id of this run of the broker's process.
     pub incarnation: u128,
     /// Its failure domain.
     pub rack: Option<String>,
@@ -28,9 +28,9 @@ pub struct BrokerRegistration {
     pub directory: u128,
 }
 
-/// Plans a registration. A broker that was away gets a new leader epoch for all that it leads: what
-/// it wrote before and had not made durable may be lost, and clients see by the epoch that they
-/// must check (KIP-320).
+/// Plans a registration. All partitions that a restarted broker leads get a new leader epoch,
+/// because records that were not durable may be lost. Clients then validate their positions
+/// (KIP-320).
 #[must_use]
 pub fn plan_register_broker(
     image: &MetadataImage,
@@ -73,7 +73,7 @@ pub fn plan_register_member(
     records
 }
 
-/// What the end of a process means for the partitions of its broker.
+/// Plans the partition changes for a broker whose previous process has ended.
 fn plan_lost_process(
     image: &MetadataImage,
     fixed: &StaticConfig,
@@ -88,7 +88,7 @@ fn plan_lost_process(
         let mut next = old.clone();
         planner.remove_from_isr(&mut next, id, rule);
         if rule.is_cached {
-            // What it had may have been in the page cache of a machine that lost power.
+            // Its records may have been only in the page cache of a machine that lost power.
             next.elr.retain(|eligible| *eligible != id);
         }
         if old.leader == Some(id) {
@@ -117,10 +117,10 @@ fn register_record(
     })
 }
 
-/// Why a broker is not registered.
+/// Why a registration is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RegisterRefused {
-    /// Another run of the same number is alive.
+    /// Another process with the same broker id is alive.
     #[error(
         "broker {0} is already registered and alive: another process has the same node.id, or the \
          previous process is still shutting down"
@@ -144,7 +144,7 @@ pub fn check_registration(
 ) -> Result<(), RegisterRefused> {
     let id = registration.id;
     for broker in image.brokers().filter(|broker| !broker.is_fenced) {
-        // The same directory: the broker was quicker to come back than its death to be noticed.
+        // With the same directory, the broker has restarted before its previous process was fenced.
         if broker.id == id
             && broker.incarnation != registration.incarnation
             && broker.directory != registration.directory
@@ -188,26 +188,26 @@ pub fn plan_remove_broker(
     }
 }
 
-/// Why a broker is not taken out.
+/// Why the removal of a broker is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RemovalRefused {
-    /// There is none.
+    /// The broker is not registered.
     #[error("Broker ID {0} is not currently registered")]
     Unknown(BrokerId),
-    /// It lives.
+    /// The broker is alive.
     #[error("broker {0} is alive; stop it first")]
     Alive(BrokerId),
-    /// Partitions count on it.
+    /// The broker still has replicas.
     #[error(
         "{replicas} partitions have a replica on broker {broker}; move them to other brokers first"
     )]
     HoldsReplicas {
-        /// Which broker.
+        /// The broker.
         broker: BrokerId,
-        /// How many.
+        /// The number of its replicas.
         replicas: usize,
     },
-    /// The metadata quorum counts on it.
+    /// The broker is a voter of the metadata quorum.
     #[error(
         "broker {0} is a voter of the metadata quorum; remove it from the voters first: varve \
          cluster quorum remove-voter {0}, with --allow-even if an even number of voters remains \

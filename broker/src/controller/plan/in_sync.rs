@@ -40,7 +40,8 @@ pub struct AlteredPartition {
 /// can have a different leader.
 ///
 /// # Errors
-/// Kafka's codes: the leader is not the leader, has an older state, or a member may not join.
+/// Kafka's error codes: the sender is not the leader, its epochs are stale, or a proposed member is
+/// not eligible.
 pub fn plan_alter_partition(
     image: &MetadataImage,
     fixed: &StaticConfig,
@@ -107,7 +108,7 @@ fn plan_withdrawal(
     }
     let mut next = old.clone();
     planner.set_isr(&mut next, rest.clone(), rule);
-    // It is about to drop what would make it eligible.
+    // The replica will truncate its log, so it must not be an eligible leader.
     next.elr.retain(|member| *member != broker);
     if old.leader == Some(broker) {
         next.leader = None;
@@ -132,7 +133,7 @@ fn check_members(
 ) -> Result<(), ErrorCode> {
     for (id, epoch) in &request.isr {
         let broker = image.broker(*id).ok_or(ErrorCode::IneligibleReplica)?;
-        // A member that stays may not have said its epoch to this leader yet.
+        // The leader may not have received the broker epoch of an existing member yet.
         let is_same_run = epoch.is_none_or(|epoch| epoch == broker.epoch);
         let is_new = !known.isr.contains(id);
         if !is_same_run || (is_new && (epoch.is_none() || !broker.is_active())) {
@@ -142,7 +143,7 @@ fn check_members(
     Ok(())
 }
 
-/// What a partition is once `next` has been applied to `old`.
+/// The state of a partition after `next` has been applied to `old`.
 fn altered(old: &PartitionImage, next: &PartitionImage) -> AlteredPartition {
     AlteredPartition {
         leader: next.leader,

@@ -238,8 +238,9 @@ pub(super) fn for_each_partition(
     }
 }
 
-/// Ends eligibility where the in-sync set can commit by itself, after `min.insync.replicas` was
-/// lowered: from then on it commits without those who were eligible.
+/// Clears the eligible replicas of partitions whose in-sync set is large enough after
+/// `min.insync.replicas` was lowered. These partitions commit records that the eligible replicas do
+/// not have.
 pub(in super::super) fn clear_eligible_replicas(
     image: &MetadataImage,
     fixed: &StaticConfig,

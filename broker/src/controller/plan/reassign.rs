@@ -17,20 +17,20 @@ use crate::metadata::PartitionImage;
 use crate::metadata::record::MetadataRecord;
 use crate::topic_config::StaticConfig;
 
-/// A request for other replicas.
+/// A request to reassign one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reassignment {
     /// The topic's name.
     pub topic: String,
     /// The partition.
     pub partition: i32,
-    /// The new replicas, preferred leader first; none to cancel what is under way.
+    /// The new replicas, preferred leader first; `None` cancels the current reassignment.
     pub replicas: Option<Vec<i32>>,
-    /// Whether there may be more or fewer of them than before (KIP-860).
+    /// Whether the replication factor may change (KIP-860).
     pub may_change_factor: bool,
 }
 
-/// Why replicas stay as they are.
+/// Why a reassignment is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReassignmentRefused {
     /// There is no such topic.
@@ -52,18 +52,18 @@ pub enum ReassignmentRefused {
         "The manual partition assignment includes broker {0}, but no such broker is registered."
     )]
     UnknownBroker(i32),
-    /// A broker twice.
+    /// The list contains a broker twice.
     #[error("The manual partition assignment includes the broker {0} more than once.")]
     BrokerTwice(i32),
-    /// More or fewer replicas than before, though that was not allowed.
+    /// The replication factor would change, and the request does not allow this.
     #[error(
         "The reassignment would change the replication factor from {current} to {wanted}, which \
          the request does not allow."
     )]
     FactorChange {
-        /// How many there are.
+        /// The current replication factor.
         current: usize,
-        /// How many there would be.
+        /// The requested replication factor.
         wanted: usize,
     },
     /// There is nothing to cancel.
@@ -91,7 +91,7 @@ impl ReassignmentRefused {
     }
 }
 
-/// Plans a move of replicas, or the end of one.
+/// Plans the start or the cancellation of a reassignment.
 ///
 /// # Errors
 /// [`ReassignmentRefused`].
@@ -149,8 +149,8 @@ fn begin(
         }
     }
     let target: Vec<BrokerId> = target.iter().copied().map(BrokerId).collect();
-    // What a move under way has added and this one does not want is removed again; who was there
-    // before it and has not caught up since is still being added.
+    // This replaces a running reassignment. Replicas that it was adding stay in `adding` if they
+    // are in the new target. Otherwise they are removed.
     let is_new = |id: &BrokerId| !next.replicas.contains(id) || next.adding.contains(id);
     let adding: Vec<_> = target.iter().copied().filter(is_new).collect();
     let removing: Vec<_> =

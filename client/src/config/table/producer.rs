@@ -28,8 +28,8 @@ impl Properties for ProducerConfig {
                 Some(())
             }),
         ),
-        // The rows above turn idempotence off, as Kafka's Java client does. If a file demands it
-        // all the same, building the producer fails.
+        // The rows above turn idempotence off, as Kafka's Java client does. If a file still enables
+        // it, building the producer fails.
         Row(&["enable.idempotence"], Flag(|config| &mut config.idempotence)),
         Row(
             &["retries", "message.send.max.retries"],
