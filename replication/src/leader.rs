@@ -351,8 +351,8 @@ impl LeaderReplica {
             self.propose(rest, now_ms);
             return Err(FollowerFetchError::BelowHighWatermark { durable_end, high_watermark });
         }
-        let is_rash = sabotage::is_on(Sabotage::HighWatermarkAheadOfDurable);
-        let durable_end = if is_rash { log_end } else { durable_end };
+        let is_sabotaged = sabotage::is_on(Sabotage::HighWatermarkAheadOfDurable);
+        let durable_end = if is_sabotaged { log_end } else { durable_end };
         progress.on_broker_epoch(broker_epoch);
         progress.on_fetch(durable_end, log_end, leader_end, now_ms);
         progress.on_log_start(log_start);

@@ -124,7 +124,7 @@ async fn read_on(shared: &Arc<Shared>, consumer: &mut Consumer, random: &mut Std
             Ok(Some(records)) => records,
             Ok(None) => return,
             Err(error) if error.is_fatal() => {
-                eprintln!("the consumer begins anew: {error}");
+                eprintln!("restarting the consumer: {error}");
                 return;
             }
             Err(_) => continue,

@@ -529,7 +529,7 @@ impl Figures {
 /// Whether a thread, by its place in `/proc`, is stopped.
 fn is_stopped(thread: &Path) -> bool {
     let stat = fs::read_to_string(thread.join("stat")).unwrap_or_default();
-    // The state stands behind the name, which may hold anything.
+    // The state follows the name, which can contain any character.
     stat.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('T'))
 }
 

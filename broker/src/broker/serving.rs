@@ -44,7 +44,7 @@ impl Serving {
         ending: oneshot::Sender<()>,
     ) {
         self.tasks.spawn_critical(
-            "beat",
+            "runtime heartbeat",
             record_runtime_heartbeats(Arc::clone(&self.broker), stopped.clone()),
         );
         self.tasks

@@ -133,7 +133,7 @@ impl<W> MemoryReservations<W> {
     /// Moves a stalled request behind all newer ones, unless one of them could then no longer
     /// complete. Returns its age after that.
     pub(super) fn defer(&mut self, age: u64) -> u64 {
-        assert!(!self.waiting.contains_key(&age), "who waits for memory is not silent");
+        assert!(!self.waiting.contains_key(&age), "a waiting request is not stalled");
         let mut younger = self.arriving[&age].held;
         for (_, arriving) in self.arriving.range(age + 1..).rev() {
             if arriving.size + younger > self.bytes_max {

@@ -123,7 +123,7 @@ async fn retry(shared: &Shared, host: &dyn PartitionHost, unmade: &mut BTreeSet<
     delta.partitions_changed.retain(|name| !unmade.contains(name));
     if !delta.partitions_changed.is_empty() {
         let count = delta.partitions_changed.len();
-        tracing::info!(logs = count, "created logs that had failed before");
+        tracing::info!(logs = count, "created logs on retry");
         set_roles(&image, &delta, shared, host).await;
     }
 }
@@ -232,7 +232,7 @@ async fn delete_logs(
             if let Err(error) = result {
                 tracing::warn!(
                     %partition, %error,
-                    "failed to delete log, retrying at the latest at the next start"
+                    "failed to delete log, retrying no later than at the next start"
                 );
             }
         }

@@ -236,7 +236,7 @@ impl<'a> Pieces<'a> {
                 }
                 spawn::blocking(move || part.bytes()).await.map(Some)
             }
-            Source::Unread(_) => unreachable!("made above into bytes in memory"),
+            Source::Unread(_) => unreachable!("it was read into memory above"),
         }
     }
 }

@@ -422,8 +422,8 @@ impl<D: Disk, A> ShardCore<D, A> {
             log_append_time: appended.log_append_time,
             log_start: appended.log_start,
         };
-        let is_rash = sabotage::is_on(Sabotage::AcknowledgeBeforeReplicating);
-        if acks != Acks::All || is_committed || is_rash {
+        let is_sabotaged = sabotage::is_on(Sabotage::AcknowledgeBeforeReplicating);
+        if acks != Acks::All || is_committed || is_sabotaged {
             return Ok(Progress::Done(answer));
         }
         Ok(Progress::Waits { partition: tp, until, answer })

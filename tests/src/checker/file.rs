@@ -39,13 +39,13 @@ struct Trailer {
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The file cannot be read.
-    #[error("it cannot be read: {0}")]
+    #[error("failed to read the file: {0}")]
     File(#[from] io::Error),
     /// The first line is not the header of a history.
-    #[error("it does not begin as a history does: {0}")]
+    #[error("invalid history header: {0}")]
     Header(String),
     /// The file has another version.
-    #[error("it is a history of version {0}; this program knows version {VERSION}")]
+    #[error("unsupported history version {0}, expected {VERSION}")]
     Version(u32),
     /// A line cannot be parsed.
     #[error("line {line} is corrupt: {reason}")]
@@ -56,7 +56,7 @@ pub enum ReadError {
         reason: String,
     },
     /// A line is missing, duplicated, or in the wrong place.
-    #[error("line {line} has number {found}, {expected} is due: lines are missing or were moved")]
+    #[error("line {line} has number {found}, expected {expected}: lines are missing or were moved")]
     Sequence {
         /// The line number, from 1.
         line: usize,
@@ -66,13 +66,13 @@ pub enum ReadError {
         expected: u64,
     },
     /// The trailer is missing.
-    #[error("it has no trailer: it was cut off, or the run that wrote it did not get to its end")]
+    #[error("no trailer: the file is truncated, or the run that wrote it did not finish")]
     NoTrailer,
     /// Something follows the trailer.
-    #[error("line {0} stands behind the trailer")]
+    #[error("line {0} follows the trailer")]
     BehindTrailer(usize),
     /// The trailer has another number of lines.
-    #[error("the trailer speaks of {reported} lines, there are {found}")]
+    #[error("the trailer counts {reported} lines, there are {found}")]
     Count {
         /// The value in the trailer.
         reported: u64,
@@ -280,14 +280,14 @@ mod tests {
             rows.remove(index);
             with(&rows)
         };
-        refused(&without(0), "does not begin as a history does");
-        refused(&without(2), "line 3 has number 2, 1 is due");
-        refused(&without(5), "speaks of 5 lines, there are 4");
+        refused(&without(0), "invalid history header");
+        refused(&without(2), "line 3 has number 2, expected 1");
+        refused(&without(5), "counts 5 lines, there are 4");
         refused(&without(6), "no trailer");
         let mut swapped = rows.clone();
         swapped.swap(2, 3);
-        refused(&with(&swapped), "number 2, 1 is due");
-        refused(&with(&[rows.clone(), vec![rows[5]]].concat()), "line 8 stands behind the trailer");
+        refused(&with(&swapped), "number 2, expected 1");
+        refused(&with(&[rows.clone(), vec![rows[5]]].concat()), "line 8 follows the trailer");
         refused(b"", "no trailer");
         refused(b"{\"varve_history\":2,\"about\":\"\"}\n", "version 2");
         refused(&whole.replace("\"value\":1", "\"value\":2").into_bytes(), "the checksum is");

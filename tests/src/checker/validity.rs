@@ -11,7 +11,7 @@ use crate::checker::ledger::format_value;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidHistory {
     /// The lines are not numbered from 0.
-    #[error("line {0} is not numbered as it stands")]
+    #[error("line {0} has the wrong line number")]
     Number(u64),
     /// A process has events before it was opened or after its end, or was opened twice.
     #[error("line {line}: process {process} {what}")]
@@ -59,7 +59,7 @@ pub enum InvalidHistory {
     )]
     NotDrained,
     /// The last complete read skipped something.
-    #[error("the last reading of {at} ends at {found}, its leader said {end}")]
+    #[error("the last read of {at} ends at {found}, but its leader reported {end}")]
     DrainedShort {
         /// The partition.
         at: String,

@@ -570,7 +570,7 @@ impl Group {
             );
         }
         if matches!(self.state, State::Empty | State::Dead) {
-            assert!(self.members.is_empty(), "nobody is in an empty group");
+            assert!(self.members.is_empty(), "an empty group has no members");
         } else {
             assert!(!self.members.is_empty(), "somebody is in a group that is not empty");
         }

@@ -452,7 +452,7 @@ impl Group {
                 self.prepare_rebalance(step, RebalanceCause::Replaced, &reason);
             }
             State::PreparingRebalance(_) => self.maybe_complete_join(step),
-            State::Empty | State::Dead => unreachable!("a group with a member is neither"),
+            State::Empty | State::Dead => unreachable!("an empty or dead group has no members"),
         }
     }
 

@@ -142,7 +142,7 @@ impl TransactionCoordinator {
         }
         tracing::info!(
             count = unused.len(),
-            "too many transactional ids, removing those that were not used for the longest time"
+            "transactional id limit reached, removing the least recently used transactional ids"
         );
         self.runtime.step_by_partition(
             unused,

@@ -76,7 +76,7 @@ pub(crate) enum NotAppended {
     #[error("the verification of the partition is outdated, send the batch again")]
     Outdated(ProducerId),
     /// The request has transactional batches of several producers.
-    #[error("a request can have transactional records of one producer")]
+    #[error("the request has transactional records of several producers; only one is allowed")]
     SeveralProducers,
 }
 

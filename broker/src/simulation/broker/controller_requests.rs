@@ -88,7 +88,7 @@ impl SimulatedBroker {
                         Packet::Altered(number, decide::alter_partition(&metadata, request).await)
                     });
                 }
-                other => unreachable!("{} is no question", other.name()),
+                other => unreachable!("{} is not a request", other.name()),
             }
             return true;
         }

@@ -107,7 +107,7 @@ impl SimulatedBroker {
                 }
             }
             Packet::PartitionCodes(number, codes) => self.tasks.on_response(number, codes),
-            other => unreachable!("{} is no answer", other.name()),
+            other => unreachable!("{} is not a response", other.name()),
         }
     }
 
