@@ -3,21 +3,21 @@
 default:
     @just --list
 
-# Starts a broker, kills it while it is written to, restarts it and checks every record
+# Starts a broker, kills it while a client produces, restarts it and checks every record
 demo:
     cargo run -- demo
 
-# Every test that needs nothing but Rust
+# Runs all tests that need only Rust
 test:
     cargo test --workspace
 
-# Formatting, lints, documentation
+# Checks formatting, lints and documentation
 check:
     cargo fmt --all --check
     cargo clippy --workspace --all-targets -- -D warnings
     RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
 
-# Everything that must hold before a change is taken
+# Runs all checks that a change must pass
 ci:
     .ci/run
 
@@ -48,7 +48,7 @@ compare-clients *options:
 compare-answers *options:
     tests/suites/compare-answers {{options}}
 
-# Other people's suites and clients, whole; each prints every test that passes and each that does not
+# Runs the complete test suites of other Kafka clients and tools, and prints the result of each test
 suites: suite-kafka-tools suite-librdkafka suite-kafka-python suite-rdkafka suite-kafkajs
 
 # Apache Kafka's own command-line tools and Java clients (needs Java 17 and Maven)
@@ -79,11 +79,11 @@ fuzz target seconds="600":
 fuzz-all seconds="30":
     .ci/fuzz {{seconds}}
 
-# The lock-free end of a segment, in every interleaving that the memory model allows
+# Checks the lock-free end position of a segment with loom, in every interleaving that the memory model allows
 loom:
     CARGO_INCREMENTAL=0 RUSTFLAGS="--cfg loom" cargo test -p varve-storage --lib --target-dir target/loom published
 
-# Tests under the thread or the address sanitizer (needs a nightly toolchain); storage's where no others are named
+# Tests under the thread or the address sanitizer (needs a nightly toolchain); by default those of storage
 sanitize sanitizer *arguments:
     .ci/sanitize {{sanitizer}} {{arguments}}
 
@@ -95,12 +95,12 @@ deny:
 suite name *options:
     tests/suites/{{name}} {{options}}
 
-# --long: minutes of calm clients and rare faults; --threads 1; --report SECONDS; 0 seeds: without end
-# Simulated clusters of three to seven brokers, one a seed; a seed that fails prints the command that replays it
+# --long: minutes of calm clients and rare faults; --threads 1; --report SECONDS; 0 seeds: runs until it is stopped
+# Simulates one cluster of three to seven brokers for each seed; a seed that fails prints the command that replays it
 simulate seeds="3000" *options:
     cargo run --profile simulate -p varve-simulator -- --seeds {{seeds}} {{options}}
 
-# Deliberate bugs, each of which the simulator must find within a stated number of seeds (--rounds 5: how soon on average)
+# Deliberate bugs, each of which the simulator must find within a stated number of seeds (--rounds 5: average seeds needed)
 sabotages *options:
     cargo run --profile simulate -p varve-simulator -- --sabotages {{options}}
 
@@ -109,7 +109,7 @@ crash-rounds *options:
     cargo run --release -p varve-tests --bin crash-rounds -- {{options}}
 
 # --list, --short; needs root, and installs faketime and nftables from the distribution where it can
-# Real brokers in network namespaces, a fault of another kind in each round; then checks the histories of the clients
+# Real brokers in network namespaces, a different fault in each round; then checks the histories of the clients
 fault-bed *options:
     tests/suites/fault-bed {{options}}
 
@@ -121,7 +121,7 @@ check-history *options:
 mixed *options:
     tests/suites/mixed {{options}}
 
-# Three brokers and 10,000 partitions: creation, a leader's death, restart, memory; idle cost of 1,000
+# Three brokers and 10,000 partitions: creation, failover, restart, memory; idle cost of 1,000
 many-partitions *options:
     cargo run --release -p varve-tests --bin many-partitions -- {{options}}
 
@@ -130,7 +130,7 @@ many-clients *options:
     cargo run --release -p varve-tests --bin many-clients -- {{options}}
 
 # --strike kill|pause|terminate|kill-all; --client crate|crate-quic|librdkafka|java|franz-go
-# Three brokers, the leader struck 30 times: silences, losses, all replicas compared byte for byte
+# Three brokers, 30 leader failures: measures pauses of the producer, checks for lost records, compares all replicas
 failover-rounds *options:
     cargo run --release -p varve-tests --bin failover-rounds -- {{options}}
 

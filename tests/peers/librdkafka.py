@@ -42,7 +42,7 @@ def produce(bootstrap, topic, prefix, rate):
         else:
             emit(name="producer_send_error", value=value, message=str(error))
 
-    # Idempotence means acks=all; everything else is as it comes.
+    # Idempotence means acks=all; all other settings have their defaults.
     settings = configuration(bootstrap, **{"enable.idempotence": True})
     producer = Producer(settings)
     began = time.monotonic()

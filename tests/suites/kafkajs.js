@@ -1,4 +1,4 @@
-// The checks of the kafkajs suite. Prints one JSON object a check: test, outcome, detail.
+// The checks of the kafkajs suite. Prints one JSON object for each check: test, outcome, detail.
 'use strict';
 const assert = require('node:assert');
 const { Kafka, CompressionTypes, CompressionCodecs, logLevel, ConfigResourceTypes, AssignerProtocol } =
@@ -32,7 +32,7 @@ const consume = async (topic, count, options = {}) => {
   try {
     await new Promise((resolve, reject) => {
       timer = setTimeout(() => reject(new Error(`${messages.length} of ${count} messages came`)), 20000);
-      // With `restart` it is kafkajs's way to retry, for example while a coordinator loads.
+      // With `restart` kafkajs retries, for example while a coordinator loads.
       consumer.on('consumer.crash', (event) => event.payload.restart || reject(event.payload.error));
       consumer.run({
         eachMessage: async ({ partition, message }) => {

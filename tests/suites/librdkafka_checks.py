@@ -1,4 +1,4 @@
-"""The checks of the librdkafka suite. Prints one JSON object a check: test, outcome, detail."""
+"""The checks of the librdkafka suite. Prints one JSON object for each check: test, outcome, detail."""
 
 import json
 import os
@@ -66,7 +66,7 @@ def eventually(condition, seconds=10):
 
 
 def produce(topic, messages, **settings):
-    """Produces dictionaries; answers the offsets in order, or raises the first error."""
+    """Produces dictionaries; returns the offsets in order, or raises the first error."""
     producer = Producer(client(**settings))
     reports = [None] * len(messages)
 

@@ -8,9 +8,9 @@ Every suite is one command, `tests/suites/NAME`, with the same options:
     --only TEXT            only the tests whose name contains TEXT
     --keep                 leave the broker's folder behind and say where it is
 
-It prints one line a test, compares with `known/NAME.txt` (name, a colon, the reason) and ends with
-0 when nothing failed that is not written there, with 1 otherwise, with 77 when what it needs cannot
-be had on this machine.
+It prints one line for each test. `known/NAME.txt` lists the expected failures (name, a colon, the
+reason). Exit codes: 0 no other test failed, 1 another test failed, 77 a dependency is not available
+on this machine.
 """
 
 import argparse
@@ -56,7 +56,7 @@ def run(command, **options):
 
 
 def need(program, how):
-    """The path of a program, or the word that it is missing."""
+    """The path of a program. Raises an exception if it is missing."""
     path = shutil.which(program)
     if path is None:
         raise Missing(f"{program} is not installed ({how})")
@@ -64,7 +64,7 @@ def need(program, how):
 
 
 def venv(name, requirements):
-    """A Python environment with these packages; answers its python."""
+    """A Python environment with these packages; returns its interpreter."""
     place = CACHE / f"venv-{name}"
     python = place / "bin" / "python"
     stamp = place / "installed.txt"
@@ -161,7 +161,7 @@ def start_kafka(folder, settings, port):
 
 
 def free_port(wanted=0):
-    """The port that is wanted, or another one where that is taken."""
+    """The requested port, or another one if it is in use."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -206,7 +206,7 @@ def known(name):
 
 
 def report(name, results, seconds):
-    """Prints `results` (name → (outcome, detail)), and answers the exit code."""
+    """Prints `results` (name → (outcome, detail)), and returns the exit code."""
     reasons = known(name)
     new, mended = [], []
     for test in sorted(results):
@@ -255,7 +255,7 @@ def junit(path):
 
 
 def main(name, body, add_options=lambda parser: None):
-    """Runs `body(arguments)`, which answers the results."""
+    """Runs `body(arguments)`, which returns the results."""
     parser = argparse.ArgumentParser(prog=name, description=f"{name} against a broker")
     parser.add_argument("--against", default="varve", metavar="varve|kafka|HOST:PORT")
     parser.add_argument("--only", metavar="TEXT")
