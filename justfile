@@ -121,7 +121,7 @@ check-history *options:
 mixed *options:
     tests/suites/mixed {{options}}
 
-# Three brokers and 10,000 partitions: creation, failover, restart, memory; idle cost of 1,000
+# Three brokers and 10,000 partitions: creation, failover and restart under load, memory, idle cost
 many-partitions *options:
     cargo run --release -p varve-tests --bin many-partitions -- {{options}}
 

@@ -1,21 +1,36 @@
 //! Measures many partitions on three brokers: how long it takes to create them, to fail over when a
-//! leader is killed, and to restart a broker. Also measures their memory, and the processor time of
-//! a thousand idle partitions.
+//! leader is killed under load, and to restart it. Also measures their memory, and the processor
+//! time of idle partitions.
 
 use std::net::SocketAddr;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
+use varve_client::{Client, ProducerRecord};
 use varve_protocol::messages::MetadataRequest;
 use varve_protocol::messages::metadata::{MetadataRequestTopic, MetadataResponsePartition};
 
 use crate::clock::{now, pause, wait_for};
 use crate::cluster::Cluster;
 use crate::connection::Connection;
+use crate::runtime::block_on;
+use crate::spawn;
 
 const TOPIC: &str = "many";
 /// The longest wait for one step.
 const STEP_LIMIT: Duration = Duration::from_secs(120);
+/// Records per second. They go to all partitions in turn.
+const RATE: u64 = 2_000;
+const VALUE: Bytes = Bytes::from_static(&[b'x'; 1024]);
+/// The files of new partitions are synced by the first checkpoint, 10 seconds after the start of a
+/// broker. It is complete after this time.
+const FIRST_CHECKPOINT: Duration = Duration::from_secs(25);
+/// The load before the kill. It is a little shorter than the interval between two checkpoints, so
+/// the broker has many logs to recover.
+const LOAD_TIME: Duration = Duration::from_secs(8);
 
 /// The measurements.
 #[derive(Clone, Debug, Default)]
@@ -30,21 +45,30 @@ pub struct Figures {
     pub served_in: Duration,
     /// From the start of the broker until all replicas are in sync again.
     pub in_sync_in: Duration,
+    /// The records that the producer sent meanwhile. All of them were acknowledged.
+    pub records: u64,
     /// For each broker, its resident bytes and its resident bytes without file mappings, when all
     /// replicas are in sync.
     pub resident: Vec<(u64, u64)>,
 }
 
-/// Creates partitions with three replicas, kills a broker and restarts it. Calls `progress` after
-/// each step.
+/// Creates partitions with three replicas. While a producer writes to all of them, kills a broker and
+/// restarts it. Calls `progress` after each step.
 ///
 /// # Panics
-/// If a step takes longer than two minutes.
+/// If a step takes longer than two minutes, or if a record is not acknowledged.
 pub fn run(folder: &Path, partitions: i32, mut progress: impl FnMut(&str)) -> Figures {
     let mut cluster = Cluster::start(folder, 3, &[]);
     let created_in = create_topic(&cluster, TOPIC, partitions);
     let mut figures = Figures { created_in, ..Figures::default() };
     progress(&format!("created in {:?}", figures.created_in));
+    pause(FIRST_CHECKPOINT);
+    let is_over = Arc::new(AtomicBool::new(false));
+    let producer = spawn::thread("producer", {
+        let (bootstrap, is_over) = (cluster.bootstrap(), Arc::clone(&is_over));
+        move || block_on(produce(&bootstrap, partitions, &is_over))
+    });
+    pause(LOAD_TIME);
     let victim = 1;
     let before = partitions_of(&cluster, TOPIC, None);
     let led = before.iter().filter(|it| it.leader_id == victim).count();
@@ -60,11 +84,31 @@ pub fn run(folder: &Path, partitions: i32, mut progress: impl FnMut(&str)) -> Fi
     wait_for_all(&cluster, TOPIC, None, |it| it.isr_nodes.len() == 3);
     figures.in_sync_in = now() - began;
     progress(&format!("all in sync again in {:?}", figures.in_sync_in));
+    is_over.store(true, Ordering::Release);
+    figures.records = producer.join().expect("all records are acknowledged");
+    progress(&format!("{} records acknowledged", figures.records));
     for broker in cluster.brokers() {
         let found = broker.figures();
         figures.resident.push((found.resident_bytes, found.anonymous_bytes));
     }
     figures
+}
+
+/// Writes to all partitions in turn until `is_over`. Returns the number of records.
+async fn produce(bootstrap: &str, partitions: i32, is_over: &AtomicBool) -> u64 {
+    let client = Client::connect(bootstrap).await.expect("the cluster is running");
+    let producer = client.producer().build().await.expect("the cluster is running");
+    let (began, mut count) = (now(), 0);
+    for partition in (0..partitions).cycle().take_while(|_| !is_over.load(Ordering::Acquire)) {
+        let due = began + Duration::from_micros(count * 1_000_000 / RATE);
+        tokio::time::sleep_until(due.into()).await;
+        let record = ProducerRecord::new(TOPIC, VALUE).partition(partition);
+        drop(producer.enqueue(record).await.expect("the buffer has room again in time"));
+        count += 1;
+    }
+    producer.flush().await.expect("the last records are acknowledged");
+    assert_eq!(producer.stats().records_acknowledged, count, "some records were not acknowledged");
+    count
 }
 
 /// Measures the share of one core that each broker uses during `time`, while partitions with three
@@ -75,8 +119,7 @@ pub fn run(folder: &Path, partitions: i32, mut progress: impl FnMut(&str)) -> Fi
 pub fn idle_cost(folder: &Path, partitions: i32, time: Duration) -> Vec<f64> {
     let cluster = Cluster::start(folder, 3, &[]);
     create_topic(&cluster, TOPIC, partitions);
-    // Background work after the creation is complete by then.
-    pause(Duration::from_secs(5));
+    pause(FIRST_CHECKPOINT);
     let cpu = || cluster.brokers().iter().map(|broker| broker.figures().cpu);
     let (before, began): (Vec<_>, _) = (cpu().collect(), now());
     pause(time);

@@ -1,6 +1,6 @@
-//! `many-partitions [--partitions 10000] [--idle-partitions 1000] [--idle-seconds 30] [--folder
+//! `many-partitions [--partitions 10000] [--idle-partitions 10000] [--idle-seconds 30] [--folder
 //! DIR]`: runs three brokers and many partitions with three replicas. Measures the creation, the
-//! failover after a leader is killed, the restart of a broker, memory, and the processor time for
+//! failover after a leader is killed under load, its restart, memory, and the processor time for
 //! idle partitions. A count of 0 skips a part.
 //!
 //! Exit codes: 0 within the limits below, 1 over a limit, 2 wrong arguments, 101 a step hung.
@@ -11,17 +11,17 @@ use std::time::Duration;
 
 use varve_tests::many_partitions::{idle_cost, run};
 
-const USAGE: &str = "many-partitions [--partitions 10000] [--idle-partitions 1000] \
+const USAGE: &str = "many-partitions [--partitions 10000] [--idle-partitions 10000] \
     [--idle-seconds 30] [--folder DIR]";
 /// The limits for 10,000 partitions.
 const CREATED_MAX: Duration = Duration::from_secs(20);
 const MOVED_MAX: Duration = Duration::from_secs(2);
-const SERVED_MAX: Duration = Duration::from_secs(5);
-/// The limit for 1,000 partitions: a fraction of one core, for all three brokers together.
-const IDLE_MAX: f64 = 0.03;
+const SERVED_MAX: Duration = Duration::from_secs(3);
+/// A fraction of one core, for each broker.
+const IDLE_MAX: f64 = 0.02;
 
 fn main() -> ExitCode {
-    let (mut partitions, mut idle_partitions, mut idle_seconds) = (10_000, 1_000, 30);
+    let (mut partitions, mut idle_partitions, mut idle_seconds) = (10_000, 10_000, 30);
     let temporary = tempfile::Builder::new().prefix("varve-many-").tempdir().expect("a folder");
     let mut folder = temporary.path().to_owned();
     let mut arguments = std::env::args().skip(1);
@@ -53,7 +53,7 @@ fn main() -> ExitCode {
             "{idle_partitions} idle partitions: {total_percent:.2} % of one core ({})",
             each.join(", ")
         );
-        has_passed &= total <= IDLE_MAX;
+        has_passed &= shares.iter().all(|share| *share <= IDLE_MAX);
     }
     if partitions > 0 {
         println!("{partitions} partitions");
