@@ -166,7 +166,10 @@ impl Disk for RealDisk {
     }
 
     fn parallelism(&self) -> usize {
-        std::thread::available_parallelism().map_or(2, |count| count.get().clamp(2, 16))
+        // These threads mostly wait for the disk, so the number of processors does not limit them.
+        // The kernel also combines the cache flushes of simultaneous syncs.
+        const THREADS: usize = 16;
+        THREADS
     }
 }
 

@@ -184,6 +184,10 @@ impl<D: Disk> LogShard<D> {
         report.logs = logs.len();
         let mut shard = Self::from_parts(id, options, context, logs, opened.journal, now);
         if is_changed {
+            // The names of the logs' directories must be durable before a checkpoint lists them.
+            let synced = disk.sync_dir(PARTITIONS_DIR);
+            let what = PARTITIONS_DIR.to_owned();
+            synced.map_err(|source| explain(&disk, RecoverError { what, source }))?;
             shard.close()?;
         }
         // Not earlier: until this checkpoint, some records exist only in the journal.

@@ -10,7 +10,7 @@ use super::start::ScanStart;
 use super::{RecoveredLog, Recovery};
 use crate::checkpoint::LogRecord;
 use crate::file::Disk;
-use crate::layout::{PARTITIONS_DIR, parse_offset_name, segment_name};
+use crate::layout::{parse_offset_name, segment_name};
 use crate::log::{LogParts, RolledSegment};
 use crate::segment::{Segment, SegmentStart};
 use crate::segment_header::Seal;
@@ -57,7 +57,7 @@ impl<D: Disk> Recovery<'_, D> {
         self.close()?;
         if self.names_changed || self.record.is_none() {
             self.disk().sync_dir(&self.dir)?;
-            self.disk().sync_dir(PARTITIONS_DIR)?;
+            // `LogShard::open` then syncs the parent directory, once for all logs.
             self.is_changed = true;
         }
         Ok(())

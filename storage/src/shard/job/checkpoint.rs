@@ -16,6 +16,9 @@ use crate::segment_header::SEAL_POSITION;
 use crate::small_file::replace_file;
 use crate::write_back::write_paced;
 
+/// More simultaneous syncs would delay the commits, which use the same disk.
+const SYNC_THREADS_MAX: usize = 2;
+
 /// A closed segment that needs a seal, and the log's generation.
 #[derive(Debug)]
 pub(in crate::shard) struct SealWork<D: Disk> {
@@ -67,7 +70,7 @@ impl<D: Disk> CheckpointJob<D> {
         let sealed = self.seals.iter().map(|work| &work.rolled);
         let sealed = sealed.map(|rolled| (Arc::clone(&rolled.segment), rolled.seal.end_position));
         let segments = each_once(self.segments.iter().cloned().chain(sealed));
-        sync_segments(disk, &segments, disk.parallelism())?;
+        sync_segments(disk, &segments, disk.parallelism().min(SYNC_THREADS_MAX))?;
         for state in &self.states {
             ignore_deleted(state.run(disk))?;
         }
