@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use crate::Failure;
 
 /// The tests, in the order in which they run.
-pub(crate) const TESTS: [&str; 14] = [
+pub(crate) const TESTS: [&str; 15] = [
     "idle",
     "throughput",
+    "cached",
     "small",
     "single",
     "fixed",

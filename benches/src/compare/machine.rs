@@ -13,11 +13,17 @@ pub(crate) fn describe(folder: &Path) -> Result<Vec<(&'static str, String)>, Fai
     let mounts = fs::read_to_string("/proc/self/mountinfo")?;
     let file_system = file_system(&mounts, &folder.canonicalize()?).ok_or("no file system")?;
     Ok(vec![
-        ("Kernel", fs::read_to_string("/proc/sys/kernel/osrelease")?.trim_end().to_owned()),
+        ("Kernel", setting("kernel/osrelease")?),
         ("Cores", std::thread::available_parallelism()?.to_string()),
         ("Memory", format!("{total:.1} GiB, {free:.1} GiB free, {cached:.1} GiB page cache")),
         ("File system", file_system.to_owned()),
+        ("TCP congestion control", setting("net/ipv4/tcp_congestion_control")?),
     ])
+}
+
+/// A value of /proc/sys.
+fn setting(path: &str) -> Result<String, Failure> {
+    Ok(fs::read_to_string(Path::new("/proc/sys").join(path))?.trim_end().to_owned())
 }
 
 /// A value of /proc/meminfo in GiB, or 0 if it is missing.

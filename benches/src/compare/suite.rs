@@ -18,6 +18,9 @@ const TRANSACTION: Duration = Duration::from_millis(100);
 /// The buffer of the producer in the test of transactions. A commit waits until it is empty, so a
 /// large one would make transactions much longer.
 const TRANSACTION_BUFFER_KIB: u32 = 8 * 1024;
+/// The records of 1 KiB that are read from the page cache, and how often.
+const CACHED_RECORDS: u64 = 500_000;
+const CACHED_READS: usize = 6;
 
 /// The tests that do not need a warm-up, or have one of their own.
 const NOT_WARMED_UP: [&str; 4] = ["idle", "restart", "failover", TRANSACTIONS];
@@ -30,9 +33,10 @@ pub(crate) fn run<'a>(
 ) -> Result<(), Failure> {
     let mut suite = Suite { arguments, broker, results, topics: Vec::new() };
     let mut is_warm = false;
-    let tests: [(&str, Test<'a>); 14] = [
+    let tests: [(&str, Test<'a>); 15] = [
         ("idle", Suite::idle),
         ("throughput", Suite::throughput),
+        ("cached", Suite::cached),
         ("small", Suite::small),
         ("single", Suite::single),
         ("fixed", Suite::fixed),
@@ -170,8 +174,30 @@ impl Suite<'_> {
             Figure::lower("produce 1 KiB: broker CPU", "s/GB", cost),
             Figure::higher("produce 1 KiB", "MB/s", produced.megabytes_per_second()),
             Figure::lower("produce 1 KiB: anonymous memory", "MiB", anonymous),
-            Figure::lower("consume: broker CPU", "s/GB", read_cost),
+            Figure::lower("consume all: broker CPU", "s/GB", read_cost),
         ]);
+        Ok(())
+    }
+
+    /// Reads the same records several times. They fit into the part of the page cache that varve
+    /// uses, unlike those of the test `throughput`.
+    fn cached(&mut self) -> Result<(), Failure> {
+        let bootstrap = self.broker.bootstrap().to_owned();
+        self.create("cached", 6, &[])?;
+        let mut work = self.work(&bootstrap, "cached");
+        work.records_max = CACHED_RECORDS;
+        let records = load::produce(&work)?.records;
+        let consume = || load::consume(&bootstrap, "cached", records);
+        // The first reads warm up the JVM.
+        (0..CACHED_READS).try_for_each(|_| consume().map(drop))?;
+        let (_, cost) = self.measured(|| {
+            (0..CACHED_READS).try_fold(Outcome::default(), |sum, _| {
+                let Outcome { bytes, seconds, .. } = consume()?;
+                Ok(Outcome { bytes: sum.bytes + bytes, seconds: sum.seconds + seconds, ..sum })
+            })
+        })?;
+        let name = "consume from the page cache: broker CPU";
+        self.results.figures.push(Figure::lower(name, "s/GB", cost));
         Ok(())
     }
 
