@@ -157,7 +157,8 @@ pub struct ShardOptions {
     /// except for what was released; see `page_cache_bytes_max`.
     pub hot_bytes: u32,
     /// How much appended data stays in the page cache. Older data is released once it is synced. 0
-    /// leaves the page cache to the kernel.
+    /// leaves the page cache to the kernel. Readers also release the old data that they have read,
+    /// if its log is larger than a quarter of this.
     pub page_cache_bytes_max: u64,
     /// The maximum step in which an append extends a segment.
     pub allocation_step_bytes_max: u32,

@@ -109,6 +109,12 @@ pub trait Disk: Clone + Debug + Send + Sync + 'static {
     /// A random number that identifies one lap of the journal.
     fn salt(&self) -> u64;
 
+    /// Whether allocated space is memory, as on tmpfs. Allocating then costs as much as writing, so
+    /// logs do not allocate far ahead.
+    fn allocates_memory(&self) -> bool {
+        false
+    }
+
     /// The number of threads that should use this disk at once while shards are opened.
     fn parallelism(&self) -> usize {
         1

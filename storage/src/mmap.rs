@@ -38,11 +38,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use memmap2::{MmapOptions, MmapRaw};
 use parking_lot::Mutex;
-use rustix::fs::{Advice, FallocateFlags, SeekFrom};
+use rustix::fs::{Advice, FallocateFlags, FsWord, SeekFrom};
 use rustix::io::Errno;
 
 use crate::file::{DirEntry, Disk, DiskFile, FailureLatch, OpenMode, sync_error};
 use crate::space::{DiskSpace, SpaceGuard};
+
+/// The type of tmpfs in `statfs(2)`.
+const TMPFS_MAGIC: FsWord = 0x0102_1994;
 
 /// A directory tree of the operating system.
 #[derive(Debug, Clone)]
@@ -50,6 +53,7 @@ pub struct RealDisk {
     root: Arc<PathBuf>,
     latch: FailureLatch,
     space_guard: SpaceGuard,
+    is_tmpfs: bool,
 }
 
 impl RealDisk {
@@ -64,7 +68,8 @@ impl RealDisk {
             return Err(io::Error::new(io::ErrorKind::NotADirectory, text));
         }
         let (latch, space_guard) = (FailureLatch::default(), SpaceGuard::default());
-        Ok(Self { root: Arc::new(root), latch, space_guard })
+        let is_tmpfs = rustix::fs::statfs(&root)?.f_type == TMPFS_MAGIC;
+        Ok(Self { root: Arc::new(root), latch, space_guard, is_tmpfs })
     }
 
     /// The path of the root.
@@ -163,6 +168,10 @@ impl Disk for RealDisk {
     fn salt(&self) -> u64 {
         use std::hash::{BuildHasher, Hasher};
         std::collections::hash_map::RandomState::new().build_hasher().finish()
+    }
+
+    fn allocates_memory(&self) -> bool {
+        self.is_tmpfs
     }
 
     fn parallelism(&self) -> usize {

@@ -7,6 +7,7 @@
 
 mod aborted;
 mod ahead;
+mod behind;
 mod checked;
 mod headers;
 mod shared;
@@ -28,6 +29,7 @@ use crate::scan::{ScanError, ScannedBatch};
 use crate::segment::Segment;
 use crate::slice::FileSlice;
 use ahead::read_ahead;
+use behind::release_behind;
 use checked::{CheckedRange, RangeLimits, check_range, find_corruption};
 pub(crate) use shared::LogShared;
 
@@ -147,7 +149,7 @@ impl<D: Disk> LogReader<D> {
     /// Bytes of batches in all segments.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
-        self.shared.segments().iter().map(|segment| segment.size_bytes()).sum()
+        self.shared.size_bytes()
     }
 
     /// How many segments the log has.
@@ -333,6 +335,9 @@ impl<D: Disk> LogReader<D> {
                 Some(corruption) => Err(SegmentFault::Corrupt(Box::new(corruption))),
                 None => Ok(SegmentRead::Nothing { is_segment_end: false }),
             };
+        }
+        if !is_hot {
+            release_behind(&self.shared, segment, &file, begin..range.end);
         }
         let slice = |from: u64, to: u64| {
             let len = usize::try_from(to - from).expect("a segment fits into memory");

@@ -208,6 +208,12 @@ impl<D: Disk> Segment<D> {
         position < self.released_position.load(Ordering::Acquire)
     }
 
+    /// The end of the data that the shard does not keep in the page cache: it was released, or this
+    /// process has not appended it.
+    pub(crate) fn old_end(&self) -> u64 {
+        self.released_position.load(Ordering::Acquire).max(self.opened_end)
+    }
+
     /// Call this before the page cache is released, so that readers do not rely on it any more.
     pub(crate) fn note_released(&self, position: u64) {
         self.released_position.fetch_max(position, Ordering::AcqRel);

@@ -8,6 +8,9 @@ use crate::config::ShardOptions;
 use crate::file::Disk;
 use crate::open_files::OpenFiles;
 
+/// The largest step in which an append extends a segment, if [`Disk::allocates_memory`].
+const MEMORY_STEP_BYTES_MAX: u32 = 1 << 20;
+
 /// What all logs of a shard share.
 #[derive(Debug)]
 pub(crate) struct ShardContext<D: Disk> {
@@ -17,6 +20,8 @@ pub(crate) struct ShardContext<D: Disk> {
     pub(crate) journal_append_bytes_max: usize,
     pub(crate) allocation_step_bytes_max: u32,
     pub(crate) hot_bytes: u32,
+    /// If a log is larger, readers release its old data from the page cache. `None`: never.
+    pub(crate) cached_log_bytes_max: Option<u64>,
     pub(crate) compaction_slice_bytes_max: u64,
     pub(crate) compaction_memory: CompactionMemory,
     /// No round of compaction continues.
@@ -27,13 +32,16 @@ pub(crate) struct ShardContext<D: Disk> {
 
 impl<D: Disk> ShardContext<D> {
     pub(crate) fn new(disk: &D, options: &ShardOptions, next_generation: u32) -> Arc<Self> {
+        let step_bytes_max = if disk.allocates_memory() { MEMORY_STEP_BYTES_MAX } else { u32::MAX };
+        let cache_bytes = options.page_cache_bytes_max;
         Arc::new(Self {
             disk: disk.clone(),
             files: OpenFiles::new(disk.clone(), options.open_files_max),
             cluster_id: options.cluster_id,
             journal_append_bytes_max: options.journal_append_bytes_max,
-            allocation_step_bytes_max: options.allocation_step_bytes_max,
+            allocation_step_bytes_max: options.allocation_step_bytes_max.min(step_bytes_max),
             hot_bytes: options.hot_bytes,
+            cached_log_bytes_max: (cache_bytes > 0).then_some(cache_bytes / 4),
             compaction_slice_bytes_max: options.compaction_slice_bytes_max,
             compaction_memory: options.compaction_memory.clone(),
             is_compaction_stopped: AtomicBool::new(false),

@@ -95,6 +95,7 @@ impl<D: Disk> Log<D> {
         let shared = Arc::new(LogShared {
             tp: parts.tp,
             hot_bytes: context.hot_bytes,
+            cached_log_bytes_max: context.cached_log_bytes_max,
             log_start: AtomicI64::new(parts.log_start),
             durable_end: AtomicI64::new(parts.log_end),
             log_end: AtomicI64::new(parts.log_end),

@@ -15,6 +15,8 @@ use crate::segment::Segment;
 pub(crate) struct LogShared<D: Disk> {
     pub(crate) tp: TopicIdPartition,
     pub(crate) hot_bytes: u32,
+    /// If the log is larger, readers release its old data from the page cache. `None`: never.
+    pub(crate) cached_log_bytes_max: Option<u64>,
     pub(crate) log_start: AtomicI64,
     /// Invariant: `log_start <= durable_end <= log_end`.
     pub(crate) durable_end: AtomicI64,
@@ -30,5 +32,9 @@ pub(crate) struct LogShared<D: Disk> {
 impl<D: Disk> LogShared<D> {
     pub(crate) fn segments(&self) -> Arc<[Arc<Segment<D>>]> {
         Arc::clone(&self.segments.read())
+    }
+
+    pub(crate) fn size_bytes(&self) -> u64 {
+        self.segments().iter().map(|segment| segment.size_bytes()).sum()
     }
 }

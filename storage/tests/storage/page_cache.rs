@@ -3,7 +3,7 @@
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{
-    AppendOrigin, Disk, DiskFault, DiskFile, LogShard, OpenMode, ReadError, SimDisk,
+    AppendOrigin, Disk, DiskFault, DiskFile, LogShard, OpenMode, ReadError, RealDisk, SimDisk,
 };
 
 use crate::world::{batch, partition};
@@ -15,7 +15,7 @@ fn open(disk: &SimDisk, options: ShardOptions) -> LogShard<SimDisk> {
     LogShard::open(disk.clone(), ShardId(0), options, NOW).unwrap().0
 }
 
-fn append(shard: &mut LogShard<SimDisk>, number: i32, bytes: usize) {
+fn append(shard: &mut LogShard<impl Disk>, number: i32, bytes: usize) {
     let (epoch, origin) = (LeaderEpoch(0), AppendOrigin::Leader);
     let batch = batch(1, 1, bytes, None);
     let _ = shard.append(&partition(number), &batch, epoch, origin, None, NOW).unwrap();
@@ -44,8 +44,52 @@ fn a_consumer_that_catches_up_reads_ahead() {
     assert_eq!(read(11, 1 << 20), 0, "recent data is in the page cache");
 }
 
+/// Reads a log of 12 MB in order after a restart. Returns whether its start is in the page cache
+/// afterwards.
+fn is_cached_after_catching_up(page_cache_bytes_max: u64) -> bool {
+    let disk = SimDisk::new(1);
+    let mut shard = open(&disk, ShardOptions::default());
+    let _ = shard.create_log(partition(0), LogConfig::default()).unwrap();
+    for _ in 0..12 {
+        append(&mut shard, 0, 1_000_000);
+    }
+    shard.close().unwrap();
+    let options = ShardOptions { page_cache_bytes_max, hot_bytes: 0, ..ShardOptions::default() };
+    let shard = open(&disk, options);
+    // From now on, only the page cache has this sector of the first batch.
+    disk.inject_fault(&segments(&disk)[0], DiskFault::LostWrite { sector: 100 }, false);
+    let reader = shard.log(&partition(0)).unwrap().reader();
+    let read = |from| reader.read(Offset(from), 1, reader.log_end(), true);
+    assert!((0..12).all(|from| read(from).is_ok()));
+    read(0).is_ok()
+}
+
+#[test]
+fn a_consumer_that_catches_up_releases_what_it_has_read_of_a_large_log() {
+    assert!(!is_cached_after_catching_up(16 << 20));
+    assert!(is_cached_after_catching_up(64 << 20), "the log is small");
+    assert!(is_cached_after_catching_up(0), "the kernel decides");
+}
+
+/// Regression: maintenance allocated space for eight more seconds of appends. On tmpfs, this is
+/// memory.
+#[test]
+fn a_fast_log_on_tmpfs_allocates_little_ahead() {
+    let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+    let disk = RealDisk::open(dir.path()).unwrap();
+    let options = ShardOptions { journal_file_bytes: 1 << 20, ..ShardOptions::default() };
+    let mut shard = LogShard::open(disk.clone(), ShardId(0), options, NOW).unwrap().0;
+    let _ = shard.create_log(partition(0), LogConfig::default()).unwrap();
+    for _ in 0..6 {
+        append(&mut shard, 0, 1_000_000);
+    }
+    maintain(&mut shard, NOW.0);
+    let allocated = disk.open(&segments(&disk)[0], OpenMode::Read).unwrap().len().unwrap();
+    assert!(allocated < 8_000_000, "{allocated} bytes");
+}
+
 /// The paths of all segments.
-fn segments(disk: &SimDisk) -> Vec<String> {
+fn segments(disk: &impl Disk) -> Vec<String> {
     let mut paths = Vec::new();
     for dir in disk.list("p").unwrap() {
         for file in disk.list(&format!("p/{}", dir.name)).unwrap() {
@@ -86,7 +130,7 @@ fn run_prompt_jobs(shard: &mut LogShard<SimDisk>) {
     }
 }
 
-fn maintain(shard: &mut LogShard<SimDisk>, now_ms: i64) {
+fn maintain(shard: &mut LogShard<impl Disk>, now_ms: i64) {
     for job in shard.maintain(TimestampMs(now_ms)) {
         shard.finish_maintenance(job.run()).unwrap();
     }

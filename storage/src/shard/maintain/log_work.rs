@@ -18,7 +18,7 @@ pub(super) fn prepare<D: Disk>(
     work: &mut Vec<Work<D>>,
 ) {
     let appended = std::mem::take(&mut log.appended_bytes);
-    let is_fast = appended >= fast_bytes;
+    let is_fast = appended >= fast_bytes && !log.disk().allocates_memory();
     let guard = log.disk().space_guard();
     let has_room = guard.has_room_for(u64::from(config.segment_bytes_max()).min(8 * appended));
     match log.choose_preparation(config, if is_fast { appended } else { 0 }, has_room) {
