@@ -33,5 +33,6 @@ mod spawn;
 pub mod survey;
 mod ticker;
 mod transaction_markers;
+mod typed_answer;
 
 pub use varve_metadata::topic_config;

@@ -3,19 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use varve_protocol::records::ValidatedBatch;
 use varve_protocol::vocabulary::{Acks, LeaderEpoch};
 use varve_storage::{AppendOrigin, TransactionCheck};
 
-use super::command::{AppendItem, AppendResponse, Command, Outcome, ProduceError};
+use super::command::{AppendItem, AppendResponse, Command, ProduceError};
 use super::handle::PartitionHandle;
-use super::message::Message;
+use super::message::{Message, PendingAnswer};
 use super::stamps::AppendStamps;
 use crate::clock;
 
 /// The timeout of an append by this broker itself, which has no timeout from a client.
 const INTERNAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+type AppendResults = Vec<Result<AppendResponse, ProduceError>>;
 
 /// Appends that were sent to their shards, or that wait for room in a queue.
 #[derive(Debug)]
@@ -23,7 +25,7 @@ pub(crate) struct StartedAppend {
     /// Commands whose queue was full.
     unsent: Vec<(mpsc::Sender<Message>, Message)>,
     /// For each shard: the receiver of the response, and the indexes of the batches that it covers.
-    parts: Vec<(oneshot::Receiver<Outcome>, Vec<usize>)>,
+    parts: Vec<(PendingAnswer<AppendResults>, Vec<usize>)>,
     results: Vec<Option<Result<AppendResponse, ProduceError>>>,
     stamps: Arc<AppendStamps>,
 }
@@ -98,7 +100,7 @@ pub(crate) fn start_append(
         } else {
             None
         };
-        let (answer, answered) = oneshot::channel();
+        let (answer, answered) = PendingAnswer::channel();
         let command = Command::Append { items, origin, acks, deadline_ms, answer };
         started.parts.push((answered, indexes));
         // If the shard has stopped, the command is dropped, and the response channel closes.
@@ -133,14 +135,13 @@ impl StartedAppend {
             let _ = queue.send(message).await;
         }
         for (answered, indexes) in self.parts {
-            match answered.await {
-                Ok(Outcome::Appended(results)) => {
+            match answered.receive().await {
+                Some(results) => {
                     for (index, result) in indexes.into_iter().zip(results) {
                         self.results[index] = Some(result);
                     }
                 }
-                Ok(other) => unreachable!("an append was answered with {other:?}"),
-                Err(_) => {
+                None => {
                     for index in indexes {
                         self.results[index] = Some(Err(ProduceError::ShuttingDown));
                     }

@@ -17,6 +17,7 @@ use super::replica::{
     DurableProgress, FetchPosition, FollowerProgress, IsrResponse, PartitionRole, ProposedIsr,
     ReplicaAppend, ReplicaAppendError,
 };
+use crate::typed_answer::typed_answers;
 
 #[derive(Debug)]
 pub(crate) struct AppendItem {
@@ -98,6 +99,15 @@ pub(crate) enum Outcome {
     /// Where to fetch next, for each append, in the order of the appends.
     ReplicaAppended(Vec<Result<FetchPosition, ReplicaAppendError>>),
 }
+
+typed_answers!(Outcome {
+    Appended => Vec<Result<AppendResponse, ProduceError>>,
+    LogsChanged => Vec<Result<(), LogSetError>>,
+    RecordsDeleted => Result<Offset, DeleteRecordsError>,
+    Producers => Option<Vec<ProducerSummary>>,
+    Followers => Vec<FollowerLag>,
+    ReplicaAppended => Vec<Result<FetchPosition, ReplicaAppendError>>,
+});
 
 /// The lag of a follower, as its leader knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

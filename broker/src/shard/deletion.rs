@@ -2,18 +2,17 @@
 
 use std::time::Duration;
 
-use tokio::sync::oneshot;
 use varve_protocol::vocabulary::Offset;
 
-use super::command::{Command, DeleteRecordsError, Outcome};
+use super::command::{Command, DeleteRecordsError};
 use super::handle::PartitionHandle;
-use super::message::Message;
+use super::message::{Message, PendingAnswer};
 use crate::clock;
 
 /// A deletion that was sent to its shard.
 #[derive(Debug)]
 pub(crate) struct StartedDeletion {
-    answered: oneshot::Receiver<Outcome>,
+    answered: PendingAnswer<Result<Offset, DeleteRecordsError>>,
 }
 
 impl PartitionHandle {
@@ -29,7 +28,7 @@ impl PartitionHandle {
     ) -> Result<StartedDeletion, DeleteRecordsError> {
         let timeout_ms = i64::try_from(timeout.as_millis()).unwrap_or(i64::MAX);
         let deadline_ms = clock::monotonic_ms().saturating_add(timeout_ms);
-        let (answer, answered) = oneshot::channel();
+        let (answer, answered) = PendingAnswer::channel();
         let partition = self.partition();
         let command = Command::DeleteRecords { partition, before, deadline_ms, answer };
         let sent = self.queue().send(Message::Command(command)).await;
@@ -46,10 +45,6 @@ impl StartedDeletion {
     /// [`DeleteRecordsError`]. After [`DeleteRecordsError::TimedOut`], the leader's log has the new
     /// start.
     pub(crate) async fn wait(self) -> Result<Offset, DeleteRecordsError> {
-        match self.answered.await {
-            Ok(Outcome::RecordsDeleted(result)) => result,
-            Ok(other) => unreachable!("deleting records was answered with {other:?}"),
-            Err(_) => Err(DeleteRecordsError::ShuttingDown),
-        }
+        self.answered.receive().await.unwrap_or(Err(DeleteRecordsError::ShuttingDown))
     }
 }

@@ -6,15 +6,15 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::RwLock;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use varve_replication::Positions;
 use varve_storage::config::LogConfig;
 use varve_storage::{LogSetError, ProducerSummary, ReadError, RealDisk, shard_of};
 
-use super::command::{Command, FollowerLag, NewLog, Outcome, ProduceError};
-use super::message::{AnswerTo, Message};
+use super::command::{Command, FollowerLag, NewLog, ProduceError};
+use super::message::{AnswerTo, Message, PendingAnswer};
 use super::outboxes::Outboxes;
 use super::queue_capacity::QueueCapacity;
 use super::replica::{
@@ -216,13 +216,10 @@ impl PartitionHandle {
     /// Returns the state of the log's idempotent producers. `None` if the log was deleted, or if
     /// the broker is shutting down.
     pub(crate) async fn producers(&self) -> Option<Vec<ProducerSummary>> {
-        let (answer, answered) = oneshot::channel();
+        let (answer, answered) = PendingAnswer::channel();
         let command = Command::DescribeProducers { partition: self.shared.partition, answer };
         self.shared.queue.send(Message::Command(command)).await.ok()?;
-        match answered.await.ok()? {
-            Outcome::Producers(producers) => producers,
-            other => unreachable!("describing producers was answered with {other:?}"),
-        }
+        answered.receive().await.flatten()
     }
 
     /// Reports `place` to `waiter` at the next change of the high watermark, the log start or the
@@ -429,15 +426,12 @@ impl Partitions {
         appends: Vec<ReplicaAppend>,
     ) -> Vec<Result<FetchPosition, ReplicaAppendError>> {
         let count = appends.len();
-        let (answer, answered) = oneshot::channel();
+        let (answer, answered) = PendingAnswer::channel();
         let command = Command::ReplicaAppend { appends, answer };
         // If the shard has stopped, the command is dropped, and the response channel closes.
         let _ = self.inner.queues[shard].send(Message::Command(command)).await;
-        match answered.await {
-            Ok(Outcome::ReplicaAppended(results)) => results,
-            Ok(other) => unreachable!("a replica's append was answered with {other:?}"),
-            Err(_) => vec![Err(ReplicaAppendError::ShuttingDown); count],
-        }
+        let results = answered.receive().await;
+        results.unwrap_or_else(|| vec![Err(ReplicaAppendError::ShuttingDown); count])
     }
 
     /// Passes a follower's progress report to the shards. It never waits: if a queue is full, the
@@ -459,10 +453,10 @@ impl Partitions {
     pub(crate) async fn follower_lags(&self) -> Vec<FollowerLag> {
         let mut lags = Vec::new();
         for queue in &self.inner.queues {
-            let (answer, answered) = oneshot::channel();
+            let (answer, answered) = PendingAnswer::<Vec<FollowerLag>>::channel();
             // If the shard has stopped, the command is dropped, and the response channel closes.
             let _ = queue.send(Message::Command(Command::DescribeFollowers { answer })).await;
-            if let Ok(Outcome::Followers(found)) = answered.await {
+            if let Some(found) = answered.receive().await {
                 lags.extend(found);
             }
         }
@@ -520,7 +514,7 @@ impl Partitions {
         let mut parts = Vec::new();
         for (queue, (items, indexes)) in queues.iter().zip(by_shard) {
             if !items.is_empty() {
-                let (answer, answered) = oneshot::channel();
+                let (answer, answered) = PendingAnswer::<Vec<Result<(), LogSetError>>>::channel();
                 // If the shard has stopped, the command is dropped, and the response channel
                 // closes.
                 let _ = queue.send(Message::Command(command(items, answer))).await;
@@ -529,7 +523,7 @@ impl Partitions {
         }
         let mut results = vec![Err(LogSetError::Unknown); count];
         for (answered, indexes) in parts {
-            if let Ok(Outcome::LogsChanged(changed)) = answered.await {
+            if let Some(changed) = answered.receive().await {
                 for (index, result) in indexes.into_iter().zip(changed) {
                     results[index] = result;
                 }

@@ -1,5 +1,6 @@
 //! The messages in the queue of a shard thread.
 
+use std::marker::PhantomData;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
@@ -9,9 +10,30 @@ use super::command::{Command, Outcome};
 use super::commit_history::CommitTime;
 use super::queue_capacity::QueuedRecords;
 use super::stamps::AppendStamps;
+use crate::typed_answer::TypedAnswer;
 
 /// Receives the response of a shard.
 pub(super) type AnswerTo = oneshot::Sender<Outcome>;
+
+/// The response to a command, whose result has the type `T`.
+#[derive(Debug)]
+pub(super) struct PendingAnswer<T> {
+    receiver: oneshot::Receiver<Outcome>,
+    result: PhantomData<fn() -> T>,
+}
+
+impl<T: TypedAnswer<Outcome>> PendingAnswer<T> {
+    /// Creates the channel for the response. The first half goes into the command.
+    pub(super) fn channel() -> (AnswerTo, Self) {
+        let (sender, receiver) = oneshot::channel();
+        (sender, Self { receiver, result: PhantomData })
+    }
+
+    /// Waits for the result. Returns `None` if the shard has stopped.
+    pub(super) async fn receive(self) -> Option<T> {
+        self.receiver.await.ok().map(T::from_answer)
+    }
+}
 
 /// A message to the shard thread.
 #[derive(Debug)]

@@ -6,6 +6,7 @@ use varve_protocol::error_code::ErrorCode;
 use super::ids::{GroupId, MemberId};
 use super::records::CoordinatorRecord;
 use crate::coordinator::state_machine;
+use crate::typed_answer::typed_answers;
 
 /// One thing that the core asks for. Effects are carried out in their order.
 pub type Effect = state_machine::Effect<Answer, CoordinatorRecord, GroupEvent>;
@@ -23,6 +24,12 @@ pub enum Answer {
     /// To DeleteGroups or OffsetDelete, for the whole of what the core was asked.
     Delete(ErrorCode),
 }
+
+typed_answers!(Answer {
+    Join => JoinAnswer,
+    Sync => SyncAnswer,
+    Commit | Delete => ErrorCode,
+});
 
 /// What JoinGroup is answered.
 #[derive(Clone, Debug, PartialEq)]

@@ -10,12 +10,14 @@ use varve_protocol::vocabulary::{
 };
 
 use super::batch_times::BatchTimes;
-use super::commit::{TransactionEnd, TransactionalCommit};
+use super::commit::{Commit, TransactionEnd, TransactionalCommit};
 use super::coordinator::Coordinator;
-use super::effect::{Answer, RebalanceCause};
+use super::effect::{Answer, JoinAnswer, RebalanceCause, SyncAnswer};
 use super::group::StateName;
+use super::join::Join;
 use super::kind::ConsumerGroups;
 use super::settings::{GroupSettings, TEXT_BYTES_MAX};
+use super::sync::Sync;
 use crate::clock;
 use crate::config::BrokerConfig;
 use crate::coordinator::runtime::CoordinatorRuntime;
@@ -25,6 +27,7 @@ use crate::coordinator::time::Now;
 use crate::metadata::{MetadataHandle, MetadataImage};
 use crate::metrics::Metrics;
 use crate::shard::{PartitionHandle, Partitions};
+use crate::typed_answer::TypedAnswer;
 
 /// The groups of this broker. Clones share the same state.
 #[derive(Clone, Debug)]
@@ -132,16 +135,55 @@ impl GroupCoordinator {
         self.runtime.step(group_id, input).await
     }
 
-    /// Calls the group's coordinator with a request that is answered later.
+    /// JoinGroup: returns when the join phase ends, or when the group refuses the member.
     ///
     /// # Errors
     /// When this broker does not coordinate the group, or stops doing so.
-    pub(crate) async fn ask(
+    pub(crate) async fn join(&self, join: Join) -> Result<JoinAnswer, ErrorCode> {
+        let group_id = join.group_id.clone();
+        self.ask(&group_id, |core, now, token| core.on_join(now, join, token)).await
+    }
+
+    /// SyncGroup: returns when the assignment is durable, or when the group refuses the member.
+    ///
+    /// # Errors
+    /// When this broker does not coordinate the group, or stops doing so.
+    pub(crate) async fn sync(&self, sync: Sync) -> Result<SyncAnswer, ErrorCode> {
+        let group_id = sync.group_id.clone();
+        self.ask(&group_id, |core, now, token| core.on_sync(now, sync, token)).await
+    }
+
+    /// OffsetCommit: stores offsets. They are durable on return. All offsets share the result.
+    ///
+    /// # Errors
+    /// Those of OffsetCommit.
+    pub(crate) async fn commit(&self, commit: Commit) -> Result<(), ErrorCode> {
+        let group_id = commit.group_id.clone();
+        let asked = self.ask(&group_id, |core, now, token| core.on_commit(now, commit, token));
+        into_result(asked.await?)
+    }
+
+    /// DeleteGroups: deletes an empty group and its offsets. Returns the group's error code.
+    ///
+    /// # Errors
+    /// When this broker does not coordinate the group, or stops doing so.
+    pub(crate) async fn delete_group(&self, group_id: &str) -> Result<ErrorCode, ErrorCode> {
+        self.ask(group_id, |core, now, token| core.on_delete_group(now, group_id, token)).await
+    }
+
+    /// OffsetDelete: deletes the offsets of these topics and partitions. All share the result.
+    ///
+    /// # Errors
+    /// Those of OffsetDelete.
+    pub(crate) async fn delete_offsets(
         &self,
         group_id: &str,
-        input: impl FnOnce(&mut Coordinator, Now, Token),
-    ) -> Result<Answer, ErrorCode> {
-        self.runtime.ask(group_id, input).await
+        partitions: Vec<(String, i32)>,
+    ) -> Result<(), ErrorCode> {
+        let asked = self.ask(group_id, |core, now, token| {
+            core.on_delete_offsets(now, group_id, partitions, token);
+        });
+        into_result(asked.await?)
     }
 
     /// TxnOffsetCommit: stores offsets that become visible when the transaction commits. They are
@@ -157,7 +199,7 @@ impl GroupCoordinator {
         let asked = self.ask(&group_id, |core, now, token| {
             core.on_transactional_commit(now, commit, token);
         });
-        commit_result(asked.await?)
+        into_result(asked.await?)
     }
 
     /// Commits or drops all offsets that a transaction has stored in one partition of the offsets
@@ -178,7 +220,7 @@ impl GroupCoordinator {
         let asked = self.runtime.ask_partition(PartitionIndex(partition), |core, now, token| {
             core.on_transaction_end(now, end, token);
         });
-        commit_result(asked.await?)
+        into_result(ErrorCode::from_answer(asked.await?))
     }
 
     /// Calls `read` for every coordinator of this broker. Errors are those of coordinators that are
@@ -249,13 +291,21 @@ impl GroupCoordinator {
     pub fn close(&self) {
         self.runtime.close();
     }
+
+    /// Calls the group's coordinator with a request that is answered later.
+    async fn ask<T: TypedAnswer<Answer>>(
+        &self,
+        group_id: &str,
+        input: impl FnOnce(&mut Coordinator, Now, Token),
+    ) -> Result<T, ErrorCode> {
+        self.runtime.ask(group_id, input).await.map(T::from_answer)
+    }
 }
 
-fn commit_result(answer: Answer) -> Result<(), ErrorCode> {
-    match answer {
-        Answer::Commit(ErrorCode::None) => Ok(()),
-        Answer::Commit(error) => Err(error),
-        other => unreachable!("a commit was answered with {other:?}"),
+fn into_result(code: ErrorCode) -> Result<(), ErrorCode> {
+    match code {
+        ErrorCode::None => Ok(()),
+        error => Err(error),
     }
 }
 

@@ -8,7 +8,6 @@ use varve_protocol::messages::delete_groups::{
 };
 
 use crate::broker::Broker;
-use crate::coordinator::groups::Answer;
 use crate::handlers::RequestContext;
 
 pub(crate) async fn handle(
@@ -18,12 +17,8 @@ pub(crate) async fn handle(
 ) -> DeleteGroupsResponse {
     let mut results = Vec::with_capacity(request.groups_names.len());
     for group_id in request.groups_names {
-        let asked = broker.groups.ask(&group_id, |core, now, token| {
-            core.on_delete_group(now, &group_id, token);
-        });
-        let error = match context.remotely(asked).await {
-            Ok(Answer::Delete(error)) => error,
-            Ok(other) => unreachable!("deleting was answered with {other:?}"),
+        let error = match context.remotely(broker.groups.delete_group(&group_id)).await {
+            Ok(error) => error,
             Err(error) if super::no_group_exists(broker, error) => ErrorCode::GroupIdNotFound,
             Err(error) => error,
         };

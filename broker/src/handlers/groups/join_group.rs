@@ -9,7 +9,7 @@ use varve_protocol::messages::join_group::{
 };
 
 use crate::broker::Broker;
-use crate::coordinator::groups::{Answer, Join, JoinAnswer, Protocol};
+use crate::coordinator::groups::{Join, JoinAnswer, Protocol};
 use crate::handlers::RequestContext;
 
 /// The first version in which a new member gets its ID first, and then joins again with it
@@ -27,22 +27,14 @@ pub(crate) async fn handle(
 ) -> JoinGroupResponse {
     let version = context.api_version;
     let join = join(context, request);
-    let (group_id, member_id) = (join.group_id.clone(), join.member_id.clone());
+    let member_id = join.member_id.clone();
     // A client may send this request without FindCoordinator.
-    let ready = if group_id.is_empty() { Ok(0) } else { broker.groups.ensure().await };
-    let asked = match ready {
-        Ok(_) => {
-            let ask =
-                broker.groups.ask(&group_id, |core, now, token| core.on_join(now, join, token));
-            context.remotely(ask).await
-        }
+    let ready = if join.group_id.is_empty() { Ok(0) } else { broker.groups.ensure().await };
+    let joined = match ready {
+        Ok(_) => context.remotely(broker.groups.join(join)).await,
         Err(error) => Err(error),
     };
-    let answer = match asked {
-        Ok(Answer::Join(answer)) => answer,
-        Ok(other) => unreachable!("joining was answered with {other:?}"),
-        Err(error) => JoinAnswer::error(error, &member_id),
-    };
+    let answer = joined.unwrap_or_else(|error| JoinAnswer::error(error, &member_id));
     // MEMBER_ID_REQUIRED is a normal step of joining, but it is counted as an error too.
     context.note_error_or_none(answer.error);
     respond(version, answer)

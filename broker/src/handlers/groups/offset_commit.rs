@@ -10,7 +10,7 @@ use varve_protocol::messages::offset_commit::{
 use varve_protocol::vocabulary::PartitionIndex;
 
 use crate::broker::Broker;
-use crate::coordinator::groups::{Answer, Commit, CommitOffset};
+use crate::coordinator::groups::{Commit, CommitOffset};
 use crate::handlers::RequestContext;
 use crate::metadata::{MetadataImage, TopicImage};
 
@@ -114,11 +114,5 @@ async fn commit(
         retention_ms: (request.retention_time_ms >= 0).then_some(request.retention_time_ms),
         knows_group_id_not_found: version >= NOT_FOUND_VERSION_MIN,
     };
-    let asked = broker.groups.ask(&request.group_id, |core, now, token| {
-        core.on_commit(now, commit, token);
-    });
-    match asked.await {
-        Ok(Answer::Commit(error)) | Err(error) => error,
-        Ok(other) => unreachable!("a commit was answered with {other:?}"),
-    }
+    broker.groups.commit(commit).await.err().unwrap_or(ErrorCode::None)
 }

@@ -9,7 +9,6 @@ use varve_protocol::messages::offset_delete::{
 };
 
 use crate::broker::Broker;
-use crate::coordinator::groups::Answer;
 use crate::handlers::RequestContext;
 
 pub(crate) async fn handle(
@@ -43,7 +42,7 @@ async fn delete(
         }
         step => step.and_then(|subscribed| subscribed)?,
     };
-    let mut doomed = Vec::new();
+    let mut to_delete = Vec::new();
     let mut results = Vec::with_capacity(topics.len());
     for (topic, is_subscribed) in topics.into_iter().zip(subscribed) {
         let error = if image.topic(&topic.name).is_none() {
@@ -52,7 +51,7 @@ async fn delete(
             ErrorCode::GroupSubscribedToTopic
         } else {
             let indexes = topic.partitions.iter().map(|partition| partition.partition_index);
-            doomed.extend(indexes.map(|index| (topic.name.clone(), index)));
+            to_delete.extend(indexes.map(|index| (topic.name.clone(), index)));
             ErrorCode::None
         };
         let partitions = topic.partitions.iter().map(|partition| OffsetDeleteResponsePartition {
@@ -62,12 +61,6 @@ async fn delete(
         let partitions = partitions.collect();
         results.push(OffsetDeleteResponseTopic { name: topic.name, partitions });
     }
-    let asked = broker.groups.ask(group_id, |core, now, token| {
-        core.on_delete_offsets(now, group_id, doomed, token);
-    });
-    match asked.await {
-        Ok(Answer::Delete(ErrorCode::None)) => Ok(results),
-        Ok(Answer::Delete(error)) | Err(error) => Err(error),
-        Ok(other) => unreachable!("deleting offsets was answered with {other:?}"),
-    }
+    broker.groups.delete_offsets(group_id, to_delete).await?;
+    Ok(results)
 }

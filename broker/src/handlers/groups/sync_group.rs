@@ -6,7 +6,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 
 use crate::broker::Broker;
-use crate::coordinator::groups::{Answer, Sync, SyncAnswer};
+use crate::coordinator::groups::{Sync, SyncAnswer};
 use crate::handlers::RequestContext;
 
 /// The first version in which the request must contain the protocol (KIP-559).
@@ -37,7 +37,7 @@ async fn sync(
     }
     let assignments = request.assignments.into_iter();
     let sync = Sync {
-        group_id: group_id.clone(),
+        group_id,
         member_id: request.member_id,
         instance_id: request.group_instance_id,
         generation: request.generation_id,
@@ -45,12 +45,7 @@ async fn sync(
         protocol_name: request.protocol_name,
         assignments: assignments.map(|it| (it.member_id, it.assignment)).collect(),
     };
-    let asked = broker.groups.ask(&group_id, |core, now, token| core.on_sync(now, sync, token));
-    match context.remotely(asked).await {
-        Ok(Answer::Sync(answer)) => answer,
-        Ok(other) => unreachable!("syncing was answered with {other:?}"),
-        Err(error) => SyncAnswer::error(error),
-    }
+    context.remotely(broker.groups.sync(sync)).await.unwrap_or_else(SyncAnswer::error)
 }
 
 fn respond(answer: SyncAnswer) -> SyncGroupResponse {
