@@ -16,6 +16,7 @@ use crate::fields::{
 };
 use crate::file::Disk;
 use crate::layout::checkpoint_file;
+use crate::max_timestamp::MaxTimestamp;
 use crate::producer_state::{ProducerStates, ProducersFormat};
 use crate::small_file::{read_file, replace_file};
 
@@ -59,7 +60,7 @@ pub(crate) struct LogRecord {
     pub(crate) high_watermark: Option<i64>,
     /// The checksum of the headers before `position`.
     pub(crate) headers_crc: u32,
-    pub(crate) max_timestamp: i64,
+    pub(crate) max_timestamp: MaxTimestamp,
     /// See [`Seal::first_append_ms`](crate::segment_header::Seal::first_append_ms).
     pub(crate) first_append_ms: Option<i64>,
     /// See [`Seal::newest_ms`](crate::segment_header::Seal::newest_ms).
@@ -103,7 +104,7 @@ impl CheckpointEncoder {
         body.partition(&log.tp).u32(log.generation).i64(log.log_start);
         body.i64(log.active_base).u64(log.position).optional_i64(log.end_offset);
         body.i64(log.durable_end).i64(log.high_watermark.unwrap_or(NO_HIGH_WATERMARK));
-        body.u32(log.headers_crc).i64(log.max_timestamp);
+        body.u32(log.headers_crc).i64(log.max_timestamp.stored());
         body.optional_i64(log.first_append_ms).optional_i64(log.newest_ms);
         EpochCache::encode(&log.epochs, body);
         match &log.producers {
@@ -186,7 +187,7 @@ fn decode_log(reader: &mut FieldReader<'_>, version: u32) -> Result<LogRecord, F
         durable_end: reader.i64()?,
         high_watermark: Some(reader.i64()?).filter(|offset| *offset != NO_HIGH_WATERMARK),
         headers_crc: reader.u32()?,
-        max_timestamp: reader.i64()?,
+        max_timestamp: MaxTimestamp::from_stored(reader.i64()?),
         first_append_ms: reader.optional_i64()?,
         newest_ms: if has_newest { reader.optional_i64()? } else { None },
         epochs: EpochCache::decode(reader)?,
@@ -218,7 +219,7 @@ mod tests {
             durable_end: 30,
             high_watermark: Some(25),
             headers_crc: 77,
-            max_timestamp: -1,
+            max_timestamp: MaxTimestamp::from_stored(-1),
             first_append_ms: Some(1_000),
             newest_ms: Some(2_000),
             epochs: Vec::new(),

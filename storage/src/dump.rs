@@ -7,6 +7,7 @@ use varve_protocol::vocabulary::Offset;
 
 use crate::checkpoint::Checkpoint;
 use crate::entry_log::{EntryLogError, inspect_entries};
+use crate::fields::encode_optional;
 use crate::file::{Disk, DiskFile, OpenMode};
 use crate::index::SegmentIndex;
 use crate::journal::read_entries;
@@ -102,8 +103,8 @@ fn dump_segment<D: Disk>(disk: &D, path: &str, visit: &mut dyn FnMut(Line)) -> i
             Line::new("seal")
                 .with("end_position", seal.end_position)
                 .with("next_offset", seal.next_offset)
-                .with("max_timestamp", seal.max_timestamp)
-                .with("newest_ms", seal.newest_ms.unwrap_or(i64::MIN))
+                .with("max_timestamp", seal.max_timestamp.stored())
+                .with("newest_ms", encode_optional(seal.newest_ms))
                 .with("headers_crc", format!("{:08x}", seal.headers_crc)),
         );
     }
@@ -150,7 +151,7 @@ fn dump_index<D: Disk>(
             Line::new("index")
                 .with("offset", base_offset + i64::from(entry.relative_offset))
                 .with("position", entry.position)
-                .with("max_timestamp_before", entry.max_timestamp_before)
+                .with("max_timestamp_before", entry.max_timestamp_before.stored())
                 .with("headers_crc_before", format!("{:08x}", entry.headers_crc_before)),
         );
     }
@@ -210,7 +211,7 @@ fn dump_checkpoint<D: Disk>(disk: &D, path: &str, visit: &mut dyn FnMut(Line)) -
                 .with("log_start", log.log_start)
                 .with("active_base", log.active_base)
                 .with("position", log.position)
-                .with("end_offset", log.end_offset.unwrap_or(i64::MIN))
+                .with("end_offset", encode_optional(log.end_offset))
                 .with("durable_end", log.durable_end)
                 .with("generation", log.generation),
         );

@@ -6,6 +6,22 @@
 
 use varve_protocol::vocabulary::{PartitionIndex, TopicId, TopicIdPartition};
 
+/// The stored form of an optional number that is absent.
+const ABSENT: i64 = i64::MIN;
+
+/// Returns the stored form of an optional number. `None` is less than every number.
+pub(crate) const fn encode_optional(value: Option<i64>) -> i64 {
+    match value {
+        Some(value) => value,
+        None => ABSENT,
+    }
+}
+
+/// The inverse of [`encode_optional`].
+pub(crate) fn decode_optional(stored: i64) -> Option<i64> {
+    (stored != ABSENT).then_some(stored)
+}
+
 /// Appends fields to a buffer.
 #[derive(Debug, Default)]
 pub(crate) struct FieldWriter {
@@ -42,9 +58,9 @@ impl FieldWriter {
         self.raw(&value.to_be_bytes())
     }
 
-    /// `None` is encoded as the smallest value.
+    /// See [`encode_optional`].
     pub(crate) fn optional_i64(&mut self, value: Option<i64>) -> &mut Self {
-        self.i64(value.unwrap_or(i64::MIN))
+        self.i64(encode_optional(value))
     }
 
     pub(crate) fn raw(&mut self, value: &[u8]) -> &mut Self {
@@ -163,7 +179,7 @@ impl<'a> FieldReader<'a> {
 
     /// See [`FieldWriter::optional_i64`].
     pub(crate) fn optional_i64(&mut self) -> Result<Option<i64>, FieldError> {
-        Ok(Some(self.i64()?).filter(|value| *value != i64::MIN))
+        self.i64().map(decode_optional)
     }
 
     pub(crate) fn partition(&mut self) -> Result<TopicIdPartition, FieldError> {

@@ -10,6 +10,7 @@
 //! appended. Readers compare the headers between two entries ([`HeaderMark`]) with it.
 
 use crate::fields::{EnvelopeError, FieldReader, FieldWriter, open_envelope, seal_envelope};
+use crate::max_timestamp::MaxTimestamp;
 use crate::segment_header::HEADER_PAGE_BYTES;
 
 const MAGIC: [u8; 8] = *b"VRVINDEX";
@@ -28,7 +29,7 @@ pub(crate) struct IndexEntry {
     /// The position of the batch in the file.
     pub(crate) position: u32,
     /// The latest timestamp of all earlier batches of the segment.
-    pub(crate) max_timestamp_before: i64,
+    pub(crate) max_timestamp_before: MaxTimestamp,
     /// The checksum of all earlier batches: see [`crate::segment_header::Seal::headers_crc`].
     pub(crate) headers_crc_before: u32,
 }
@@ -51,7 +52,7 @@ pub(crate) struct HeaderMark {
 pub(crate) struct SegmentIndex {
     entries: Vec<IndexEntry>,
     bytes_since_entry: u32,
-    max_timestamp: i64,
+    max_timestamp: MaxTimestamp,
     /// The end of the last batch.
     end_position: u64,
     /// The checksum of all headers before `end_position`.
@@ -65,7 +66,7 @@ impl SegmentIndex {
         Self {
             entries: Vec::new(),
             bytes_since_entry: 0,
-            max_timestamp: i64::MIN,
+            max_timestamp: MaxTimestamp::NONE,
             end_position: position,
             headers_crc,
         }
@@ -85,7 +86,7 @@ impl SegmentIndex {
         self.bytes_since_entry = self.bytes_since_entry.saturating_add(batch.len);
         self.end_position = u64::from(batch.position) + u64::from(batch.len);
         self.headers_crc = batch.headers_crc;
-        self.max_timestamp = self.max_timestamp.max(batch.max_timestamp);
+        self.max_timestamp.include(batch.max_timestamp);
     }
 
     /// Inserts the index of all earlier batches before this one.
@@ -152,7 +153,7 @@ impl SegmentIndex {
 
     /// Truncates the index at a position, for a segment that accepts no more batches. `headers_crc`
     /// is the checksum of the headers before the position.
-    pub(crate) fn cut(&mut self, end_position: u64, headers_crc: u32, max_timestamp: i64) {
+    pub(crate) fn cut(&mut self, end_position: u64, headers_crc: u32, max_timestamp: MaxTimestamp) {
         self.entries.retain(|entry| u64::from(entry.position) < end_position);
         self.max_timestamp = max_timestamp;
         self.end_position = end_position;
@@ -167,7 +168,8 @@ impl SegmentIndex {
     /// The position at which to start the search for the first batch with this timestamp or a later
     /// one.
     pub(crate) fn position_for_timestamp(&self, timestamp: i64) -> u32 {
-        let after = self.entries.partition_point(|entry| entry.max_timestamp_before < timestamp);
+        let after =
+            self.entries.partition_point(|entry| entry.max_timestamp_before.is_before(timestamp));
         after.checked_sub(1).map_or(HEADER_PAGE_BYTES, |index| self.entries[index].position)
     }
 
@@ -182,10 +184,12 @@ impl SegmentIndex {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut body = FieldWriter::with_capacity(24 + self.size_bytes());
-        body.u64(self.end_position).i64(self.max_timestamp).u32(self.headers_crc);
+        body.u64(self.end_position).i64(self.max_timestamp.stored()).u32(self.headers_crc);
         body.count(self.entries.len());
         for entry in &self.entries {
-            body.u32(entry.relative_offset).u32(entry.position).i64(entry.max_timestamp_before);
+            body.u32(entry.relative_offset)
+                .u32(entry.position)
+                .i64(entry.max_timestamp_before.stored());
             body.u32(entry.headers_crc_before);
         }
         seal_envelope(MAGIC, VERSION, &body.bytes)
@@ -207,7 +211,7 @@ impl SegmentIndex {
             return Err(reader.error().into());
         }
         let mut index = Self::beginning_at(end_position, 0);
-        index.max_timestamp = reader.i64()?;
+        index.max_timestamp = MaxTimestamp::from_stored(reader.i64()?);
         index.headers_crc = reader.u32()?;
         let count = reader.count(ENTRY_BYTES)?;
         index.entries.reserve_exact(count);
@@ -215,7 +219,7 @@ impl SegmentIndex {
             let entry = IndexEntry {
                 relative_offset: reader.u32()?,
                 position: reader.u32()?,
-                max_timestamp_before: reader.i64()?,
+                max_timestamp_before: MaxTimestamp::from_stored(reader.i64()?),
                 headers_crc_before: reader.u32()?,
             };
             let follows = index.entries.last().is_none_or(|last| {
@@ -290,7 +294,7 @@ mod tests {
         assert_eq!(places(&index, 4890, u64::MAX), [(4696, 6), (4896, 8), (5096, 10)]);
         assert_eq!(places(&index, 4896, 5096), [(4896, 8), (5096, 10)]);
         let mut cut = index.clone();
-        cut.cut(4496, 4, 30);
+        cut.cut(4496, 4, MaxTimestamp::from_stored(30));
         assert_eq!(places(&cut, 4300, 9000), [(4296, 2), (4496, 4)]);
         // The index does not contain the batches of an earlier process yet.
         let mut late = SegmentIndex::beginning_at(4296, 2);
@@ -308,7 +312,7 @@ mod tests {
         assert_eq!(places(&late, 4096, 4200), [(4096, 0), (4296, 2)]);
         assert_eq!(places(&late, 4096, 4396), [(4096, 0), (4296, 2), (4396, 3)]);
         let mut earlier = index.clone();
-        earlier.cut(4296, 2, 10);
+        earlier.cut(4296, 2, MaxTimestamp::from_stored(10));
         late.prepend(earlier);
         assert_eq!(late.entries()[..1], index.entries()[..1]);
         assert_eq!(places(&late, 4100, 4396), [(4096, 0), (4296, 2), (4396, 3)]);

@@ -29,6 +29,7 @@ mod index;
 mod journal;
 mod layout;
 mod log;
+mod max_timestamp;
 mod mem;
 mod mmap;
 mod open_files;

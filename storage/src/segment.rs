@@ -17,8 +17,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock};
 use varve_protocol::vocabulary::TopicIdPartition;
 
+use crate::fields::{decode_optional, encode_optional};
 use crate::file::{Disk, DiskFile, OpenMode};
 use crate::index::{IndexedBatch, SegmentIndex};
+use crate::max_timestamp::MaxTimestamp;
 use crate::open_files::OpenFiles;
 use crate::published::PublishedEnd;
 use crate::scan::ScannedBatch;
@@ -27,9 +29,6 @@ use crate::transactions::SegmentTransactions;
 use crate::write_back::choose_write_back;
 
 pub(crate) use self::lookup::FoundBatch;
-
-/// The timestamp of a segment without batches.
-const NO_BATCH: i64 = i64::MIN;
 
 /// A segment of a log.
 #[derive(Debug)]
@@ -57,7 +56,7 @@ pub(crate) struct Segment<D: Disk> {
     /// The file was removed or is about to be. It is never opened again.
     is_retired: AtomicBool,
     published: PublishedEnd,
-    /// See [`Self::newest_ms`]. [`NO_BATCH`] without a batch. Only the log's thread uses it.
+    /// [`Self::newest_ms`] in the form of [`encode_optional`]. Only the log's thread uses it.
     newest_ms: AtomicI64,
     /// Everything below this position is synced.
     synced_position: AtomicU64,
@@ -104,7 +103,7 @@ pub(crate) struct SegmentStart {
     pub(crate) dirty_from: Option<i64>,
     pub(crate) end_position: u64,
     pub(crate) next_offset: i64,
-    pub(crate) max_timestamp: i64,
+    pub(crate) max_timestamp: MaxTimestamp,
     /// See [`Seal::headers_crc`].
     pub(crate) headers_crc: u32,
     /// See [`Seal::newest_ms`].
@@ -121,7 +120,7 @@ impl SegmentStart {
             dirty_from: Some(base_offset),
             end_position: u64::from(HEADER_PAGE_BYTES),
             next_offset: base_offset,
-            max_timestamp: i64::MIN,
+            max_timestamp: MaxTimestamp::NONE,
             headers_crc: 0,
             newest_ms: None,
         }
@@ -175,9 +174,9 @@ impl<D: Disk> Segment<D> {
             published: PublishedEnd::new(
                 start.end_position,
                 start.next_offset,
-                start.max_timestamp,
+                start.max_timestamp.stored(),
             ),
-            newest_ms: AtomicI64::new(start.newest_ms.unwrap_or(NO_BATCH)),
+            newest_ms: AtomicI64::new(encode_optional(start.newest_ms)),
             synced_position: AtomicU64::new(0),
             write_back_position: AtomicU64::new(start.end_position),
             released_position: AtomicU64::new(0),
@@ -237,13 +236,13 @@ impl<D: Disk> Segment<D> {
         self.published.next_offset()
     }
 
-    pub(crate) fn max_timestamp(&self) -> i64 {
-        self.published.max_timestamp()
+    pub(crate) fn max_timestamp(&self) -> MaxTimestamp {
+        MaxTimestamp::from_stored(self.published.max_timestamp())
     }
 
     /// The time of the newest batch, which retention and compaction use. `None` without a batch.
     pub(crate) fn newest_ms(&self) -> Option<i64> {
-        Some(self.newest_ms.load(Ordering::Relaxed)).filter(|newest_ms| *newest_ms != NO_BATCH)
+        decode_optional(self.newest_ms.load(Ordering::Relaxed))
     }
 
     /// A batch with the time `written_ms` was appended.
@@ -307,10 +306,10 @@ impl<D: Disk> Segment<D> {
             state.begins_at = state.begins_at.min(end_position);
         }
         self.is_sealed.store(true, Ordering::Release);
-        self.published.cut(end_position, next_offset, max_timestamp);
+        self.published.cut(end_position, next_offset, max_timestamp.stored());
         // After the new end is published: see `load_transactions`.
         *self.transactions.write() = None;
-        self.newest_ms.store(seal.newest_ms.unwrap_or(NO_BATCH), Ordering::Relaxed);
+        self.newest_ms.store(encode_optional(seal.newest_ms), Ordering::Relaxed);
     }
 
     pub(crate) fn synced_position(&self) -> u64 {

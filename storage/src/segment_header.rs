@@ -10,6 +10,7 @@ use varve_protocol::vocabulary::TopicIdPartition;
 use varve_protocol::records::BatchHeader;
 
 use crate::fields::{FieldReader, FieldWriter};
+use crate::max_timestamp::MaxTimestamp;
 use crate::sabotage::{self, Sabotage};
 use crate::scan::{ScannedBatch, headers_crc_append};
 
@@ -112,7 +113,7 @@ pub(crate) struct Seal {
     pub(crate) end_position: u64,
     /// The offset after the last record.
     pub(crate) next_offset: i64,
-    pub(crate) max_timestamp: i64,
+    pub(crate) max_timestamp: MaxTimestamp,
     /// The broker's time when the first batch was appended. `None` without a batch. Not positive in
     /// files of versions that did not store it.
     pub(crate) first_append_ms: Option<i64>,
@@ -144,7 +145,7 @@ impl Seal {
         Self {
             end_position: u64::from(HEADER_PAGE_BYTES),
             next_offset: base_offset,
-            max_timestamp: i64::MIN,
+            max_timestamp: MaxTimestamp::NONE,
             first_append_ms: None,
             headers_crc: 0,
             newest_ms: None,
@@ -158,7 +159,7 @@ impl Seal {
         if self.newest_ms.is_some() || is_empty {
             return self.newest_ms;
         }
-        Some(if self.max_timestamp < 0 { appended_ms } else { self.max_timestamp })
+        Some(self.max_timestamp.get().filter(|timestamp| *timestamp >= 0).unwrap_or(appended_ms))
     }
 
     /// Adds the next batch. `appended_ms` is the latest possible time of its append.
@@ -169,7 +170,7 @@ impl Seal {
         self.newest_ms = self.newest_ms.max(Some(written_ms));
         self.end_position = batch.end_position();
         self.next_offset = header.next_offset().0;
-        self.max_timestamp = self.max_timestamp.max(header.max_timestamp.0);
+        self.max_timestamp.include(header.max_timestamp.0);
         self.headers_crc = headers_crc_append(self.headers_crc, &header.encode());
     }
 
@@ -177,7 +178,10 @@ impl Seal {
         let mut writer = FieldWriter::with_capacity(SECTOR);
         writer.raw(&SEAL_MAGIC).u32(SEAL_VERSION).u32(0);
         writer.u64(self.end_position).i64(self.next_offset);
-        writer.i64(self.max_timestamp).optional_i64(self.first_append_ms).u32(self.headers_crc);
+        writer
+            .i64(self.max_timestamp.stored())
+            .optional_i64(self.first_append_ms)
+            .u32(self.headers_crc);
         writer.optional_i64(self.newest_ms);
         finish(writer, SEAL_CRC_AT)
     }
@@ -191,7 +195,7 @@ impl Seal {
         Some(Self {
             end_position: reader.u64().ok()?,
             next_offset: reader.i64().ok()?,
-            max_timestamp: reader.i64().ok()?,
+            max_timestamp: MaxTimestamp::from_stored(reader.i64().ok()?),
             first_append_ms: reader.optional_i64().ok()?,
             headers_crc: reader.u32().ok()?,
             newest_ms: if has_newest { reader.optional_i64().ok()? } else { None },
@@ -231,7 +235,10 @@ mod tests {
         let seal = Seal::decode(&finish(writer, SEAL_1_CRC_AT)).unwrap();
         assert_eq!((seal.end_position, seal.next_offset, seal.headers_crc), (9_000, 70, 7));
         assert_eq!(seal.newest_or(5_000), Some(5_000));
-        assert_eq!(Seal { max_timestamp: 800, ..seal }.newest_or(5_000), Some(800));
+        assert_eq!(
+            Seal { max_timestamp: MaxTimestamp::from_stored(800), ..seal }.newest_or(5_000),
+            Some(800)
+        );
         let seal = Seal { newest_ms: Some(4_000), ..seal };
         assert_eq!(Seal::decode(&seal.encode()), Some(seal));
         assert_eq!(seal.newest_or(5_000), Some(4_000));

@@ -80,8 +80,9 @@ pub(super) struct Rewriter<'a, D: Disk> {
     position: u64,
     write_back: PacedWriteBack,
     seal: Seal,
-    /// The latest possible time at which the current batches were appended.
-    appended_ms: i64,
+    /// The latest possible time at which the current batches were appended. `None` before the
+    /// first source, and for a source without batches.
+    appended_ms: Option<i64>,
     has_changed: bool,
 }
 
@@ -121,7 +122,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
             position: seal.end_position,
             write_back: PacedWriteBack::beginning_at(seal.end_position),
             seal,
-            appended_ms: i64::MIN,
+            appended_ms: None,
             has_changed: sources.len() > 1 || first.dirty_from != dirty_from,
         })
     }
@@ -171,7 +172,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
     ) -> Result<(), CompactionError> {
         for source in sources {
             self.aborted = AbortedBatches::load(reader, source)?;
-            self.appended_ms = source.newest_ms().unwrap_or(i64::MIN);
+            self.appended_ms = source.newest_ms();
             let context = self.context;
             each_batch(context, source, pacing, |file, scanned| self.take(&load(file, scanned)?))?;
             // Compaction must not displace pages that other readers use.
@@ -316,9 +317,9 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         // The timestamp of an empty batch belongs to a removed record, so searches by timestamp
         // must not find it.
         if header.record_count > 0 {
-            seal.max_timestamp = seal.max_timestamp.max(header.max_timestamp.0);
+            seal.max_timestamp.include(header.max_timestamp.0);
         }
-        let written_ms = written_ms(&header, self.appended_ms);
+        let written_ms = written_ms(&header, self.appended_ms.unwrap_or(header.max_timestamp.0));
         seal.newest_ms = seal.newest_ms.max(Some(written_ms));
         seal.first_append_ms.get_or_insert(written_ms);
         self.buffer.extend_from_slice(batch);

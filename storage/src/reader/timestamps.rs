@@ -9,6 +9,7 @@ use varve_protocol::vocabulary::{Offset, TimestampMs};
 
 use super::{LogReader, ReadError, TimestampOffset};
 use crate::file::{Disk, DiskFile};
+use crate::max_timestamp::MaxTimestamp;
 use crate::scan::HeaderScan;
 use crate::segment::Segment;
 
@@ -46,7 +47,9 @@ impl<D: Disk> LogReader<D> {
             if segment.base_offset >= upper {
                 break;
             }
-            if segment.max_timestamp() < timestamp.0 || segment.next_offset() <= log_start.0 {
+            if segment.max_timestamp().is_before(timestamp.0)
+                || segment.next_offset() <= log_start.0
+            {
                 continue;
             }
             let found = self.timestamp_in(segment, timestamp, log_start, upper)?;
@@ -126,11 +129,11 @@ impl<D: Disk> LogReader<D> {
             }
             let is_intact = segment.base_offset >= log_start.0 && segment.next_offset() <= upper.0;
             let of_segment = if is_intact {
-                Some(segment.max_timestamp())
+                segment.max_timestamp().get()
             } else {
                 self.max_timestamp_in(segment, log_start, upper)?
             };
-            max = max.max(of_segment.filter(|timestamp| *timestamp != i64::MIN));
+            max = max.max(of_segment);
         }
         match max {
             None => Ok(None),
@@ -149,15 +152,15 @@ impl<D: Disk> LogReader<D> {
         let file = segment.file().map_err(|error| explain(error.into()))?;
         let first = u64::from(crate::segment_header::HEADER_PAGE_BYTES);
         let mut scan = HeaderScan::new(&*file, first, segment.end().0);
-        let mut max = None;
+        let mut max = MaxTimestamp::NONE;
         while let Some(batch) = scan.next_batch().map_err(explain)? {
             let header = &batch.header;
             let is_inside = header.next_offset() <= upper && header.last_offset() >= log_start;
             if is_inside && header.record_count > 0 {
-                max = max.max(Some(header.max_timestamp.0));
+                max.include(header.max_timestamp.0);
             }
         }
-        Ok(max)
+        Ok(max.get())
     }
 }
 

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::{IndexState, NO_BATCH, Segment};
+use super::{IndexState, Segment};
 use crate::file::Disk;
 use crate::index::{HeaderMark, IndexEntry, REBUILD_INTERVAL_BYTES, SegmentIndex};
 use crate::scan::{HeaderScan, ScanError, ScannedBatch, headers_crc_append};
@@ -200,14 +200,16 @@ impl<D: Disk> Segment<D> {
     ) -> Result<Seal, ScanError> {
         let marks = self.marks(0, position)?;
         let end = marks.last().map_or(position, |mark| mark.position);
-        let appended_ms = self.newest_ms().unwrap_or(NO_BATCH);
+        let newest_ms = self.newest_ms();
         let mut seal = Seal::empty(self.base_offset);
         let (mut asked, mut proven) = (seal, seal);
         let mut scan = HeaderScan::new(file, seal.end_position, end);
         for mark in &marks {
             while seal.end_position < mark.position {
                 match scan.next_batch() {
-                    Ok(Some(batch)) => seal.extend(&batch, appended_ms),
+                    Ok(Some(batch)) => {
+                        seal.extend(&batch, newest_ms.unwrap_or(batch.header.max_timestamp.0));
+                    }
                     Ok(None) | Err(ScanError::Corrupt { .. }) => return Ok(proven),
                     Err(error) => return Err(error),
                 }

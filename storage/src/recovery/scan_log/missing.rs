@@ -6,6 +6,7 @@ use super::{FIRST, RecoveredLog, Recovery};
 use crate::checkpoint::{LogRecord, RecordedProducers};
 use crate::file::Disk;
 use crate::log::LogParts;
+use crate::max_timestamp::MaxTimestamp;
 use crate::recovery::evidence::LogEvidence;
 use crate::reserve::with_reserve;
 use crate::segment_header::SegmentHeader;
@@ -95,7 +96,7 @@ impl<D: Disk> Recovery<'_, D> {
             durable_end: header.base_offset,
             high_watermark: None,
             headers_crc: 0,
-            max_timestamp: i64::MIN,
+            max_timestamp: MaxTimestamp::NONE,
             first_append_ms: None,
             newest_ms: None,
             epochs: Vec::new(),
