@@ -37,7 +37,7 @@ use crate::shard_context::ShardContext;
 use crate::spawn::in_parallel;
 
 pub(crate) use evidence::LogEvidence;
-pub(crate) use generations::{SegmentIdentity, is_void, void_from};
+pub(crate) use generations::{SegmentIdentity, VoidRange, is_void, void_range};
 use scan_log::{RecoverError, RecoveredLog, recover_log};
 pub(crate) use scan_log::{payload_below, payload_end};
 

@@ -13,7 +13,7 @@ use crate::layout::{STATE_FILE, parse_offset_name, segment_name, snapshot_name};
 use crate::partition_state::PartitionState;
 use crate::producer_state::ProducerStates;
 use crate::recovery::{
-    LogEvidence, SegmentIdentity, is_void, payload_below, payload_end, void_from,
+    LogEvidence, SegmentIdentity, VoidRange, is_void, payload_below, payload_end, void_range,
 };
 use crate::scan::{CheckedScan, headers_crc_append};
 use crate::segment_header::{HEADER_PAGE_BYTES, Seal, SegmentHeader};
@@ -36,13 +36,13 @@ struct SegmentFile {
 
 /// The part of a log that is known to be durable, independent of its segment files.
 struct DurableBounds {
-    /// Records before this offset are not served.
-    log_start: i64,
-    /// Everything below this offset is known to be durable.
-    durable_end: i64,
+    /// Records before this offset are not served. `None` if no file has recorded it.
+    log_start: Option<i64>,
+    /// Everything below this offset is known to be durable. `None` if nothing is.
+    durable_end: Option<i64>,
     /// Segments that start before this offset need no replay. They are completely synced, or were
-    /// rewritten or deleted since.
-    replay_from: i64,
+    /// rewritten or deleted since. `None` if all segments need it.
+    replay_from: Option<i64>,
     /// The active segment of the checkpoint, if it had batches. The journal does not create it
     /// again.
     written_base: Option<i64>,
@@ -51,7 +51,8 @@ struct DurableBounds {
 impl DurableBounds {
     /// The remedy if these offsets have no valid batches.
     fn remedy(&self, offsets: Range<i64>) -> Remedy {
-        let is_known = offsets.start < self.durable_end && offsets.end > self.log_start;
+        let is_known = self.durable_end.is_some_and(|end| offsets.start < end)
+            && self.log_start.is_none_or(|start| offsets.end > start);
         if is_known { Remedy::RestoreLog } else { Remedy::NextStart }
     }
 }
@@ -131,7 +132,7 @@ impl CheckReport {
     ) -> io::Result<()> {
         for entry in &evidence.entries {
             let target = &entry.target;
-            let (len, _) = payload_below(&entry.payload, void_from(identities, target.generation));
+            let (len, _) = payload_below(&entry.payload, void_range(identities, target.generation));
             if len == 0 {
                 continue;
             }
@@ -139,7 +140,7 @@ impl CheckReport {
             let found = live.iter().position(|l| l.identity.base_offset == base_offset);
             let number = match found {
                 Some(number) => number,
-                None if base_offset < known.replay_from => continue,
+                None if known.replay_from.is_some_and(|from| base_offset < from) => continue,
                 None if known.written_base == Some(base_offset)
                     && headerless.iter().all(|(base, _)| *base != base_offset) =>
                 {
@@ -189,14 +190,15 @@ impl CheckReport {
         known: &DurableBounds,
         on_segment: &mut dyn FnMut(&Self),
     ) -> io::Result<()> {
+        let log_start = known.log_start.filter(|start| *start >= 0);
         let Some(first) = live.first() else {
-            if known.durable_end > known.log_start.max(0) {
+            if known.durable_end.is_some_and(|end| end > log_start.unwrap_or(0)) {
                 self.note(dir, None, Remedy::RestoreLog, "the segments are missing");
             }
             return Ok(());
         };
-        let start = if known.log_start >= 0 { known.log_start } else { i64::MAX };
-        let start = start.min(first.identity.base_offset);
+        let first_base = first.identity.base_offset;
+        let start = log_start.map_or(first_base, |start| start.min(first_base));
         let mut walk = Walk { next_offset: start, epoch: LeaderEpoch(-1) };
         for (number, segment) in live.iter().enumerate() {
             let base_offset = segment.identity.base_offset;
@@ -361,29 +363,32 @@ fn known(
     identities: &[SegmentIdentity],
     live: &[SegmentFile],
 ) -> DurableBounds {
-    let void = |generation| void_from(identities, generation);
+    let void = |generation| void_range(identities, generation);
     let record = evidence.record.iter().map(|record| (record.durable_end, record.generation));
     let marks = evidence.marks.iter().map(|mark| (mark.end_offset, mark.generation));
     let entries = evidence.entries.iter();
-    let entries = entries.map(|entry| (payload_end(&entry.payload), entry.target.generation));
-    let ends =
-        record.chain(marks).chain(entries).map(|(end, generation)| end.min(void(generation)));
+    let entries =
+        entries.filter_map(|entry| Some((payload_end(&entry.payload)?, entry.target.generation)));
+    let ends = record
+        .chain(marks)
+        .chain(entries)
+        .filter_map(|(end, generation)| void(generation).clamp_end(end));
     // A truncation makes the remaining records durable.
     let cuts =
         live.windows(2).filter(|pair| pair[1].identity.generation > pair[0].identity.generation);
     let cuts = cuts.map(|pair| pair[1].identity.base_offset);
-    let durable_end = ends.chain(cuts).max().unwrap_or(i64::MIN);
+    let durable_end = ends.chain(cuts).max();
     // Data that a reset has made void does not contain the log start.
-    let counts = |generation| void(generation) != i64::MIN;
+    let counts = |generation| void(generation) != VoidRange::All;
     let of_state = state.filter(|state| counts(state.generation)).map(|state| state.log_start);
     let of_record = evidence.record.as_ref().filter(|record| counts(record.generation));
     let starts = [of_state, of_record.map(|record| record.log_start)];
-    let log_start = starts.into_iter().flatten().max().unwrap_or(i64::MIN);
+    let log_start = starts.into_iter().flatten().max();
     // A checkpoint record from before a truncation or reset does not show what is synced.
     let record = evidence.record.as_ref().filter(|record| {
-        record.end_offset.is_some_and(|end_offset| void(record.generation) > end_offset)
+        record.end_offset.is_some_and(|end_offset| !void(record.generation).contains(end_offset))
     });
-    let replay_from = record.map_or(i64::MIN, |record| record.active_base);
+    let replay_from = record.map(|record| record.active_base);
     let written = record.filter(|record| record.position > FIRST);
     let written_base = written.map(|record| record.active_base);
     DurableBounds { log_start, durable_end, replay_from, written_base }

@@ -21,13 +21,14 @@ pub(crate) fn producers_at<D: Disk>(
     end_offset: i64,
     now_ms: i64,
 ) -> Result<ProducerStates, ScanError> {
-    let void_from = |generation: u32| {
-        let later = segments.iter().filter(|segment| segment.generation > generation);
-        later.map(|segment| segment.base_offset).min().unwrap_or(i64::MAX)
+    let is_valid = |generation: u32, offset: i64| {
+        let mut later = segments.iter().filter(|segment| segment.generation > generation);
+        later.all(|segment| offset <= segment.base_offset)
     };
-    let (mut producers, from) = newest_snapshot(disk, dir, end_offset, void_from);
+    let (mut producers, from) = newest_snapshot(disk, dir, end_offset, is_valid);
+    let is_after_snapshot = |end_offset| from.is_none_or(|from| end_offset > from);
     for segment in segments {
-        if segment.next_offset() <= from || segment.base_offset >= end_offset {
+        if !is_after_snapshot(segment.next_offset()) || segment.base_offset >= end_offset {
             continue;
         }
         let file = segment.file()?;
@@ -37,7 +38,7 @@ pub(crate) fn producers_at<D: Disk>(
             if batch.header.next_offset().0 > end_offset {
                 break;
             }
-            if batch.header.next_offset().0 > from {
+            if is_after_snapshot(batch.header.next_offset().0) {
                 producers.apply_stored((&*file, segment.base_offset), &batch, now_ms)?;
             }
         }
@@ -46,14 +47,14 @@ pub(crate) fn producers_at<D: Disk>(
 }
 
 /// The newest valid snapshot at or before an offset, and the snapshot's offset. If there is none,
-/// returns no producers and `i64::MIN`. `void_from` returns the first offset from which a
-/// generation's data is obsolete.
+/// returns no producers and no offset. `is_valid` receives the generation and the offset of a
+/// snapshot, and returns false if a truncation has made it obsolete.
 pub(crate) fn newest_snapshot<D: Disk>(
     disk: &D,
     dir: &str,
     end_offset: i64,
-    void_from: impl Fn(u32) -> i64,
-) -> (ProducerStates, i64) {
+    is_valid: impl Fn(u32, i64) -> bool,
+) -> (ProducerStates, Option<i64>) {
     const SNAPSHOT_BYTES_MAX: u64 = 256 << 20;
     let entries = disk.list(dir).unwrap_or_default();
     let mut offsets: Vec<i64> =
@@ -66,10 +67,10 @@ pub(crate) fn newest_snapshot<D: Disk>(
             .ok()
             .and_then(|file| ProducerStates::decode_snapshot(&file, offset).ok());
         if let Some((producers, generation)) = decoded
-            && offset <= void_from(generation)
+            && is_valid(generation, offset)
         {
-            return (producers, offset);
+            return (producers, Some(offset));
         }
     }
-    (ProducerStates::default(), i64::MIN)
+    (ProducerStates::default(), None)
 }

@@ -16,16 +16,54 @@ pub(crate) struct SegmentIdentity {
     pub(crate) resets: bool,
 }
 
-/// The first offset from which a generation's data is void. `i64::MAX` if none is.
-pub(crate) fn void_from(segments: &[SegmentIdentity], generation: u32) -> i64 {
+/// The part of a generation's data that is void. The variants are ordered from most to least.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum VoidRange {
+    /// A later generation has reset the log.
+    All,
+    /// A later generation has truncated the log at this offset.
+    From(i64),
+    /// There is no later generation.
+    Empty,
+}
+
+impl VoidRange {
+    /// Whether the record at `offset` is void.
+    pub(crate) fn contains(self, offset: i64) -> bool {
+        match self {
+            Self::All => true,
+            Self::From(first) => offset >= first,
+            Self::Empty => false,
+        }
+    }
+
+    /// Lowers an end offset to the end of the data that is not void. `None` after a reset.
+    pub(crate) fn clamp_end(self, end_offset: i64) -> Option<i64> {
+        match self {
+            Self::All => None,
+            Self::From(first) => Some(end_offset.min(first)),
+            Self::Empty => Some(end_offset),
+        }
+    }
+
+    /// Whether all data below `end_offset` is still valid.
+    pub(crate) fn keeps_all_below(self, end_offset: i64) -> bool {
+        self.clamp_end(end_offset) == Some(end_offset)
+    }
+}
+
+/// The part of a generation's data that later generations make void.
+pub(crate) fn void_range(segments: &[SegmentIdentity], generation: u32) -> VoidRange {
     let newer = segments.iter().filter(|segment| segment.generation > generation);
-    let void = newer.map(|segment| if segment.resets { i64::MIN } else { segment.base_offset });
-    void.min().unwrap_or(i64::MAX)
+    let void = newer.map(|segment| {
+        if segment.resets { VoidRange::All } else { VoidRange::From(segment.base_offset) }
+    });
+    void.min().unwrap_or(VoidRange::Empty)
 }
 
 /// Whether a segment file is void and can be removed.
 pub(crate) fn is_void(segments: &[SegmentIdentity], segment: &SegmentIdentity) -> bool {
-    segment.base_offset >= void_from(segments, segment.generation)
+    void_range(segments, segment.generation).contains(segment.base_offset)
         || segments.iter().any(|other| {
             other.rewrite > 0
                 && other.generation == segment.generation
@@ -63,14 +101,15 @@ mod tests {
         check(&[segment(0, 1), segment(500, 2), segment(1000, 1)], &[0, 500]);
         check(&[segment(0, 1), segment(400, 3), segment(500, 2), segment(1000, 1)], &[0, 400]);
         check(&[segment(0, 1), segment(500, 2), segment(1000, 2)], &[0, 500, 1000]);
-        assert_eq!(void_from(&[segment(0, 1), segment(500, 2)], 1), 500);
-        assert_eq!(void_from(&[segment(0, 1), segment(500, 2)], 2), i64::MAX);
+        assert_eq!(void_range(&[segment(0, 1), segment(500, 2)], 1), VoidRange::From(500));
+        assert_eq!(void_range(&[segment(0, 1), segment(500, 2)], 2), VoidRange::Empty);
     }
 
     #[test]
     fn a_reset_voids_everything_older() {
         let reset = SegmentIdentity { resets: true, ..segment(300, 2) };
         check(&[segment(0, 1), segment(100, 1), reset, segment(900, 1)], &[300]);
+        assert_eq!(void_range(&[segment(100, 3), reset], 1), VoidRange::All);
     }
 
     #[test]

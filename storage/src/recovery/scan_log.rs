@@ -75,10 +75,11 @@ struct Recovery<'a, D: Disk> {
     identities: Vec<SegmentIdentity>,
     state: Option<PartitionState>,
     record: Option<LogRecord>,
-    /// Everything below was known to be durable.
-    durable_end: i64,
-    /// Everything below that the journal does not write again is in synced segments.
-    synced_end: i64,
+    /// Everything below was known to be durable. `None` if nothing was.
+    durable_end: Option<i64>,
+    /// Everything below that the journal does not write again is in synced segments. `None` if
+    /// the log has no durable mark.
+    synced_end: Option<i64>,
     corruption: Option<(i64, String)>,
     scanned_bytes: u64,
     replayed_bytes: u64,
@@ -111,8 +112,8 @@ pub(super) fn recover_log<D: Disk>(
         identities: Vec::new(),
         state: None,
         record: None,
-        durable_end: i64::MIN,
-        synced_end: i64::MIN,
+        durable_end: None,
+        synced_end: None,
         corruption: None,
         scanned_bytes: 0,
         replayed_bytes: 0,
@@ -207,9 +208,25 @@ impl<D: Disk> Recovery<'_, D> {
         }
     }
 
-    fn known_start(&self) -> i64 {
-        let state = self.state.as_ref().map_or(i64::MIN, |state| state.log_start);
-        self.record.as_ref().map_or(i64::MIN, |record| record.log_start).max(state)
+    /// The log start that the state file or the checkpoint has recorded, whichever is higher.
+    fn known_start(&self) -> Option<i64> {
+        let state = self.state.as_ref().map(|state| state.log_start);
+        self.record.as_ref().map(|record| record.log_start).max(state)
+    }
+
+    /// The lowest offset at which the log can start.
+    fn lowest_start(&self) -> i64 {
+        self.known_start().map_or(0, |known| known.max(0))
+    }
+
+    /// Whether the record at `offset` was known to be durable.
+    fn was_durable(&self, offset: i64) -> bool {
+        self.durable_end.is_some_and(|end| offset < end)
+    }
+
+    /// The durable end, or `offset` if that is higher.
+    fn durable_end_at_least(&self, offset: i64) -> i64 {
+        self.durable_end.map_or(offset, |end| end.max(offset))
     }
 
     /// Whether segments are missing between the log's start and the first remaining one, whose
@@ -217,19 +234,18 @@ impl<D: Disk> Recovery<'_, D> {
     fn lacks_first_segment(&self) -> bool {
         self.live.first().is_some_and(|first| {
             let begins = first.identity.resets && !first.is_rolled;
-            !begins && first.identity.base_offset > self.known_start().max(0)
+            !begins && first.identity.base_offset > self.lowest_start()
         })
     }
 
     /// The start of the log. Missing first segments do not change it, because all replicas adopt
     /// the leader's start.
     fn log_start(&self) -> i64 {
-        let known = self.known_start();
         if self.lacks_first_segment() {
-            known.max(0)
-        } else {
-            known.max(self.live[0].identity.base_offset)
+            return self.lowest_start();
         }
+        let first_base = self.live[0].identity.base_offset;
+        self.known_start().map_or(first_base, |known| known.max(first_base))
     }
 
     fn known_high_watermark(&self) -> Option<i64> {

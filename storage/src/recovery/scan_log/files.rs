@@ -9,7 +9,7 @@ use crate::journal::ReplayEntry;
 use crate::layout::parse_offset_name;
 use crate::partition_state::PartitionState;
 use crate::recovery::LogEvidence;
-use crate::recovery::generations::{SegmentIdentity, is_void, void_from};
+use crate::recovery::generations::{SegmentIdentity, VoidRange, is_void, void_range};
 use crate::segment_header::{HEADER_PAGE_BYTES, Seal, SegmentHeader};
 
 use super::replay::payload_end;
@@ -38,7 +38,7 @@ impl<D: Disk> Recovery<'_, D> {
             Ok(state) => self.state = state,
             Err(error) => {
                 let reason = format!("{}/partition.state: {error}", self.dir);
-                self.note_corruption(i64::MIN, reason);
+                self.note_corruption(0, reason);
             }
         }
         Ok(())
@@ -101,34 +101,36 @@ impl<D: Disk> Recovery<'_, D> {
     /// Drops what a truncation or reset after the checkpoint has invalidated, and finds the durable
     /// end.
     pub(super) fn resolve_evidence(&mut self, evidence: &LogEvidence) {
-        let void = |generation| void_from(&self.identities, generation);
-        let mut durable_end = i64::MIN;
+        let void = |generation| void_range(&self.identities, generation);
+        let mut durable_end = None;
         if let Some(state) = &mut self.state {
             let void = void(state.generation);
-            state.epochs.retain(|start| start.start_offset.0 < void);
-            if void == i64::MIN {
+            state.epochs.retain(|start| !void.contains(start.start_offset.0));
+            if void == VoidRange::All {
                 self.state = None;
             }
         }
         if let Some(record) = &evidence.record {
             let void = void(record.generation);
-            durable_end = durable_end.max(record.durable_end.min(void));
+            durable_end = void.clamp_end(record.durable_end);
             let mut record = record.clone();
-            record.epochs.retain(|start| start.start_offset.0 < void);
-            if void != i64::MIN {
+            record.epochs.retain(|start| !void.contains(start.start_offset.0));
+            if void != VoidRange::All {
                 // After a truncation, the record's end is only valid if it is below the new end.
-                record.end_offset = record.end_offset.filter(|end_offset| void > *end_offset);
+                record.end_offset =
+                    record.end_offset.filter(|end_offset| !void.contains(*end_offset));
                 self.record = Some(record);
             }
         }
         // A mark is written once the segments themselves were synced.
         let marks = evidence.marks.iter();
-        let marked = marks.map(|mark| mark.end_offset.min(void(mark.generation))).max();
-        let synced_end = marked.unwrap_or(i64::MIN);
+        let synced_end =
+            marks.filter_map(|mark| void(mark.generation).clamp_end(mark.end_offset)).max();
         durable_end = durable_end.max(synced_end);
         for entry in &evidence.entries {
             let void = void(entry.target.generation);
-            durable_end = durable_end.max(payload_end(&entry.payload).min(void));
+            let end_offset = payload_end(&entry.payload).and_then(|end| void.clamp_end(end));
+            durable_end = durable_end.max(end_offset);
         }
         self.durable_end = durable_end;
         self.synced_end = synced_end;
@@ -148,7 +150,7 @@ impl<D: Disk> Recovery<'_, D> {
         for pair in self.live.windows(2) {
             // A truncation makes the remaining records durable.
             if pair[1].identity.generation > pair[0].identity.generation {
-                self.durable_end = self.durable_end.max(pair[1].identity.base_offset);
+                self.durable_end = self.durable_end.max(Some(pair[1].identity.base_offset));
             }
         }
         Ok(())

@@ -37,10 +37,11 @@ impl<D: Disk> Recovery<'_, D> {
     /// Removes snapshots past the log's end, and those from before a reset.
     pub(super) fn drop_void_snapshots(&mut self, log_end: i64) -> io::Result<()> {
         let first = &self.live[0].identity;
-        let least = if first.resets { first.base_offset } else { i64::MIN };
+        let reset_at = first.resets.then_some(first.base_offset);
+        let is_before_reset = |offset| reset_at.is_some_and(|reset_at| offset < reset_at);
         for entry in self.disk().list(&self.dir)? {
             let offset = parse_offset_name(&entry.name, "snapshot");
-            if offset.is_some_and(|offset| offset > log_end || offset < least) {
+            if offset.is_some_and(|offset| offset > log_end || is_before_reset(offset)) {
                 self.disk().remove(&format!("{}/{}", self.dir, entry.name))?;
                 self.names_changed = true;
             }

@@ -28,7 +28,7 @@ impl<D: Disk> Recovery<'_, D> {
     /// does not start at the later one: its start only moves with the state file, or with a segment
     /// that resets the log.
     pub(super) fn drop_without_head(&mut self) -> io::Result<()> {
-        if !self.lacks_first_segment() || self.durable_end > self.known_start().max(0) {
+        if !self.lacks_first_segment() || self.was_durable(self.lowest_start()) {
             return Ok(());
         }
         for live in self.live.drain(..).collect::<Vec<_>>() {
@@ -42,8 +42,8 @@ impl<D: Disk> Recovery<'_, D> {
     /// Creates a new first segment, because none is left. Either the log was empty, or its data is
     /// lost.
     pub(super) fn recreate(mut self) -> io::Result<RecoveredLog<D>> {
-        let log_start = self.known_start().max(0);
-        let base_offset = self.durable_end.max(log_start);
+        let log_start = self.lowest_start();
+        let base_offset = self.durable_end_at_least(log_start);
         let is_lost = base_offset > log_start;
         if is_lost {
             let reason = format!(

@@ -9,7 +9,7 @@ use super::{FIRST, LiveFile, Recovery};
 use crate::file::{Disk, DiskFile, OpenMode};
 use crate::journal::ReplayEntry;
 use crate::layout::segment_name;
-use crate::recovery::generations::{SegmentIdentity, void_from};
+use crate::recovery::generations::{SegmentIdentity, VoidRange, void_range};
 use crate::reserve::with_reserve;
 use crate::segment::create_segment_file;
 use crate::segment_header::SegmentHeader;
@@ -17,7 +17,7 @@ use crate::segment_header::SegmentHeader;
 impl<D: Disk> Recovery<'_, D> {
     pub(super) fn replay(&mut self, entries: &[ReplayEntry]) -> io::Result<()> {
         for entry in entries {
-            let void = void_from(&self.identities, entry.target.generation);
+            let void = void_range(&self.identities, entry.target.generation);
             let (len, _) = payload_below(&entry.payload, void);
             if len == 0 {
                 continue;
@@ -119,22 +119,22 @@ impl<D: Disk> Recovery<'_, D> {
     }
 }
 
-/// The size of the complete batches in an entry that are below an offset, and the offset after
-/// them.
-pub(crate) fn payload_below(payload: &[u8], void: i64) -> (usize, i64) {
+/// The size of the complete batches in an entry that are not void, and the offset after them.
+/// The offset is `None` if there is no such batch.
+pub(crate) fn payload_below(payload: &[u8], void: VoidRange) -> (usize, Option<i64>) {
     let mut len = 0;
-    let mut end_offset = i64::MIN;
+    let mut end_offset = None;
     while let Ok(header) = BatchHeader::parse(&payload[len..]) {
-        if header.size() > payload.len() - len || header.next_offset().0 > void {
+        if header.size() > payload.len() - len || !void.keeps_all_below(header.next_offset().0) {
             break;
         }
         len += header.size();
-        end_offset = header.next_offset().0;
+        end_offset = Some(header.next_offset().0);
     }
     (len, end_offset)
 }
 
-/// The offset after the last batch of an entry.
-pub(crate) fn payload_end(payload: &[u8]) -> i64 {
-    payload_below(payload, i64::MAX).1
+/// The offset after the last batch of an entry. `None` if it has no complete batch.
+pub(crate) fn payload_end(payload: &[u8]) -> Option<i64> {
+    payload_below(payload, VoidRange::Empty).1
 }

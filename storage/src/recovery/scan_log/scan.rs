@@ -53,7 +53,7 @@ impl<D: Disk> Recovery<'_, D> {
         self.end_log(number, scanned.seal)?;
         scanned.log_end = scanned.seal.next_offset;
         if self.corruption.is_some() {
-            scanned.log_end = scanned.log_end.max(self.durable_end);
+            scanned.log_end = self.durable_end_at_least(scanned.log_end);
         }
         scanned.epochs.truncate_from_end(Offset(scanned.log_end.saturating_add(1)));
         Ok(scanned)
@@ -94,7 +94,8 @@ impl<D: Disk> Recovery<'_, D> {
             seal.extend(&batch, appended_ms);
         }
         self.scanned_bytes += scanned_bytes;
-        self.live[number].needs_sync |= scanned_bytes > 0 && seal.next_offset > self.synced_end;
+        let is_unsynced = self.synced_end.is_none_or(|end| seal.next_offset > end);
+        self.live[number].needs_sync |= scanned_bytes > 0 && is_unsynced;
         Ok(())
     }
 
@@ -113,7 +114,7 @@ impl<D: Disk> Recovery<'_, D> {
     /// everything else behind the end is a torn tail.
     fn end_log(&mut self, number: usize, seal: Seal) -> io::Result<()> {
         let offset = seal.next_offset;
-        if offset >= self.durable_end {
+        if !self.was_durable(offset) {
             return self.cut(number, &seal);
         }
         let live = &mut self.live[number];

@@ -9,7 +9,7 @@ use crate::file::Disk;
 use crate::layout::segment_name;
 use crate::log::newest_snapshot;
 use crate::producer_state::ProducerStates;
-use crate::recovery::generations::void_from;
+use crate::recovery::generations::void_range;
 use crate::scan::{HeaderScan, ScanError};
 use crate::segment_header::Seal;
 
@@ -70,7 +70,8 @@ impl<D: Disk> Recovery<'_, D> {
             return ScanStart { number, seal: Seal { newest_ms, ..seal } };
         }
         let next = bases().position(|base_offset| base_offset >= seal.next_offset);
-        let is_dropped = next == Some(0) && self.known_start() >= seal.next_offset;
+        let is_dropped =
+            next == Some(0) && self.known_start().is_some_and(|start| start >= seal.next_offset);
         if !is_dropped {
             let reason = format!("{}/{} is missing", self.dir, segment_name(active_base));
             self.note_corruption(active_base, reason);
@@ -80,11 +81,10 @@ impl<D: Disk> Recovery<'_, D> {
 
     /// After a truncation, everything from the cut on is unknown.
     fn start_after_truncation(&self) -> ScanStart {
-        let void = self
-            .record
-            .as_ref()
-            .map_or(i64::MIN, |record| void_from(&self.identities, record.generation));
-        let number = self.live.iter().position(|live| live.identity.base_offset >= void);
+        let number = self.record.as_ref().and_then(|record| {
+            let void = void_range(&self.identities, record.generation);
+            self.live.iter().position(|live| void.contains(live.identity.base_offset))
+        });
         self.start_of(number.unwrap_or(0))
     }
 
@@ -104,8 +104,7 @@ impl<D: Disk> Recovery<'_, D> {
         let live = &self.live[number];
         if seal.next_offset < limit && self.live[number].identity.rewrite == 0 {
             let reason = format!("{} ends at offset {}", live.path, seal.next_offset);
-            let known_start = self.known_start();
-            if limit > known_start {
+            if self.known_start().is_none_or(|start| limit > start) {
                 self.note_corruption(seal.next_offset, reason);
             }
         }
@@ -119,13 +118,15 @@ impl<D: Disk> Recovery<'_, D> {
         if let Some(LogRecord { producers: RecordedProducers::Inline(producers), .. }) = record {
             return Ok(producers.clone());
         }
-        let void = |generation| void_from(&self.identities, generation);
+        let is_valid =
+            |generation, offset| void_range(&self.identities, generation).keeps_all_below(offset);
         let (mut producers, from) =
-            newest_snapshot(self.disk(), &self.dir, start.seal.next_offset, void);
+            newest_snapshot(self.disk(), &self.dir, start.seal.next_offset, is_valid);
+        let is_after_snapshot = |end_offset| from.is_none_or(|from| end_offset > from);
         for number in 0..=start.number {
             let end = match self.live[number].seal {
                 _ if number == start.number => start.seal.end_position,
-                Some(seal) if seal.next_offset > from => seal.end_position,
+                Some(seal) if is_after_snapshot(seal.next_offset) => seal.end_position,
                 _ => continue,
             };
             let file = self.open(number)?;
@@ -133,7 +134,7 @@ impl<D: Disk> Recovery<'_, D> {
             let mut scan = HeaderScan::new(&*file, FIRST, end);
             loop {
                 let applied = match scan.next_batch() {
-                    Ok(Some(batch)) if batch.header.next_offset().0 > from => {
+                    Ok(Some(batch)) if is_after_snapshot(batch.header.next_offset().0) => {
                         producers.apply_stored(log_file, &batch, self.now_ms)
                     }
                     Ok(Some(_)) => Ok(()),
@@ -190,7 +191,7 @@ impl<D: Disk> Recovery<'_, D> {
             active_base: live.identity.base_offset,
             position: start.seal.end_position,
             end_offset: Some(start.seal.next_offset),
-            durable_end: self.durable_end.max(start.seal.next_offset),
+            durable_end: self.durable_end_at_least(start.seal.next_offset),
             high_watermark: self.known_high_watermark(),
             headers_crc: start.seal.headers_crc,
             max_timestamp: start.seal.max_timestamp,

@@ -98,8 +98,8 @@ fn merge_snapshots<D: Disk>(
     if within.is_empty() {
         return Ok(());
     }
-    let (mut producers, found) = newest_snapshot(disk, dir, end_offset, |_| i64::MAX);
-    if found != end_offset {
+    let (mut producers, found) = newest_snapshot(disk, dir, end_offset, |_, _| true);
+    if found != Some(end_offset) {
         return Ok(());
     }
     producers.set_aborted(base_offset, aborted);
