@@ -166,7 +166,7 @@ impl<D: Disk> CompactionJob<D> {
                 segment_bytes: u64::from(config.segment_bytes_max()),
                 log_start: log.log_start().0,
                 last_of_producers: log.last_offsets_of_producers(),
-                mapped_end: i64::MAX,
+                mapped_end: None,
                 decompress: DecompressLimits {
                     output_max: memory.batch_bytes_max(),
                     ..DecompressLimits::STORED
@@ -208,7 +208,7 @@ impl<D: Disk> CompactionJob<D> {
                 Stage::Mapping { next } => {
                     let number = *next;
                     *next += 1;
-                    let is_full = self.rules.mapped_end != i64::MAX;
+                    let is_full = self.rules.mapped_end.is_some();
                     if number < self.segments.len() && !is_full {
                         self.map_keys(number, pacing)?;
                         done_bytes += self.segments[number].size_bytes();
@@ -243,7 +243,7 @@ impl<D: Disk> CompactionJob<D> {
             if attributes.is_control() && read_marker(file, scanned)?.is_some() {
                 rules.markers.get_mut().add(header);
             }
-            let is_known = header.next_offset().0 <= from || rules.mapped_end != i64::MAX;
+            let is_known = header.next_offset().0 <= from || rules.mapped_end.is_some();
             if is_known || attributes.is_control() || aborted.contains(header) {
                 return Ok(());
             }
@@ -254,7 +254,7 @@ impl<D: Disk> CompactionJob<D> {
                 let offset = batch.offset_of(&record).0;
                 let Some(key) = record.key.filter(|_| offset >= from) else { continue };
                 if !keys.note(&key, offset) {
-                    rules.mapped_end = offset;
+                    rules.mapped_end = Some(offset);
                     return Ok(());
                 }
             }
@@ -270,7 +270,7 @@ impl<D: Disk> CompactionJob<D> {
             bytes += segment.size_bytes();
             // A partly compacted segment must be rewritten alone, because its header describes only
             // one segment.
-            let is_partial = segment.next_offset() > self.rules.mapped_end;
+            let is_partial = self.rules.mapped_end.is_some_and(|end| segment.next_offset() > end);
             let joins = groups.last().is_some_and(|group| {
                 let first = &self.segments[group.start];
                 !is_partial
@@ -309,7 +309,7 @@ impl<D: Disk> CompactedLog<D> {
         elapsed_ms: i64,
     ) -> io::Result<InstallStep<D>> {
         if self.failure.take().is_some() {
-            log.compaction_not_before = elapsed_ms.saturating_add(RETRY_MS);
+            log.compaction_not_before = Some(elapsed_ms.saturating_add(RETRY_MS));
         }
         let Some(rewritten) = self.rewritten.pop_front() else { return Ok(InstallStep::Done) };
         let segments = log.segments();

@@ -166,10 +166,10 @@ pub struct Log<D: Disk> {
     /// The generation and the active segment's base in the last durable checkpoint.
     pub(crate) checkpointed: Option<(u32, i64)>,
     /// After a failed compaction, the next attempt starts no earlier than this, on the shard's
-    /// clock.
-    pub(crate) compaction_not_before: i64,
-    /// The next retention check, on the shard's clock.
-    pub(crate) retention_not_before: i64,
+    /// clock. `None` if none has failed.
+    pub(crate) compaction_not_before: Option<i64>,
+    /// The next retention check, on the shard's clock. `None` if it is due at once.
+    pub(crate) retention_not_before: Option<i64>,
     /// Bytes appended since the last maintenance.
     pub(crate) appended_bytes: u64,
 }
@@ -201,7 +201,7 @@ impl<D: Disk> Log<D> {
     /// Changes the settings, from the next append on.
     pub fn set_config(&mut self, config: impl Into<Arc<LogConfig>>) {
         self.config = Some(config.into());
-        self.retention_not_before = i64::MIN;
+        self.retention_not_before = None;
     }
 
     /// The first offset that may be read.

@@ -31,7 +31,7 @@ use crate::slice::FileSlice;
 use ahead::read_ahead;
 use behind::release_behind;
 use checked::{CheckedRange, RangeLimits, check_range, find_corruption};
-pub(crate) use shared::LogShared;
+pub(crate) use shared::{CorruptFrom, LogShared};
 
 /// Maximum number of segments in one read. Each keeps a file open until the records are sent.
 const SLICES_MAX: usize = 64;
@@ -142,8 +142,7 @@ impl<D: Disk> LogReader<D> {
     /// The first corrupt offset, if there is one.
     #[must_use]
     pub fn corrupt_from(&self) -> Option<Offset> {
-        let corrupt_from = self.shared.corrupt_from.load(Ordering::Acquire);
-        (corrupt_from != i64::MAX).then_some(Offset(corrupt_from))
+        self.shared.corrupt_from.get().map(Offset)
     }
 
     /// Bytes of batches in all segments.
@@ -360,7 +359,7 @@ impl<D: Disk> LogReader<D> {
     }
 
     fn clip_to_corruption(&self, from: Offset, upper: i64) -> Result<i64, ReadError> {
-        let corrupt_from = self.shared.corrupt_from.load(Ordering::Acquire);
+        let Some(corrupt_from) = self.shared.corrupt_from.get() else { return Ok(upper) };
         if from.0 >= corrupt_from && from.0 < upper {
             return Err(self.corrupt(corrupt_from));
         }

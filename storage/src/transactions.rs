@@ -158,9 +158,10 @@ impl SegmentTransactions {
         // After the last marker that ends a transaction from before the end of the range, there is
         // nothing to find.
         let begun = self.earliest.partition_point(|(_, first)| *first < range.end);
-        let last = begun.checked_sub(1).map_or(i64::MIN, |last| self.earliest[last].0);
+        let last = begun.checked_sub(1).map(|last| self.earliest[last].0);
         let later = self.aborted[first..].iter().copied().take_while(move |aborted| {
-            aborted.last_offset.0 < segment.end && aborted.last_offset.0 <= last
+            aborted.last_offset.0 < segment.end
+                && last.is_some_and(|last| aborted.last_offset.0 <= last)
         });
         later.filter(move |aborted| aborted.first_offset.0 < range.end)
     }

@@ -53,9 +53,8 @@ pub(crate) struct Rules {
     pub(crate) log_start: i64,
     /// The last offset of each producer's last batch.
     pub(crate) last_of_producers: BTreeSet<i64>,
-    /// The keys of all records below this offset are in the map. `i64::MAX` if the map has all
-    /// keys.
-    pub(crate) mapped_end: i64,
+    /// The keys of all records below this offset are in the map. `None` if the map has all keys.
+    pub(crate) mapped_end: Option<i64>,
     pub(crate) decompress: DecompressLimits,
     /// The rewrite has kept records without reading their keys. Later tombstones stay, because they
     /// may delete one of these records.
@@ -98,7 +97,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         first.file()?.read_at(0, &mut page)?;
         let old = SegmentHeader::decode(&page).ok_or(CompactionError::Header)?;
         let rewrite = sources.iter().map(|source| source.rewrite).max().unwrap_or(0) + 1;
-        let dirty_from = (last.next_offset() > rules.mapped_end).then_some(rules.mapped_end);
+        let dirty_from = rules.mapped_end.filter(|end| last.next_offset() > *end);
         let header = SegmentHeader {
             rewrite,
             covers_end: dirty_from.unwrap_or(last.next_offset()),
@@ -225,7 +224,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
             has_tombstone |= record.value.is_none() && stays.last() == Some(&true);
         }
         // A tombstone gets its delete horizon only when all older records of its key are removed.
-        let is_mapped = header.next_offset().0 <= self.rules.mapped_end;
+        let is_mapped = self.rules.mapped_end.is_none_or(|end| header.next_offset().0 <= end);
         let wants_horizon = has_tombstone && !attributes.has_delete_horizon() && is_mapped;
         if !stays.contains(&false) && !wants_horizon {
             return self.put(batch.bytes());

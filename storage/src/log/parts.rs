@@ -16,7 +16,7 @@ use crate::file::Disk;
 use crate::layout::{partition_dir, segment_name};
 use crate::partition_state::StateWriter;
 use crate::producer_state::ProducerStates;
-use crate::reader::LogShared;
+use crate::reader::{CorruptFrom, LogShared};
 use crate::segment::{Segment, SegmentStart, create_segment_file};
 use crate::segment_header::{HEADER_PAGE_BYTES, SegmentHeader};
 use crate::shard_context::ShardContext;
@@ -99,7 +99,7 @@ impl<D: Disk> Log<D> {
             log_start: AtomicI64::new(parts.log_start),
             durable_end: AtomicI64::new(parts.log_end),
             log_end: AtomicI64::new(parts.log_end),
-            corrupt_from: AtomicI64::new(parts.corrupt_from.unwrap_or(i64::MAX)),
+            corrupt_from: CorruptFrom::new(parts.corrupt_from),
             segments: RwLock::new(parts.segments.into()),
             epochs: RwLock::new(parts.epochs),
         });
@@ -144,8 +144,8 @@ impl<D: Disk> Log<D> {
                 .map_or(log_start, |offset| offset.clamp(log_start, Offset(parts.log_end))),
             corrupt_record: parts.corrupt_record,
             checkpointed: parts.checkpointed,
-            compaction_not_before: i64::MIN,
-            retention_not_before: i64::MIN,
+            compaction_not_before: None,
+            retention_not_before: None,
             appended_bytes: 0,
         }
     }

@@ -46,7 +46,7 @@ impl<D: Disk> Log<D> {
         self.shared.log_start.fetch_max(offset.0, Ordering::AcqRel);
         self.shared.epochs.write().truncate_from_start(offset);
         self.is_changed = true;
-        self.retention_not_before = i64::MIN;
+        self.retention_not_before = None;
     }
 
     /// The content of the state file for a log that starts at `log_start`.

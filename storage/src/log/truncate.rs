@@ -237,13 +237,13 @@ impl<D: Disk> Log<D> {
         self.shared.log_start.store(offset.0, Ordering::Release);
         self.shared.durable_end.store(offset.0, Ordering::Release);
         self.shared.log_end.store(offset.0, Ordering::Release);
-        self.shared.corrupt_from.store(i64::MAX, Ordering::Release);
+        self.shared.corrupt_from.clear();
         self.corrupt_record = None;
         self.high_watermark = None;
         self.shared.epochs.write().clear();
         self.state_writer.truncate_epochs(LeaderEpoch(-1));
         self.producers = ProducerStates::default();
-        self.drop_pending_from(i64::MIN);
+        self.drop_pending_from(0);
         self.set_segments(Vec::new());
         self.forget(&old);
         self.discard(old, offset.0);
@@ -365,7 +365,7 @@ impl<D: Disk> Log<D> {
         let gone = segments[keep..].to_vec();
         self.shared.log_end.store(end_offset, Ordering::Release);
         self.shared.durable_end.store(end_offset, Ordering::Release);
-        self.shared.corrupt_from.store(i64::MAX, Ordering::Release);
+        self.shared.corrupt_from.clear();
         self.corrupt_record = None;
         self.set_segments(segments[..keep].to_vec());
         self.forget(&gone);

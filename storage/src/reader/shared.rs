@@ -1,12 +1,13 @@
 //! What a log shares with its readers.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::RwLock;
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use crate::epochs::EpochCache;
+use crate::fields::{decode_optional, encode_optional};
 use crate::file::Disk;
 use crate::segment::Segment;
 
@@ -21,8 +22,7 @@ pub(crate) struct LogShared<D: Disk> {
     /// Invariant: `log_start <= durable_end <= log_end`.
     pub(crate) durable_end: AtomicI64,
     pub(crate) log_end: AtomicI64,
-    /// The first corrupt offset; `i64::MAX` if there is none.
-    pub(crate) corrupt_from: AtomicI64,
+    pub(crate) corrupt_from: CorruptFrom,
     /// Guards the list of segments, by base offset; replaced as a whole.
     pub(crate) segments: RwLock<Arc<[Arc<Segment<D>>]>>,
     /// Guards the epochs.
@@ -36,5 +36,24 @@ impl<D: Disk> LogShared<D> {
 
     pub(crate) fn size_bytes(&self) -> u64 {
         self.segments().iter().map(|segment| segment.size_bytes()).sum()
+    }
+}
+
+/// The first corrupt offset of a log, if there is one.
+#[derive(Debug)]
+pub(crate) struct CorruptFrom(AtomicI64);
+
+impl CorruptFrom {
+    pub(crate) fn new(offset: Option<i64>) -> Self {
+        Self(AtomicI64::new(encode_optional(offset)))
+    }
+
+    pub(crate) fn get(&self) -> Option<i64> {
+        decode_optional(self.0.load(Ordering::Acquire))
+    }
+
+    /// Call this when a truncation has removed the corrupt records.
+    pub(crate) fn clear(&self) {
+        self.0.store(encode_optional(None), Ordering::Release);
     }
 }

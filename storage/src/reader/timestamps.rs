@@ -1,7 +1,6 @@
 //! Finds records by timestamp, with the segments' latest timestamps, the index and the batches.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use varve_protocol::records::{BatchError, DecompressLimits, RecordBatch};
@@ -40,8 +39,9 @@ impl<D: Disk> LogReader<D> {
         timestamp: TimestampMs,
         upper: Offset,
     ) -> Result<Option<TimestampOffset>, ReadError> {
-        let corrupt_from = self.shared.corrupt_from.load(Ordering::Acquire);
-        let upper = upper.0.min(self.log_end().0).min(corrupt_from);
+        let corrupt_from = self.shared.corrupt_from.get();
+        let upper = upper.0.min(self.log_end().0);
+        let upper = corrupt_from.map_or(upper, |corrupt_from| upper.min(corrupt_from));
         let log_start = self.log_start();
         for segment in self.shared.segments().iter() {
             if segment.base_offset >= upper {

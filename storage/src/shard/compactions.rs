@@ -87,7 +87,8 @@ impl<D: Disk> Compactions<D> {
         let compacted = self.compacted.iter().filter_map(|tp| logs.get(tp));
         let candidates = compacted.filter_map(|log| {
             let config = log.config().filter(|config| config.cleanup.compact)?;
-            (elapsed_ms >= log.compaction_not_before).then_some((log, config))
+            let is_due = log.compaction_not_before.is_none_or(|due_ms| elapsed_ms >= due_ms);
+            is_due.then_some((log, config))
         });
         let mut best: Option<(f64, &Log<D>, &Arc<LogConfig>)> = None;
         let mut backoff_ms = 0;

@@ -79,7 +79,7 @@ pub(super) enum Work<D: Disk> {
         emptied: Vec<String>,
     },
     ReplaceSegments(ReplaceSegmentsJob<D>),
-    Compact(CompactionJob<D>),
+    Compact(Box<CompactionJob<D>>),
     /// See [`crate::write_back`].
     WriteBack(Vec<(Arc<Segment<D>>, Range<u64>)>),
     /// Drops synced data from the page cache.

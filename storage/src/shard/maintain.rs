@@ -42,7 +42,8 @@ impl<D: Disk> LogShard<D> {
         }
         let mut work = self.maintain_logs(now.0);
         let times = (self.clock.elapsed_ms(), now.0);
-        work.extend(self.compactions.begin(&self.logs, &self.context, times).map(Work::Compact));
+        let compaction = self.compactions.begin(&self.logs, &self.context, times);
+        work.extend(compaction.map(|job| Work::Compact(Box::new(job))));
         work.extend(std::mem::take(&mut self.unretained).into_iter().map(Work::Retain));
         work.extend(self.compactions.take_replacement().map(Work::ReplaceSegments));
         work.extend(self.write_backs.take_rest(&self.logs));
@@ -69,13 +70,13 @@ impl<D: Disk> LogShard<D> {
                 self.compactions.note_config(tp, &config);
                 log.expire_producers(&config, now_ms);
                 prepare(log, &config, self.options.fast_append_bytes, &mut work);
-                if elapsed_ms >= log.retention_not_before {
+                if log.retention_not_before.is_none_or(|due_ms| elapsed_ms >= due_ms) {
                     let log_start = log.log_start();
                     let waits_for_checkpoint = retain(log, &config, now_ms, &mut work);
                     // Segments that wait for a checkpoint are removed as soon as there is one.
                     let interval_ms =
                         if waits_for_checkpoint { 0 } else { config.retention_check_ms };
-                    log.retention_not_before = elapsed_ms.saturating_add(interval_ms);
+                    log.retention_not_before = Some(elapsed_ms.saturating_add(interval_ms));
                     if is_space_low && waits_for_checkpoint {
                         self.checkpoints.request();
                     }

@@ -103,10 +103,11 @@ pub(super) fn next_visit_ms<D: Disk>(
     // The shard's clock never advances less than the broker's, so no visit is too late.
     let on_shard_clock =
         |time_ms: i64| elapsed_ms.saturating_add(time_ms.saturating_sub(now_ms).max(0));
-    if log.has_preparation() || log.retention_not_before <= elapsed_ms {
-        return elapsed_ms;
-    }
-    let retention_ms = on_shard_clock(next_retention_ms(log, config)).max(log.retention_not_before);
+    let check_ms = match log.retention_not_before {
+        Some(check_ms) if check_ms > elapsed_ms && !log.has_preparation() => check_ms,
+        _ => return elapsed_ms,
+    };
+    let retention_ms = on_shard_clock(next_retention_ms(log, config)).max(check_ms);
     let expiration_ms = log.next_expiration_ms(config).map_or(i64::MAX, on_shard_clock);
     retention_ms.min(expiration_ms)
 }
