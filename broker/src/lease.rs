@@ -32,19 +32,20 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Times are milliseconds of this broker's monotonic clock.
 #[derive(Debug)]
 pub(crate) struct Lease {
-    until_ms: watch::Sender<i64>,
+    /// The end of the lease. `None` until a heartbeat has succeeded.
+    until_ms: watch::Sender<Option<i64>>,
 }
 
 impl Default for Lease {
     fn default() -> Self {
-        Self { until_ms: watch::Sender::new(i64::MIN) }
+        Self { until_ms: watch::Sender::new(None) }
     }
 }
 
 impl Lease {
     /// A heartbeat that was sent at this time has succeeded: this broker was not fenced.
     pub(crate) fn on_heartbeat_response(&self, sent_ms: i64) {
-        let until_ms = sent_ms.saturating_add(LEASE_DURATION_MS);
+        let until_ms = Some(sent_ms.saturating_add(LEASE_DURATION_MS));
         self.until_ms.send_if_modified(|known| {
             let is_later = until_ms > *known;
             *known = until_ms.max(*known);
@@ -55,19 +56,22 @@ impl Lease {
     /// Whether data that was read before `now_ms` was the latest at that time. Call it after
     /// reading.
     pub(crate) fn holds(&self, now_ms: i64) -> bool {
-        now_ms < *self.until_ms.borrow()
+        self.until_ms.borrow().is_some_and(|until_ms| now_ms < until_ms)
     }
 
-    /// The time since the last successful heartbeat was sent.
-    pub(crate) fn silent_ms(&self, now_ms: i64) -> i64 {
-        now_ms.saturating_sub(self.until_ms.borrow().saturating_sub(LEASE_DURATION_MS))
+    /// The time since the last successful heartbeat was sent. `None` if none has succeeded.
+    pub(crate) fn silent_ms(&self, now_ms: i64) -> Option<i64> {
+        let until_ms = (*self.until_ms.borrow())?;
+        Some(now_ms.saturating_sub(until_ms.saturating_sub(LEASE_DURATION_MS)))
     }
 
     /// Waits until the lease is valid. Call it before reading.
     pub(crate) async fn wait_for_renewal(&self) {
         let mut until_ms = self.until_ms.subscribe();
         // The sender lives as long as `self`.
-        let _ = until_ms.wait_for(|until_ms| clock::monotonic_ms() < *until_ms).await;
+        let _ = until_ms
+            .wait_for(|until_ms| until_ms.is_some_and(|ms| clock::monotonic_ms() < ms))
+            .await;
     }
 
     /// Like [`Self::wait_for_renewal`], but gives up after the time that a request may wait.
@@ -87,7 +91,7 @@ mod tests {
         lease.on_heartbeat_response(1_000);
         assert!(lease.holds(1_000 + LEASE_DURATION_MS - 1));
         assert!(!lease.holds(1_000 + LEASE_DURATION_MS));
-        assert_eq!(lease.silent_ms(1_700), 700);
+        assert_eq!(lease.silent_ms(1_700), Some(700));
         // A late response to an earlier heartbeat does not shorten the lease.
         lease.on_heartbeat_response(900);
         assert!(lease.holds(1_000 + LEASE_DURATION_MS - 1));

@@ -136,8 +136,8 @@ pub struct LeaderReplica {
     /// The follower that was last proposed to join the ISR. Others are proposed first, so that one
     /// that the controller keeps rejecting (it may be dead and look caught up) does not block them.
     joined_last: Option<BrokerId>,
-    /// No proposal is made before this time.
-    next_proposal_ms: i64,
+    /// No proposal is made before this time. `None` if the controller has refused none.
+    next_proposal_ms: Option<i64>,
     /// This replica tries to leave the ISR, and so to give up the leadership.
     leaves_isr: bool,
     effects: VecDeque<Effect>,
@@ -167,7 +167,7 @@ impl LeaderReplica {
             isr,
             followers,
             joined_last: None,
-            next_proposal_ms: i64::MIN,
+            next_proposal_ms: None,
             leaves_isr: false,
             effects: VecDeque::new(),
         };
@@ -444,7 +444,7 @@ impl LeaderReplica {
     /// The controller rejected the proposal and will never commit it.
     pub fn on_isr_refused(&mut self, now_ms: i64) {
         self.isr.on_refused();
-        self.next_proposal_ms = now_ms.saturating_add(PROPOSAL_BACKOFF_MS);
+        self.next_proposal_ms = Some(now_ms.saturating_add(PROPOSAL_BACKOFF_MS));
         self.advance();
     }
 
@@ -473,7 +473,7 @@ impl LeaderReplica {
 
     /// Proposes an ISR. Returns whether a proposal was made.
     fn propose(&mut self, isr: BTreeSet<BrokerId>, now_ms: i64) -> bool {
-        if now_ms < self.next_proposal_ms {
+        if self.next_proposal_ms.is_some_and(|next_ms| now_ms < next_ms) {
             return false;
         }
         let proposal = self.isr.propose(isr);

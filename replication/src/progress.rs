@@ -11,9 +11,10 @@ pub struct Progress {
     log_end: Offset,
     /// The leader's log end when the follower fetched last.
     leader_end_at_fetch: Offset,
-    fetched_ms: i64,
-    /// The last time at which the follower had the whole log.
-    caught_up_ms: i64,
+    /// The time of its last fetch. `None` before the first one.
+    fetched_ms: Option<i64>,
+    /// The last time at which the follower had the whole log. `None` if it never had it.
+    caught_up_ms: Option<i64>,
     /// The broker epoch that the follower reported; −1 before its first fetch.
     broker_epoch: i64,
     /// The log start that it reported; −1 before that.
@@ -29,9 +30,9 @@ impl Progress {
             durable_end: None,
             log_end: Offset(-1),
             leader_end_at_fetch: Offset(-1),
-            fetched_ms: i64::MIN,
+            fetched_ms: None,
             // A member of the ISR has the whole lag allowance to fetch for the first time.
-            caught_up_ms: if is_in_sync { now_ms } else { i64::MIN },
+            caught_up_ms: is_in_sync.then_some(now_ms),
             broker_epoch: -1,
             log_start: Offset(-1),
         }
@@ -84,8 +85,8 @@ impl Progress {
         now_ms: i64,
     ) {
         if log_end >= leader_end {
-            self.caught_up_ms = self.caught_up_ms.max(now_ms);
-        } else if log_end >= self.leader_end_at_fetch && self.fetched_ms > i64::MIN {
+            self.caught_up_ms = self.caught_up_ms.max(Some(now_ms));
+        } else if log_end >= self.leader_end_at_fetch {
             // It has everything that the log had at its previous fetch, so it was caught up at that
             // time.
             self.caught_up_ms = self.caught_up_ms.max(self.fetched_ms);
@@ -93,13 +94,14 @@ impl Progress {
         self.durable_end = Some(durable_end);
         self.log_end = log_end;
         self.leader_end_at_fetch = leader_end;
-        self.fetched_ms = now_ms;
+        self.fetched_ms = Some(now_ms);
     }
 
     /// Whether it has the whole log, or had it within the last `lag_ms_max`.
     #[must_use]
     pub fn is_caught_up(&self, leader_end: Offset, now_ms: i64, lag_ms_max: i64) -> bool {
-        self.log_end >= leader_end || now_ms.saturating_sub(self.caught_up_ms) <= lag_ms_max
+        self.log_end >= leader_end
+            || self.caught_up_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) <= lag_ms_max)
     }
 }
 

@@ -51,8 +51,9 @@ impl MonitoredBroker for BrokerMonitor {
         if own.is_some_and(|own| own.is_fenced) {
             return Some("the controller has fenced this broker");
         }
-        let is_silent = broker.forwarder.is_some()
-            && broker.lease.silent_ms(clock::monotonic_ms()) > HEARTBEAT_SILENCE_MS_MAX;
+        let silent_ms = broker.lease.silent_ms(clock::monotonic_ms());
+        let is_silent =
+            broker.forwarder.is_some() && silent_ms.is_none_or(|ms| ms > HEARTBEAT_SILENCE_MS_MAX);
         is_silent.then_some("no controller answers this broker's heartbeats, so it may be fenced")
     }
 

@@ -14,15 +14,15 @@ pub(crate) struct CorruptionRecord {
     /// The corruption with the lowest offset.
     pub(crate) corruption: Corruption,
     /// The replica does not ask to leave the ISR before this time, in milliseconds of the monotonic
-    /// clock.
-    pub(crate) asks_from_ms: i64,
+    /// clock. `None` before its first request.
+    pub(crate) asks_from_ms: Option<i64>,
     /// The offsets that were already reported.
     reported: BTreeSet<Offset>,
 }
 
 impl CorruptionRecord {
     pub(crate) fn new(corruption: &Corruption) -> Self {
-        Self { corruption: corruption.clone(), asks_from_ms: i64::MIN, reported: BTreeSet::new() }
+        Self { corruption: corruption.clone(), asks_from_ms: None, reported: BTreeSet::new() }
     }
 
     pub(crate) fn is_reported(&self, offset: Offset) -> bool {

@@ -63,8 +63,8 @@ pub(crate) struct ShardCore<D: Disk, A> {
     /// Bounded by the requests that are in progress.
     deletions: Vec<PendingDeletion<A>>,
     effects: Vec<Effect<A>>,
-    followers_checked_ms: i64,
-    progress_repeated_ms: i64,
+    followers_checked_ms: Option<i64>,
+    progress_repeated_ms: Option<i64>,
 }
 
 /// The settings that stay the same while a shard runs.
@@ -86,8 +86,8 @@ impl<D: Disk, A> ShardCore<D, A> {
             requests: Requests::default(),
             deletions: Vec::new(),
             effects: Vec::new(),
-            followers_checked_ms: i64::MIN,
-            progress_repeated_ms: i64::MIN,
+            followers_checked_ms: None,
+            progress_repeated_ms: None,
             logs,
         };
         let opened: Vec<_> =
@@ -288,18 +288,18 @@ impl<D: Disk, A> ShardCore<D, A> {
             self.answer(to, Outcome::Appended(results));
         }
         self.settle_deletions(now.monotonic_ms);
-        let is_due = |last_ms: i64, interval_ms: i64| {
-            now.monotonic_ms.saturating_sub(last_ms) >= interval_ms
+        let is_due = |last_ms: Option<i64>, interval_ms: i64| {
+            last_ms.is_none_or(|last_ms| now.monotonic_ms.saturating_sub(last_ms) >= interval_ms)
         };
         if is_due(self.followers_checked_ms, FOLLOWERS_CHECK_MS) {
-            self.followers_checked_ms = now.monotonic_ms;
+            self.followers_checked_ms = Some(now.monotonic_ms);
             let unsettled = self.unsettled();
             self.check_followers(&unsettled, now);
             self.retry_log_starts(&unsettled);
             self.repair_all(&unsettled, now);
         }
         if is_due(self.progress_repeated_ms, PROGRESS_REPEAT_MS) {
-            self.progress_repeated_ms = now.monotonic_ms;
+            self.progress_repeated_ms = Some(now.monotonic_ms);
             let unsettled = self.unsettled();
             self.repeat_progress(&unsettled);
         }

@@ -43,7 +43,8 @@ impl Fetcher {
     fn new(leader: BrokerId) -> Self {
         Self {
             plan: FetchPlan::default(),
-            dialer: Dialer::new(leader, Lane::Fetch, i64::MIN),
+            // The monotonic clock is never below 0, so the first attempt is due at once.
+            dialer: Dialer::new(leader, Lane::Fetch, 0),
             in_flight: VecDeque::new(),
             progress: Vec::new(),
             next_number: 1,

@@ -31,7 +31,8 @@ impl Default for IsrProposer {
             waiting: BTreeMap::new(),
             asked: None,
             pause_ms: PAUSE_MS_MIN,
-            from_ms: i64::MIN,
+            // The monotonic clock is never below 0, so the first request is due at once.
+            from_ms: 0,
         }
     }
 }

@@ -76,10 +76,11 @@ impl<D: Disk, A> ShardCore<D, A> {
         }
         let view = partition.view();
         let Some(note) = partition.corruption.as_mut() else { return };
-        if view.name != ReplicaRole::Follower || now.monotonic_ms < note.asks_from_ms {
+        let is_early = note.asks_from_ms.is_some_and(|from_ms| now.monotonic_ms < from_ms);
+        if view.name != ReplicaRole::Follower || is_early {
             return;
         }
-        note.asks_from_ms = now.monotonic_ms.saturating_add(ISR_LEAVE_RETRY_MS);
+        note.asks_from_ms = Some(now.monotonic_ms.saturating_add(ISR_LEAVE_RETRY_MS));
         let rest = view.isr.iter().filter(|id| **id != broker);
         self.effects.push(Effect::ProposeIsr(ProposedIsr {
             partition: *tp,
