@@ -103,29 +103,15 @@ pub(super) fn parse_bytes(text: &str) -> Option<usize> {
     number.checked_mul(each)
 }
 
-/// The known name that is most similar to `name`.
+/// The known name that is most similar to `name`, by Levenshtein distance. Case is ignored, and
+/// `.`, `_` and `-` count as the same character.
 pub(super) fn nearest(
     name: &str,
     known: impl Iterator<Item = &'static str>,
 ) -> Option<&'static str> {
-    known.min_by_key(|known| edit_distance(name, known))
-}
-
-/// Levenshtein's distance, with `.`, `_` and `-` taken as the same character.
-fn edit_distance(left: &str, right: &str) -> usize {
-    let fold = |c: char| if c == '_' || c == '-' { '.' } else { c.to_ascii_lowercase() };
-    let right: Vec<char> = right.chars().map(fold).collect();
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (i, l) in left.chars().map(fold).enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, r) in right.iter().enumerate() {
-            let substituted = diagonal + usize::from(l != *r);
-            diagonal = row[j + 1];
-            row[j + 1] = substituted.min(row[j] + 1).min(row[j + 1] + 1);
-        }
-    }
-    row[right.len()]
+    let normalize = |name: &str| name.to_ascii_lowercase().replace(['_', '-'], ".");
+    let name = normalize(name);
+    known.min_by_key(|known| strsim::levenshtein(&name, &normalize(known)))
 }
 
 /// Serde form of a [`Duration`]: written as whole milliseconds, read as that or as text with a
