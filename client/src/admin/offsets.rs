@@ -5,8 +5,9 @@ use super::{Admin, PerSubject};
 use crate::clock::{self, Instant};
 use crate::config::IsolationLevel;
 use crate::error::{AdminError, ErrorContext, RequestError};
-use crate::net::{Backoff, MISSING_TOPIC_TIMEOUT, MetadataCache, Target, join_all};
+use crate::net::{Backoff, MISSING_TOPIC_TIMEOUT, MetadataCache, Target};
 use crate::record::TopicPartition;
+use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -142,7 +143,7 @@ impl Admin {
             let result = cluster.ask(target, build, deadline).await;
             (indexes, result)
         };
-        for (indexes, result) in join_all(by_leader.into_values().map(ask).collect()).await {
+        for (indexes, result) in join_all(by_leader.into_values().map(ask)).await {
             match result {
                 Ok((response, _, _)) => {
                     let answers = answers_from_wire(response);

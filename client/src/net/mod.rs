@@ -47,4 +47,3 @@ pub(crate) use metadata::PartitionMetadata;
 #[cfg(test)]
 pub(crate) use metadata::test_topic;
 pub(crate) use metadata::{LeaderHint, MetadataCache, TopicMetadata};
-pub(crate) use race::join_all;

@@ -58,18 +58,6 @@ where
     }
 }
 
-/// Runs all futures at the same time, and returns their outputs in the order of the futures.
-pub(crate) async fn join_all<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
-    let mut running: Vec<_> =
-        futures.into_iter().enumerate().map(|(index, future)| (index, Box::pin(future))).collect();
-    let mut outputs = BTreeMap::new();
-    while !running.is_empty() {
-        let (index, output) = first_to_end(&mut running).await;
-        outputs.insert(index, output);
-    }
-    outputs.into_values().collect()
-}
-
 /// Removes the attempt that ends first, and returns its index and result. If several have ended, it
 /// is the one that started first, so that runs in virtual time are reproducible.
 async fn first_to_end<F: Future>(running: &mut Vec<(usize, Pin<Box<F>>)>) -> (usize, F::Output) {
@@ -126,17 +114,6 @@ mod tests {
         check(&slow, "Ok('a'), started at [0, 250] ms, late [0]").await;
         let both = [(300, Ok('a')), (50, Ok('b'))];
         check(&both, "Ok('a'), started at [0, 250] ms, late [0]").await;
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_slow_future_does_not_delay_the_others() {
-        let start = clock::now();
-        let after = |ms| async move {
-            tokio::time::sleep(Duration::from_millis(ms)).await;
-            (ms, (clock::now() - start).as_millis())
-        };
-        let ended = join_all(vec![after(30), after(10), after(20)]).await;
-        assert_eq!(ended, [(30, 30), (10, 10), (20, 20)]);
     }
 
     #[tokio::test(start_paused = true)]
