@@ -88,16 +88,20 @@ pub(super) fn parse_duration(text: &str) -> Option<Duration> {
     number.checked_mul(millis_each).map(Duration::from_millis)
 }
 
-/// `16384`, `64KiB`, `1MiB`, `2GiB`; `k`, `M` and `G` alone mean the same powers of two.
+/// `16384`, `64KiB`, `1MiB`, `2GiB`; `k`, `M` and `G` alone mean the same powers of two. `kB`, `MB`
+/// and `GB` are powers of ten, as in the configuration of the broker.
 pub(super) fn parse_bytes(text: &str) -> Option<usize> {
     let text = text.trim();
     let split = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let number: usize = text[..split].parse().ok()?;
     let each = match text[split..].trim().to_ascii_lowercase().as_str() {
         "" | "b" => 1,
-        "k" | "kb" | "kib" => 1 << 10,
-        "m" | "mb" | "mib" => 1 << 20,
-        "g" | "gb" | "gib" => 1 << 30,
+        "k" | "kib" => 1 << 10,
+        "m" | "mib" => 1 << 20,
+        "g" | "gib" => 1 << 30,
+        "kb" => 1_000,
+        "mb" => 1_000_000,
+        "gb" => 1_000_000_000,
         _ => return None,
     };
     number.checked_mul(each)
@@ -172,9 +176,14 @@ mod tests {
 
     #[test]
     fn bytes_take_units() {
-        for (text, bytes) in
-            [("16384", 16_384), ("64KiB", 65_536), ("1 MiB", 1 << 20), ("2g", 2 << 30)]
-        {
+        for (text, bytes) in [
+            ("16384", 16_384),
+            ("64KiB", 65_536),
+            ("1 MiB", 1 << 20),
+            ("2g", 2 << 30),
+            ("64kB", 64_000),
+            ("1MB", 1_000_000),
+        ] {
             assert_eq!(parse_bytes(text), Some(bytes), "{text}");
         }
         assert_eq!(parse_bytes("many"), None);
