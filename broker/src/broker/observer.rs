@@ -14,8 +14,8 @@ use crate::http::{
     PartitionGauges,
 };
 use crate::metrics::{Exposition, Metrics};
+use crate::overview::ClusterOverview;
 use crate::shard::FollowerLag;
-use crate::survey::ClusterOverview;
 
 /// How long a scrape waits until the shards return the lag of the followers.
 const LAG_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -57,7 +57,7 @@ impl MonitoredBroker for BrokerMonitor {
         is_silent.then_some("no controller answers this broker's heartbeats, so it may be fenced")
     }
 
-    fn survey(&self) -> Option<ClusterOverview> {
+    fn overview(&self) -> Option<ClusterOverview> {
         let metadata = &self.broker.get()?.metadata;
         let status = metadata.quorum_status();
         let voters = status.membership.voters.iter().map(|voter| voter.0).collect();
@@ -82,8 +82,8 @@ impl MonitoredBroker for BrokerMonitor {
         if detail == Detail::Topics {
             broker.memory.write(&mut out);
             broker.metadata.write_quorum(&mut out);
-            if let Some(survey) = self.survey() {
-                http::write_cluster(&survey, &mut out);
+            if let Some(overview) = self.overview() {
+                http::write_cluster(&overview, &mut out);
             }
             http::write_disk(&broker.config.data_dir, &self.metrics.storage, &mut out);
         }

@@ -10,16 +10,16 @@ use serde_json::{Value, json};
 
 use super::monitored_broker::{MonitoredBroker, Shown};
 use super::response::json_answer;
+use crate::overview::{BrokerOverview, ClusterOverview, PartitionOverview, PartitionState};
 use crate::spawn;
-use crate::survey::{BrokerOverview, ClusterOverview, PartitionOverview, PartitionState};
 
 /// Creates a response from this broker's view of the cluster, on a thread that may block.
-async fn surveyed(
+async fn with_overview(
     observed: Arc<dyn MonitoredBroker>,
     answer: impl FnOnce(&ClusterOverview) -> Response + Send + 'static,
 ) -> Response {
-    spawn::blocking(move || match observed.survey() {
-        Some(survey) => answer(&survey),
+    spawn::blocking(move || match observed.overview() {
+        Some(overview) => answer(&overview),
         None => {
             let body = json!({"error": "this broker is starting and has not joined a cluster yet"});
             json_answer(StatusCode::SERVICE_UNAVAILABLE, &body)
@@ -30,8 +30,8 @@ async fn surveyed(
 
 /// Returns 200 if the cluster is healthy, otherwise 503.
 pub(super) async fn health(State(observed): Shown) -> Response {
-    surveyed(observed, |survey| {
-        let health = survey.health();
+    with_overview(observed, |overview| {
+        let health = overview.health();
         let status =
             if health.is_healthy() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         json_answer(status, &health.json())
@@ -41,7 +41,7 @@ pub(super) async fn health(State(observed): Shown) -> Response {
 
 /// Returns 200 if the broker can be stopped safely, otherwise 409.
 pub(super) async fn safe_to_stop(State(observed): Shown, Path(id): Path<i32>) -> Response {
-    surveyed(observed, move |survey| match survey.safe_to_stop(id) {
+    with_overview(observed, move |overview| match overview.safe_to_stop(id) {
         Some(verdict) if verdict.is_safe() => json_answer(StatusCode::OK, &verdict.json()),
         Some(verdict) => json_answer(StatusCode::CONFLICT, &verdict.json()),
         None => {
@@ -54,7 +54,7 @@ pub(super) async fn safe_to_stop(State(observed): Shown, Path(id): Path<i32>) ->
 
 /// Returns all brokers with their states.
 pub(super) async fn brokers(State(observed): Shown) -> Response {
-    surveyed(observed, |survey| {
+    with_overview(observed, |overview| {
         let broker = |broker: &BrokerOverview| {
             let holds = |one: &&PartitionOverview| one.replicas.contains(&broker.id);
             let leads = |one: &&PartitionOverview| one.leader == Some(broker.id);
@@ -63,13 +63,13 @@ pub(super) async fn brokers(State(observed): Shown) -> Response {
                 "rack": broker.rack,
                 "state": broker.state(),
                 "maintenance": broker.is_draining,
-                "controller": survey.controller == Some(broker.id),
-                "voter": survey.voters.contains(&broker.id),
-                "replicas": survey.partitions.iter().filter(holds).count(),
-                "leads": survey.partitions.iter().filter(leads).count(),
+                "controller": overview.controller == Some(broker.id),
+                "voter": overview.voters.contains(&broker.id),
+                "replicas": overview.partitions.iter().filter(holds).count(),
+                "leads": overview.partitions.iter().filter(leads).count(),
             })
         };
-        json_answer(StatusCode::OK, &survey.brokers.iter().map(broker).collect())
+        json_answer(StatusCode::OK, &overview.brokers.iter().map(broker).collect())
     })
     .await
 }
@@ -90,10 +90,11 @@ pub(super) async fn partitions(State(observed): Shown, RawQuery(query): RawQuery
             Some(*state)
         }
     };
-    surveyed(observed, move |survey| json_answer(StatusCode::OK, &listed(survey, state))).await
+    with_overview(observed, move |overview| json_answer(StatusCode::OK, &listed(overview, state)))
+        .await
 }
 
-fn listed(survey: &ClusterOverview, state: Option<PartitionState>) -> Value {
+fn listed(overview: &ClusterOverview, state: Option<PartitionState>) -> Value {
     let is_wanted = |one: &&PartitionOverview| state.is_none_or(|state| one.is(state));
     let partition = |one: &PartitionOverview| {
         let states = PartitionState::ALL.iter().filter(|(state, _)| one.is(*state));
@@ -110,5 +111,5 @@ fn listed(survey: &ClusterOverview, state: Option<PartitionState>) -> Value {
             "states": states.map(|(_, name)| *name).collect::<Vec<_>>(),
         })
     };
-    survey.partitions.iter().filter(is_wanted).map(partition).collect()
+    overview.partitions.iter().filter(is_wanted).map(partition).collect()
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::Detail;
 use crate::metrics::{Exposition, Kind, StorageMetrics};
-use crate::survey::{ClusterOverview, PartitionState};
+use crate::overview::{ClusterOverview, PartitionState};
 
 /// The state of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -247,11 +247,11 @@ struct Lag {
 }
 
 /// Writes the number of brokers and partitions by state, according to this broker's metadata.
-pub fn write_cluster(survey: &ClusterOverview, out: &mut Exposition) {
+pub fn write_cluster(overview: &ClusterOverview, out: &mut Exposition) {
     let name = "varve_cluster_brokers";
     out.family(name, Kind::Gauge, "Registered brokers of the cluster by state.");
     for state in ["alive", "maintenance", "down"] {
-        let count = survey.brokers.iter().filter(|broker| broker.state() == state).count();
+        let count = overview.brokers.iter().filter(|broker| broker.state() == state).count();
         out.count(name, &[("state", state)], count as u64);
     }
     let name = "varve_cluster_partitions";
@@ -261,7 +261,7 @@ pub fn write_cluster(survey: &ClusterOverview, out: &mut Exposition) {
         "Partitions of the cluster by state; a partition can have several states.",
     );
     for (state, label) in PartitionState::ALL {
-        out.count(name, &[("state", label)], survey.in_state(state).count() as u64);
+        out.count(name, &[("state", label)], overview.in_state(state).count() as u64);
     }
 }
 

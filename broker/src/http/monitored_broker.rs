@@ -6,7 +6,7 @@ use axum::extract::State;
 
 use super::health::Health;
 use crate::metrics::{Exposition, Metrics};
-use crate::survey::ClusterOverview;
+use crate::overview::ClusterOverview;
 
 /// Which metrics a scrape requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub trait MonitoredBroker: Send + Sync + 'static {
     fn fenced(&self) -> Option<&'static str>;
 
     /// The state of the cluster according to this broker. `None` while it starts. May take long.
-    fn survey(&self) -> Option<ClusterOverview>;
+    fn overview(&self) -> Option<ClusterOverview>;
 
     /// Metrics that are read from their owners: offsets, sizes, group states. May block on the disk
     /// and the shards. Called on a blocking thread of a runtime.

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::metrics::{Kind, Metrics};
-use crate::survey::{BrokerOverview, ClusterOverview, PartitionOverview};
+use crate::overview::{BrokerOverview, ClusterOverview, PartitionOverview};
 
 #[derive(Default)]
 struct Node {
@@ -32,7 +32,7 @@ impl MonitoredBroker for Node {
     fn fenced(&self) -> Option<&'static str> {
         self.is_fenced.load(Ordering::Relaxed).then_some("fenced for a test")
     }
-    fn survey(&self) -> Option<ClusterOverview> {
+    fn overview(&self) -> Option<ClusterOverview> {
         let broker = |id| BrokerOverview { id, ..Default::default() };
         Some(ClusterOverview {
             controller: Some(1),

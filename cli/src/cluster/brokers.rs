@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use serde_json::json;
-use varve_broker::survey::PartitionOverview;
+use varve_broker::overview::PartitionOverview;
 use varve_broker::topic_config::MAINTENANCE;
 use varve_client::{Admin, ConfigChange, ConfigResource, TopicPartition};
 
@@ -120,7 +120,7 @@ pub(super) async fn run(
 
 async fn list(connection: &ConnectionArgs, output: &OutputArgs) -> Result<(), CliError> {
     let admin = connection.admin().await?;
-    let Gathered { survey, cluster } = gather(&admin).await?;
+    let Gathered { overview, cluster } = gather(&admin).await?;
     let mut table = Table::new([
         "ID",
         "HOST",
@@ -134,9 +134,9 @@ async fn list(connection: &ConnectionArgs, output: &OutputArgs) -> Result<(), Cl
         "IN-SYNC",
     ]);
     let yes = |is: bool| if is { "yes" } else { "no" };
-    for (broker, at) in survey.brokers.iter().zip(&cluster.brokers) {
+    for (broker, at) in overview.brokers.iter().zip(&cluster.brokers) {
         let count = |is: fn(&PartitionOverview, i32) -> bool| {
-            survey.partitions.iter().filter(|one| is(one, broker.id)).count()
+            overview.partitions.iter().filter(|one| is(one, broker.id)).count()
         };
         table.row([
             broker.id.into(),
@@ -144,8 +144,8 @@ async fn list(connection: &ConnectionArgs, output: &OutputArgs) -> Result<(), Cl
             at.port.into(),
             broker.rack.clone().into(),
             broker.state().into(),
-            yes(survey.controller == Some(broker.id)).into(),
-            yes(survey.voters.contains(&broker.id)).into(),
+            yes(overview.controller == Some(broker.id)).into(),
+            yes(overview.voters.contains(&broker.id)).into(),
             count(|one, id| one.leader == Some(id)).into(),
             count(|one, id| one.replicas.contains(&id)).into(),
             count(|one, id| one.isr.contains(&id)).into(),
@@ -157,11 +157,11 @@ async fn list(connection: &ConnectionArgs, output: &OutputArgs) -> Result<(), Cl
 async fn drain(connection: &ConnectionArgs, arguments: &DrainArgs) -> Result<(), CliError> {
     let admin = connection.admin().await?;
     let id = arguments.broker;
-    let survey = gather(&admin).await?.survey;
-    if !survey.brokers.iter().any(|broker| broker.id == id) {
+    let overview = gather(&admin).await?.overview;
+    if !overview.brokers.iter().any(|broker| broker.id == id) {
         return Err(unknown_broker(id));
     }
-    let moves = relocations(&survey, id).map_err(CliError::failed)?;
+    let moves = relocations(&overview, id).map_err(CliError::failed)?;
     let mut table = Table::new(["TOPIC", "PARTITION", "FROM", "TO"]);
     for (partition, to) in &moves {
         table.row([
@@ -225,12 +225,12 @@ async fn remove(connection: &ConnectionArgs, arguments: &RemoveArgs) -> Result<(
     let id = arguments.broker;
     let question = format!("Remove broker {id} from the cluster? Its id can be used again.");
     confirm(&question, arguments.yes, false)?;
-    let survey = gather(&admin).await?.survey;
-    let is_dead = survey.brokers.iter().any(|broker| broker.id == id && broker.is_fenced);
-    let is_empty = survey.partitions.iter().all(|partition| !partition.replicas.contains(&id));
+    let overview = gather(&admin).await?.overview;
+    let is_dead = overview.brokers.iter().any(|broker| broker.id == id && broker.is_fenced);
+    let is_empty = overview.partitions.iter().all(|partition| !partition.replicas.contains(&id));
     // If the broker is alive or has replicas, the request to unregister it fails. In this case, the
     // broker must remain a voter.
-    if is_dead && is_empty && survey.voters.contains(&id) {
+    if is_dead && is_empty && overview.voters.contains(&id) {
         admin.remove_voter(id, arguments.allow_even).await?;
         print_text(&format!("broker {id} is no longer a voter of the metadata quorum"))?;
     }
@@ -275,8 +275,8 @@ async fn enter(admin: &Admin, arguments: &EnterArgs) -> Result<(), CliError> {
     let id = arguments.broker;
     set_maintenance(admin, id, ConfigChange::set(MAINTENANCE, "true")).await?;
     loop {
-        let survey = gather(admin).await?.survey;
-        let led: Vec<_> = survey.partitions.iter().filter(|one| one.leader == Some(id)).collect();
+        let overview = gather(admin).await?.overview;
+        let led: Vec<_> = overview.partitions.iter().filter(|one| one.leader == Some(id)).collect();
         // A partition can move only if it has another in-sync replica. The command does not wait
         // for other partitions.
         let can_move = |one: &&&PartitionOverview| one.isr.iter().any(|member| *member != id);
@@ -299,15 +299,16 @@ async fn enter(admin: &Admin, arguments: &EnterArgs) -> Result<(), CliError> {
 }
 
 async fn status(admin: &Admin, arguments: &StatusArgs) -> Result<(), CliError> {
-    let survey = gather(admin).await?.survey;
+    let overview = gather(admin).await?.overview;
     let wanted = |id: i32| arguments.broker.is_none_or(|wanted| wanted == id);
-    if let Some(id) = arguments.broker.filter(|id| survey.brokers.iter().all(|one| one.id != *id)) {
+    if let Some(id) = arguments.broker.filter(|id| overview.brokers.iter().all(|one| one.id != *id))
+    {
         return Err(unknown_broker(id));
     }
     let mut table = Table::new(["ID", "MAINTENANCE", "STATE", "LEADS", "SAFE-TO-STOP"]);
-    for broker in survey.brokers.iter().filter(|broker| wanted(broker.id)) {
-        let leads = survey.partitions.iter().filter(|one| one.leader == Some(broker.id)).count();
-        let is_safe = survey.safe_to_stop(broker.id).is_some_and(|verdict| verdict.is_safe());
+    for broker in overview.brokers.iter().filter(|broker| wanted(broker.id)) {
+        let leads = overview.partitions.iter().filter(|one| one.leader == Some(broker.id)).count();
+        let is_safe = overview.safe_to_stop(broker.id).is_some_and(|verdict| verdict.is_safe());
         let is_draining = match broker.is_fenced {
             // A broker that is down cannot return its configuration.
             true => None,

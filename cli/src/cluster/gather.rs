@@ -5,7 +5,7 @@ use std::future::Future;
 use std::task::Poll;
 use std::time::Duration;
 
-use varve_broker::survey::{BrokerOverview, ClusterOverview, PartitionOverview};
+use varve_broker::overview::{BrokerOverview, ClusterOverview, PartitionOverview};
 use varve_broker::topic_config::MAINTENANCE;
 use varve_client::{Admin, ClusterDescription, ConfigResource, Reassignment};
 
@@ -14,33 +14,36 @@ use crate::exit::CliError;
 /// Timeout for responses of the brokers and of the controller. The requests run in parallel.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// The survey of a cluster, and the addresses of its brokers.
+/// The overview of a cluster, and the addresses of its brokers.
 pub(super) struct Gathered {
-    pub(super) survey: ClusterOverview,
+    pub(super) overview: ClusterOverview,
     pub(super) cluster: ClusterDescription,
 }
 
 /// Requests the state of the whole cluster.
 pub(super) async fn gather(admin: &Admin) -> Result<Gathered, CliError> {
     let cluster = admin.describe_all_brokers().await?;
-    // This request times out if the quorum has no leader. The survey then has no controller and no
-    // voters.
+    // This request times out if the quorum has no leader. The overview then has no controller and
+    // no voters.
     let quorum = tokio::time::timeout(RESPONSE_TIMEOUT, admin.describe_quorum());
-    let (quorum, brokers, partitions) =
-        tokio::join!(quorum, survey_brokers(admin, &cluster, RESPONSE_TIMEOUT), partitions(admin));
+    let (quorum, brokers, partitions) = tokio::join!(
+        quorum,
+        describe_brokers(admin, &cluster, RESPONSE_TIMEOUT),
+        partitions(admin)
+    );
     let quorum = quorum.ok().and_then(Result::ok);
-    let survey = ClusterOverview {
+    let overview = ClusterOverview {
         controller: quorum.as_ref().map(|quorum| quorum.leader),
         voters: quorum.iter().flat_map(|quorum| &quorum.voters).map(|voter| voter.id).collect(),
         brokers: brokers?,
         partitions: partitions?,
     };
-    Ok(Gathered { survey, cluster })
+    Ok(Gathered { overview, cluster })
 }
 
 /// Sends a request to all unfenced brokers in parallel. Brokers that do not answer within `timeout`
 /// count as fenced. This also finds dead brokers when there is no controller that could fence them.
-pub(super) async fn survey_brokers(
+pub(super) async fn describe_brokers(
     admin: &Admin,
     cluster: &ClusterDescription,
     timeout: Duration,

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use serde_json::json;
-use varve_broker::survey::ClusterHealth;
+use varve_broker::overview::ClusterHealth;
 use varve_client::{Admin, QuorumMember};
 
-use super::gather::{RESPONSE_TIMEOUT, gather, survey_brokers};
+use super::gather::{RESPONSE_TIMEOUT, describe_brokers, gather};
 use super::voters::{self, VoterCommand};
 use crate::connection::ConnectionArgs;
 use crate::exit::{CliError, EXIT_UNHEALTHY};
@@ -60,7 +60,7 @@ pub(super) async fn health(
     let admin = connection.admin().await?;
     let mut shown: Option<ClusterHealth> = None;
     loop {
-        let health = gather(&admin).await?.survey.health();
+        let health = gather(&admin).await?.overview.health();
         if shown.as_ref() != Some(&health) {
             print_health(&health, &arguments.output)?;
         }
@@ -118,7 +118,7 @@ pub(super) async fn safe_to_stop(
 ) -> Result<(), CliError> {
     let admin = connection.admin().await?;
     let id = arguments.broker;
-    let Some(verdict) = gather(&admin).await?.survey.safe_to_stop(id) else {
+    let Some(verdict) = gather(&admin).await?.overview.safe_to_stop(id) else {
         return Err(unknown_broker(id));
     };
     if arguments.output.is_json() {
@@ -148,7 +148,7 @@ pub(super) fn unknown_broker(id: i32) -> CliError {
 async fn leaderless(admin: &Admin) -> CliError {
     let silent = async {
         let cluster = admin.describe_all_brokers().await.ok()?;
-        let brokers = survey_brokers(admin, &cluster, LOST_QUORUM_TIMEOUT).await.ok()?;
+        let brokers = describe_brokers(admin, &cluster, LOST_QUORUM_TIMEOUT).await.ok()?;
         let silent = brokers.iter().filter(|broker| broker.is_fenced);
         Some(silent.map(|broker| broker.id.to_string()).collect::<Vec<_>>())
     };

@@ -1,7 +1,7 @@
 //! `varve cluster partitions`: lists partitions by state, elects leaders and moves replicas.
 
 use clap::Subcommand;
-use varve_broker::survey::{PartitionOverview, PartitionState};
+use varve_broker::overview::{PartitionOverview, PartitionState};
 use varve_client::{Admin, AdminError, ElectionType, TopicPartition};
 
 use super::brokers::until_moved;
@@ -167,7 +167,7 @@ impl ListArgs {
 
 async fn list(admin: &Admin, arguments: &ListArgs) -> Result<(), CliError> {
     let filter = NameFilter::new(&arguments.topics, arguments.regex)?;
-    let survey = gather(admin).await?.survey;
+    let overview = gather(admin).await?.overview;
     let mut table = Table::new([
         "TOPIC",
         "PARTITION",
@@ -178,7 +178,7 @@ async fn list(admin: &Admin, arguments: &ListArgs) -> Result<(), CliError> {
         "MIN-ISR",
         "STATE",
     ]);
-    let wanted = survey.partitions.iter();
+    let wanted = overview.partitions.iter();
     for one in wanted.filter(|one| filter.accepts(&one.topic) && arguments.accepts(one)) {
         let states = PartitionState::ALL.iter().filter(|(state, _)| one.is(*state));
         let states: Vec<String> = states.map(|(_, name)| name.replace('_', "-")).collect();
@@ -228,9 +228,9 @@ async fn cancel(admin: &Admin, arguments: &CancelArgs) -> Result<(), CliError> {
 }
 
 async fn status(admin: &Admin, arguments: &StatusArgs) -> Result<(), CliError> {
-    let survey = gather(admin).await?.survey;
+    let overview = gather(admin).await?.overview;
     let mut table = Table::new(["TOPIC", "PARTITION", "REPLICAS", "ADDING", "REMOVING", "IN-SYNC"]);
-    for one in survey.in_state(PartitionState::Reassigning) {
+    for one in overview.in_state(PartitionState::Reassigning) {
         let caught_up = one.adding.iter().filter(|id| one.isr.contains(id)).count();
         table.row([
             one.topic.clone().into(),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use varve_broker::survey::{BrokerOverview, ClusterOverview, PartitionOverview};
+use varve_broker::overview::{BrokerOverview, ClusterOverview, PartitionOverview};
 
 /// Returns the new replicas of every partition that has a replica on broker `id`. The replica moves
 /// to a rack without a replica of the partition, if there is one, and there to the broker with the
@@ -11,21 +11,21 @@ use varve_broker::survey::{BrokerOverview, ClusterOverview, PartitionOverview};
 /// # Errors
 /// No live broker can take over a replica.
 pub(super) fn relocations(
-    survey: &ClusterOverview,
+    overview: &ClusterOverview,
     id: i32,
 ) -> Result<Vec<(&PartitionOverview, Vec<i32>)>, String> {
     let is_host =
         |broker: &&BrokerOverview| broker.id != id && !broker.is_fenced && !broker.is_draining;
-    let hosts: Vec<&BrokerOverview> = survey.brokers.iter().filter(is_host).collect();
+    let hosts: Vec<&BrokerOverview> = overview.brokers.iter().filter(is_host).collect();
     let racks: BTreeMap<i32, Option<&str>> =
-        survey.brokers.iter().map(|broker| (broker.id, broker.rack.as_deref())).collect();
+        overview.brokers.iter().map(|broker| (broker.id, broker.rack.as_deref())).collect();
     let rack_of = |broker: i32| racks.get(&broker).copied().flatten();
     let mut loads: BTreeMap<i32, usize> = hosts.iter().map(|host| (host.id, 0)).collect();
-    for holder in survey.partitions.iter().flat_map(wanted) {
+    for holder in overview.partitions.iter().flat_map(wanted) {
         loads.entry(holder).and_modify(|load| *load += 1);
     }
     let mut moves = Vec::new();
-    for partition in &survey.partitions {
+    for partition in &overview.partitions {
         let replicas: Vec<i32> = wanted(partition).collect();
         let Some(place) = replicas.iter().position(|holder| *holder == id) else { continue };
         let others: BTreeSet<_> = replicas.iter().filter(|other| **other != id).copied().collect();
@@ -61,7 +61,7 @@ fn wanted(partition: &PartitionOverview) -> impl Iterator<Item = i32> {
 mod tests {
     use super::*;
 
-    fn survey(racks: &[&str], partitions: &[&[i32]]) -> ClusterOverview {
+    fn overview(racks: &[&str], partitions: &[&[i32]]) -> ClusterOverview {
         let broker = |(id, rack): (i32, &&str)| BrokerOverview {
             id,
             rack: Some((*rack).to_owned()),
@@ -81,8 +81,8 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(survey: &ClusterOverview, id: i32, expected: &[(i32, &[i32])]) {
-        let moves = relocations(survey, id).unwrap();
+    fn check(overview: &ClusterOverview, id: i32, expected: &[(i32, &[i32])]) {
+        let moves = relocations(overview, id).unwrap();
         let found: Vec<(i32, &[i32])> =
             moves.iter().map(|(partition, to)| (partition.partition, to.as_slice())).collect();
         assert_eq!(found, expected);
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn replicas_are_spread_by_rack_and_then_by_load() {
-        let world = survey(&["a", "b", "b", "c"], &[&[1, 2], &[2, 1], &[4], &[3, 4]]);
+        let world = overview(&["a", "b", "b", "c"], &[&[1, 2], &[2, 1], &[4], &[3, 4]]);
         // Prefers another rack than that of broker 1, and then the broker with the fewest replicas.
         check(&world, 2, &[(0, &[1, 3]), (1, &[3, 1])]);
         check(&world, 4, &[(2, &[3]), (3, &[3, 1])]);
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn fenced_and_drained_brokers_receive_no_replicas() {
-        let mut world = survey(&["a", "b", "c", "d"], &[&[1]]);
+        let mut world = overview(&["a", "b", "c", "d"], &[&[1]]);
         world.brokers[1].is_fenced = true;
         world.brokers[2].is_draining = true;
         check(&world, 1, &[(0, &[4])]);
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn without_a_spare_broker_no_replica_moves() {
-        let world = survey(&["a", "b", "c"], &[&[1, 2, 3]]);
+        let world = overview(&["a", "b", "c"], &[&[1, 2, 3]]);
         assert!(relocations(&world, 2).unwrap_err().contains("t/0 with 3 replicas"));
     }
 }

@@ -350,7 +350,7 @@ mod tests {
     /// A test partition: replicas, in-sync replicas, leader, and `min.insync.replicas`.
     type Described<'a> = (&'a [i32], &'a [i32], Option<i32>, usize);
 
-    fn survey(partitions: &[Described<'_>]) -> ClusterOverview {
+    fn overview(partitions: &[Described<'_>]) -> ClusterOverview {
         let broker = |id: i32| BrokerOverview {
             id,
             rack: Some(format!("r{id}")),
@@ -379,21 +379,21 @@ mod tests {
 
     #[test]
     fn a_whole_cluster_is_healthy() {
-        let survey = survey(&[(&[1, 2, 3], &[3, 2, 1], Some(1), 2), (&[2], &[2], Some(2), 2)]);
-        assert_eq!(survey.health().reasons, [""; 0]);
-        assert_eq!(survey.in_state(PartitionState::AtMinIsr).count(), 0);
+        let overview = overview(&[(&[1, 2, 3], &[3, 2, 1], Some(1), 2), (&[2], &[2], Some(2), 2)]);
+        assert_eq!(overview.health().reasons, [""; 0]);
+        assert_eq!(overview.in_state(PartitionState::AtMinIsr).count(), 0);
     }
 
     #[test]
     fn health_reports_all_problems() {
-        let mut survey = survey(&[
+        let mut overview = overview(&[
             (&[1, 2, 3], &[1, 2], Some(2), 2),
             (&[1, 2, 3], &[1], Some(1), 2),
             (&[3], &[3], None, 1),
         ]);
-        survey.brokers[2].is_fenced = true;
-        survey.brokers[1].is_draining = true;
-        let health = survey.health();
+        overview.brokers[2].is_fenced = true;
+        overview.brokers[1].is_draining = true;
+        let health = overview.health();
         assert_eq!(
             health.reasons,
             [
@@ -406,44 +406,44 @@ mod tests {
         assert_eq!((health.nodes_down, health.in_maintenance), (vec![3], vec![2]));
         assert_eq!(health.under_replicated, ["t/0", "t/1"]);
         assert_eq!(health.leaderless, ["t/2"]);
-        let names = |state| survey.in_state(state).map(|one| one.partition).collect::<Vec<_>>();
+        let names = |state| overview.in_state(state).map(|one| one.partition).collect::<Vec<_>>();
         assert_eq!(names(PartitionState::AtMinIsr), [0]);
         assert_eq!(names(PartitionState::NotPreferred), [0]);
     }
 
     #[test]
     fn a_replica_that_is_being_added_is_not_missed() {
-        let mut survey = survey(&[(&[3, 1, 2], &[1, 2], Some(1), 2)]);
-        survey.partitions[0].adding = vec![3];
-        survey.partitions[0].removing = vec![1];
-        assert!(survey.health().is_healthy());
-        assert_eq!(survey.in_state(PartitionState::Reassigning).count(), 1);
+        let mut overview = overview(&[(&[3, 1, 2], &[1, 2], Some(1), 2)]);
+        overview.partitions[0].adding = vec![3];
+        overview.partitions[0].removing = vec![1];
+        assert!(overview.health().is_healthy());
+        assert_eq!(overview.in_state(PartitionState::Reassigning).count(), 1);
     }
 
     #[test]
     fn a_broker_may_stop_while_enough_others_are_in_sync() {
-        let mut survey =
-            survey(&[(&[1, 2, 3], &[1, 2, 3], Some(1), 2), (&[2, 3], &[2, 3], Some(2), 1)]);
-        assert!(survey.safe_to_stop(1).unwrap().is_safe());
-        assert_eq!(survey.safe_to_stop(9), None);
-        survey.partitions[0].isr = vec![1, 2];
-        assert_eq!(survey.safe_to_stop(1).unwrap().partitions, ["t/0"]);
-        assert_eq!(survey.safe_to_stop(2).unwrap().partitions, ["t/0"]);
+        let mut overview =
+            overview(&[(&[1, 2, 3], &[1, 2, 3], Some(1), 2), (&[2, 3], &[2, 3], Some(2), 1)]);
+        assert!(overview.safe_to_stop(1).unwrap().is_safe());
+        assert_eq!(overview.safe_to_stop(9), None);
+        overview.partitions[0].isr = vec![1, 2];
+        assert_eq!(overview.safe_to_stop(1).unwrap().partitions, ["t/0"]);
+        assert_eq!(overview.safe_to_stop(2).unwrap().partitions, ["t/0"]);
         // The two remaining replicas are in the same rack.
-        survey.partitions[0].isr = vec![1, 2, 3];
-        survey.partitions[0].min_insync_domains = 2;
-        survey.brokers[1].rack = Some("r3".to_owned());
-        assert_eq!(survey.safe_to_stop(1).unwrap().partitions, ["t/0"]);
-        assert!(survey.safe_to_stop(2).unwrap().is_safe());
+        overview.partitions[0].isr = vec![1, 2, 3];
+        overview.partitions[0].min_insync_domains = 2;
+        overview.brokers[1].rack = Some("r3".to_owned());
+        assert_eq!(overview.safe_to_stop(1).unwrap().partitions, ["t/0"]);
+        assert!(overview.safe_to_stop(2).unwrap().is_safe());
     }
 
     #[test]
     fn the_quorum_keeps_its_majority() {
-        let mut survey = survey(&[]);
-        assert!(survey.safe_to_stop(1).unwrap().is_safe());
-        survey.brokers[2].is_fenced = true;
-        let verdict = survey.safe_to_stop(1).unwrap();
+        let mut overview = overview(&[]);
+        assert!(overview.safe_to_stop(1).unwrap().is_safe());
+        overview.brokers[2].is_fenced = true;
+        let verdict = overview.safe_to_stop(1).unwrap();
         assert!(verdict.reasons[0].starts_with("only 1 of 3 voters"), "{verdict:?}");
-        assert!(survey.safe_to_stop(3).unwrap().is_safe());
+        assert!(overview.safe_to_stop(3).unwrap().is_safe());
     }
 }
