@@ -32,6 +32,7 @@ pub use self::consumers::{Served, StableRecords};
 use self::pending_call::Call;
 use self::space::DiskSpaceMonitor;
 use super::coordinators::Coordinators;
+use super::durable_log::{DurableLogState, RecordingLog};
 use super::following::ReplicaFetchers;
 use super::isr_proposer::IsrProposer;
 use super::leading::Sessions;
@@ -41,7 +42,6 @@ use super::shard::SteppedShard;
 use super::tasks::Tasks;
 use super::transactions::TransactionCoordinators;
 use super::wire::{ConnectionId, Output, Packet};
-use super::witness::{DurableLogState, RecordingLog};
 use crate::controller::{BrokerRegistration, PlanSettings};
 use crate::handlers::transactions::VerifiedPartitions;
 use crate::metadata::{
@@ -74,7 +74,7 @@ pub struct SimulatedBroker {
     host_ready: Option<oneshot::Sender<HostReady>>,
     reconciled: Option<oneshot::Receiver<Result<Reconciled, ReconcileError>>>,
     transport: Arc<Outgoing>,
-    witness: Arc<Mutex<DurableLogState>>,
+    durable_log: Arc<Mutex<DurableLogState>>,
     phase: Phase,
     identity: LocalIdentity,
     registration: BrokerRegistration,
@@ -172,8 +172,8 @@ impl SimulatedBroker {
         let owner = LogOwner { broker: options.id, directory: options.directory, voters };
         let opened = MetadataStore::open_with(disk.clone(), owner, options.snapshot_bytes);
         let (log, recovered) = opened.map_err(|error| StartError::Metadata(error.to_string()))?;
-        let witness = Arc::new(Mutex::new(DurableLogState::recovered(&recovered.quorum)));
-        let log = RecordingLog { log, witness: Arc::clone(&witness) };
+        let durable_log = Arc::new(Mutex::new(DurableLogState::recovered(&recovered.quorum)));
+        let log = RecordingLog { log, durable_log: Arc::clone(&durable_log) };
         let mut fixed = StaticConfig::default();
         // The defaults are minutes, which is too long for a simulation.
         for interval in ["log.retention.check.interval.ms", "log.cleaner.backoff.ms"] {
@@ -228,7 +228,7 @@ impl SimulatedBroker {
             host_ready: Some(host_ready),
             reconciled: None,
             transport,
-            witness,
+            durable_log,
             phase: Phase::Joining,
             register: RepeatedRequest::registration(now_ms),
             heartbeats: RepeatedRequest::heartbeats(now_ms),

@@ -6,10 +6,10 @@ use bytes::{Bytes, BytesMut};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartition};
 use varve_storage::{SimDisk, TimestampOffset};
 
+use super::super::durable_log::DurableLogState;
 use super::super::membership::Phase;
 use super::super::shard::SteppedShard;
 use super::super::view::{CoordinatorView, MetadataView, ReplicaView};
-use super::super::witness::DurableLogState;
 use super::SimulatedBroker;
 use crate::coordinator::transactions::TransactionListing;
 
@@ -22,14 +22,14 @@ impl SimulatedBroker {
 
     /// The entries that its metadata log must hold durably.
     #[must_use]
-    pub fn witness(&self) -> DurableLogState {
-        self.witness.lock().clone()
+    pub fn durable_log(&self) -> DurableLogState {
+        self.durable_log.lock().clone()
     }
 
-    /// The version of the witness. It changes with every update.
+    /// The version of [`Self::durable_log`]. It changes with every update.
     #[must_use]
-    pub fn witness_version(&self) -> u64 {
-        self.witness.lock().version
+    pub fn durable_log_version(&self) -> u64 {
+        self.durable_log.lock().version
     }
 
     /// Whether the broker serves clients.

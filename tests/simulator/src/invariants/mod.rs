@@ -61,7 +61,7 @@ use super::coverage::{Branch, Coverage};
 #[derive(Debug, Default)]
 struct LastSeen {
     run: u64,
-    witness: u64,
+    durable_log: u64,
     shard: u64,
     status: Option<Arc<QuorumStatus>>,
     shown: u64,
@@ -72,7 +72,7 @@ struct LastSeen {
 #[derive(Debug, Default)]
 pub struct Invariants {
     /// The durable state that each broker's metadata log has reported.
-    witnesses: BTreeMap<BrokerId, DurableLogState>,
+    durable_logs: BTreeMap<BrokerId, DurableLogState>,
     last_seen: BTreeMap<BrokerId, LastSeen>,
     elections: election_safety::ElectionSafety,
     quorum: quorum_commit::QuorumCommit,
@@ -123,10 +123,11 @@ impl Invariants {
         coverage: &mut Coverage,
     ) -> CheckResult {
         let last_seen = self.last_seen.entry(id).or_default();
-        let (witness_version, shard_version) = (broker.witness_version(), broker.shard_version());
+        let (durable_log_version, shard_version) =
+            (broker.durable_log_version(), broker.shard_version());
         let is_new_run = last_seen.run != run;
-        let witness =
-            (is_new_run || last_seen.witness != witness_version).then(|| broker.witness());
+        let durable_log = (is_new_run || last_seen.durable_log != durable_log_version)
+            .then(|| broker.durable_log());
         let reads_shard = is_new_run || last_seen.shard != shard_version;
         let is_status_known =
             last_seen.status.as_ref().is_some_and(|known| Arc::ptr_eq(known, &metadata.status));
@@ -134,7 +135,8 @@ impl Invariants {
         if is_metadata_new {
             last_seen.status = Some(Arc::clone(&metadata.status));
         }
-        (last_seen.run, last_seen.witness, last_seen.shard) = (run, witness_version, shard_version);
+        (last_seen.run, last_seen.durable_log, last_seen.shard) =
+            (run, durable_log_version, shard_version);
         last_seen.shown = metadata.shown;
         if is_metadata_new {
             // The rules for a replica also depend on the metadata, so all replicas are checked
@@ -156,7 +158,7 @@ impl Invariants {
             wall_ms,
             metadata,
             is_metadata_new,
-            witness,
+            durable_log,
             role_views,
             partitions,
             replicas,
@@ -166,21 +168,21 @@ impl Invariants {
     }
 
     fn check(&mut self, seen: Seen, records: Records<'_>, coverage: &mut Coverage) -> CheckResult {
-        if let Some(witness) = &seen.witness {
+        if let Some(durable_log) = &seen.durable_log {
             if self.monotonic.is_new_run(seen.id, seen.run)
-                && let Some(before) = self.witnesses.get(&seen.id)
+                && let Some(before) = self.durable_logs.get(&seen.id)
             {
-                quorum_log::check(seen.id, before, witness)?;
+                quorum_log::check(seen.id, before, durable_log)?;
             }
-            self.monotonic.on_vote(seen.id, witness, coverage)?;
-            self.quorum.on_log(seen.id, witness, self.witnesses.get(&seen.id), coverage)?;
-            self.witnesses.insert(seen.id, witness.clone());
+            self.monotonic.on_vote(seen.id, durable_log, coverage)?;
+            self.quorum.on_log(seen.id, durable_log, self.durable_logs.get(&seen.id), coverage)?;
+            self.durable_logs.insert(seen.id, durable_log.clone());
         }
         let mut is_changed = false;
-        if seen.is_metadata_new || seen.witness.is_some() {
+        if seen.is_metadata_new || seen.durable_log.is_some() {
             self.monotonic.on_status(&seen)?;
             self.elections.on_status(&seen, coverage)?;
-            self.quorum.on_status(&seen, &self.witnesses)?;
+            self.quorum.on_status(&seen, &self.durable_logs)?;
             self.states.on_image(&seen)?;
             is_changed = self.newest.on_image(&seen, coverage)?;
         }
@@ -270,7 +272,7 @@ impl Invariants {
 
     /// A broker has crashed. `is_interrupted` means that this happened during a step.
     pub fn on_crash(&mut self, id: BrokerId, broker: &SimulatedBroker, is_interrupted: bool) {
-        self.witnesses.insert(id, broker.witness());
+        self.durable_logs.insert(id, broker.durable_log());
         if broker.disk().latch().is_closed() {
             // Changes since the disk failure were neither durable nor acknowledged.
             self.log_starts.retain(id, &[]);

@@ -34,12 +34,12 @@ impl Monotonic {
     pub(super) fn on_vote(
         &mut self,
         id: BrokerId,
-        witness: &DurableLogState,
+        durable_log: &DurableLogState,
         coverage: &mut Coverage,
     ) -> CheckResult {
-        self.known.entry(id).or_default().snapshot = witness.snapshot_index;
-        let Some(vote) = witness.hard_state.vote else { return Ok(()) };
-        let term = witness.hard_state.term;
+        self.known.entry(id).or_default().snapshot = durable_log.snapshot_index;
+        let Some(vote) = durable_log.hard_state.vote else { return Ok(()) };
+        let term = durable_log.hard_state.term;
         match self.votes.insert((id, term), vote) {
             Some(other) if other != vote => violated(
                 "one vote a term",

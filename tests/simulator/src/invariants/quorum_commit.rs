@@ -28,27 +28,28 @@ impl QuorumCommit {
     pub(super) fn on_log(
         &mut self,
         id: BrokerId,
-        witness: &DurableLogState,
+        durable_log: &DurableLogState,
         before: Option<&DurableLogState>,
         coverage: &mut Coverage,
     ) -> CheckResult {
         if let Some(before) = before {
-            if witness.snapshot_index > before.snapshot_index {
-                let is_own = before.last() >= witness.snapshot_index
-                    && before.term_at(witness.snapshot_index).is_some();
+            if durable_log.snapshot_index > before.snapshot_index {
+                let is_own = before.last() >= durable_log.snapshot_index
+                    && before.term_at(durable_log.snapshot_index).is_some();
                 let branch = if is_own { Branch::Snapshot } else { Branch::SnapshotInstalled };
                 coverage.hit(branch);
             }
             let replaced = |(index, entry): (&u64, &DurableEntry)| {
-                *index > witness.snapshot_index && witness.entries.get(index) != Some(entry)
+                *index > durable_log.snapshot_index && durable_log.entries.get(index) != Some(entry)
             };
             if before.entries.iter().next_back().is_some_and(replaced) {
                 coverage.hit(Branch::QuorumLogCut);
             }
         }
         // Only the end of the log can be new.
-        let from = before.map_or(0, |before| before.last().min(witness.last()).saturating_sub(64));
-        for (index, entry) in witness.entries.range(from..) {
+        let from =
+            before.map_or(0, |before| before.last().min(durable_log.last()).saturating_sub(64));
+        for (index, entry) in durable_log.entries.range(from..) {
             let known = *self.payloads.entry((*index, entry.term)).or_insert(entry.hash);
             if known != entry.hash {
                 let what = format!("broker {id} has another entry {index} of term {}", entry.term);
@@ -68,12 +69,12 @@ impl QuorumCommit {
     pub(super) fn on_status(
         &mut self,
         seen: &Seen,
-        witnesses: &BTreeMap<BrokerId, DurableLogState>,
+        durable_logs: &BTreeMap<BrokerId, DurableLogState>,
     ) -> CheckResult {
         let status = &seen.metadata.status;
-        let Some(own) = witnesses.get(&seen.id) else { return Ok(()) };
+        let Some(own) = durable_logs.get(&seen.id) else { return Ok(()) };
         if status.commit > self.commit {
-            self.on_commit(seen, own, witnesses)?;
+            self.on_commit(seen, own, durable_logs)?;
         }
         let (term, is_leader) = (status.role.term, status.role.is_leader);
         if is_leader && self.led.insert(seen.id, term) != Some(term) {
@@ -95,15 +96,16 @@ impl QuorumCommit {
         &mut self,
         seen: &Seen,
         own: &DurableLogState,
-        witnesses: &BTreeMap<BrokerId, DurableLogState>,
+        durable_logs: &BTreeMap<BrokerId, DurableLogState>,
     ) -> CheckResult {
         let status = &seen.metadata.status;
         let voters = &status.membership.voters;
         for index in self.commit + 1..=status.commit {
             let Some(entry) = own.entries.get(&index) else { continue };
             let holds = |id: &&BrokerId| {
-                witnesses.get(id).is_some_and(|witness| {
-                    witness.snapshot_index >= index || witness.entries.get(&index) == Some(entry)
+                durable_logs.get(id).is_some_and(|durable_log| {
+                    durable_log.snapshot_index >= index
+                        || durable_log.entries.get(&index) == Some(entry)
                 })
             };
             let holders = voters.iter().filter(holds).count();

@@ -17,7 +17,7 @@ pub struct Seen {
     /// Whether its metadata has changed.
     pub is_metadata_new: bool,
     /// The contents of its metadata log, if they have changed.
-    pub witness: Option<DurableLogState>,
+    pub durable_log: Option<DurableLogState>,
     /// The states of its replicas during the step, in order.
     pub role_views: Vec<(TopicIdPartition, ReplicaView)>,
     /// The partitions whose logs exist on the broker, or `None` if they cannot have changed.

@@ -10,7 +10,7 @@ use varve_replication::quorum::{HardState, LogEntry, Persist, QuorumSnapshot, Re
 
 use crate::metadata::store::{AppendError, QuorumLog};
 
-/// How many entries before the last snapshot of this member a witness keeps. That is enough even if
+/// How many entries before the last snapshot of this member are recorded. That is enough even if
 /// several snapshots in a row are skipped because the disk is full.
 const ENTRIES_KEPT: u64 = 500;
 
@@ -64,13 +64,14 @@ impl DurableLogState {
     }
 
     pub(super) fn recovered(recovered: &RecoveredQuorum) -> Self {
-        let mut witness =
+        let mut durable_log =
             Self { hard_state: recovered.hard_state.unwrap_or_default(), ..Self::default() };
         if let Some(snapshot) = &recovered.snapshot {
-            (witness.snapshot_index, witness.snapshot_term) = (snapshot.index, snapshot.term);
+            (durable_log.snapshot_index, durable_log.snapshot_term) =
+                (snapshot.index, snapshot.term);
         }
-        witness.put(&recovered.entries);
-        witness
+        durable_log.put(&recovered.entries);
+        durable_log
     }
 
     fn put(&mut self, entries: &[LogEntry]) {
@@ -97,11 +98,11 @@ pub(super) fn hash(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)
 }
 
-/// The log of a quorum member, together with its witness.
+/// The log of a quorum member, together with a record of what it holds durably.
 #[derive(Debug)]
 pub(super) struct RecordingLog<L> {
     pub(super) log: L,
-    pub(super) witness: Arc<Mutex<DurableLogState>>,
+    pub(super) durable_log: Arc<Mutex<DurableLogState>>,
 }
 
 impl<L: QuorumLog> QuorumLog for RecordingLog<L> {
@@ -111,25 +112,25 @@ impl<L: QuorumLog> QuorumLog for RecordingLog<L> {
 
     fn persist(&mut self, persist: &Persist) -> Result<(), AppendError> {
         {
-            let mut witness = self.witness.lock();
-            witness.uncertain_from = match (&persist.snapshot, persist.entries.first()) {
+            let mut durable_log = self.durable_log.lock();
+            durable_log.uncertain_from = match (&persist.snapshot, persist.entries.first()) {
                 (Some(_), _) => Some(0),
                 (None, first) => first.map(|first| first.index),
             };
-            witness.is_vote_uncertain = persist.hard_state.is_some();
+            durable_log.is_vote_uncertain = persist.hard_state.is_some();
         }
         self.log.persist(persist)?;
-        let mut witness = self.witness.lock();
+        let mut durable_log = self.durable_log.lock();
         if let Some(snapshot) = &persist.snapshot {
-            witness.install(snapshot);
+            durable_log.install(snapshot);
         }
-        witness.put(&persist.entries);
+        durable_log.put(&persist.entries);
         if let Some(state) = persist.hard_state {
-            witness.hard_state = state;
+            durable_log.hard_state = state;
         }
-        witness.uncertain_from = None;
-        witness.is_vote_uncertain = false;
-        witness.version += 1;
+        durable_log.uncertain_from = None;
+        durable_log.is_vote_uncertain = false;
+        durable_log.version += 1;
         Ok(())
     }
 
@@ -143,14 +144,14 @@ impl<L: QuorumLog> QuorumLog for RecordingLog<L> {
 
     fn compact(&mut self, snapshot: &QuorumSnapshot) -> Result<(), AppendError> {
         self.log.compact(snapshot)?;
-        let mut witness = self.witness.lock();
-        let before = witness.snapshot_before.unwrap_or(witness.snapshot_index);
-        witness.snapshot_before = Some(before);
+        let mut durable_log = self.durable_log.lock();
+        let before = durable_log.snapshot_before.unwrap_or(durable_log.snapshot_index);
+        durable_log.snapshot_before = Some(before);
         // Without this limit, a long run would copy all entries at each check.
         let first_kept = snapshot.index.saturating_sub(ENTRIES_KEPT);
-        witness.entries = witness.entries.split_off(&first_kept);
-        (witness.snapshot_index, witness.snapshot_term) = (snapshot.index, snapshot.term);
-        witness.version += 1;
+        durable_log.entries = durable_log.entries.split_off(&first_kept);
+        (durable_log.snapshot_index, durable_log.snapshot_term) = (snapshot.index, snapshot.term);
+        durable_log.version += 1;
         Ok(())
     }
 }
