@@ -141,7 +141,7 @@ mod watch;
 #[cfg(feature = "simulation")]
 pub mod simulation {
     pub use crate::consumer::simulation::{
-        Fetch, FetchId, Fetched, OffsetLookup, OffsetLookupId, Question, SteppedConsumer,
+        Fetch, FetchId, Fetched, OffsetLookup, OffsetLookupId, OffsetLookupKind, SteppedConsumer,
     };
     pub use crate::producer::simulation::{
         BatchId, DrainResult, Outcome, ReadyBatch, Reply, SteppedProducer,

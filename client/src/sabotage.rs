@@ -1,7 +1,7 @@
 //! Deliberate bugs of producer and consumer, one at a time, that a simulator must find: a checker
 //! that cannot fail proves nothing.
 //!
-//! Without the feature `sabotage` none can be switched on, and the questions cost nothing.
+//! Without the feature `sabotage` none can be switched on, and the checks cost nothing.
 #![cfg_attr(not(feature = "simulation"), allow(unreachable_pub, reason = "for simulators only"))]
 
 /// A deliberate bug.

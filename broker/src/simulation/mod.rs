@@ -18,6 +18,7 @@
 
 mod broker;
 mod changes;
+mod cluster_requests;
 mod coordinator_set;
 mod coordinators;
 mod dialing;
@@ -28,7 +29,6 @@ mod leading;
 mod membership;
 pub mod network;
 mod options;
-mod questions;
 pub mod random;
 mod shard;
 mod tasks;
@@ -41,10 +41,10 @@ pub use crate::config::Voter;
 pub use crate::shard::error_codes::{batch_error, produce_error};
 pub use broker::{Served, SimulatedBroker, StableRecords};
 pub use changes::{ChangeOutcome, ClusterChange};
+pub use cluster_requests::{ClusterRequest, ClusterResponse};
 pub use coordinators::{GroupRequest, GroupResponse};
 pub use durable_log::{DurableEntry, DurableLogState};
 pub use options::{BrokerOptions, StartError, Work};
-pub use questions::{ClusterRequest, ClusterResponse};
 pub use transactions::{TransactionRequest, TransactionResponse};
 pub use view::{CoordinatorView, GroupView, MetadataView, ReplicaView};
 pub use wire::{ConnectionId, Dial, Lane, Output, Packet};

@@ -10,9 +10,9 @@ use varve_protocol::messages::{
 use varve_protocol::vocabulary::{BrokerId, Offset};
 
 use super::changes::ChangeOutcome;
+use super::cluster_requests::ClusterResponse;
 use super::coordinators::GroupResponse;
 use super::options::Work;
-use super::questions::ClusterResponse;
 use super::transactions::TransactionResponse;
 use crate::controller::ChangeError;
 use crate::coordinator::transactions::PartitionCodes;

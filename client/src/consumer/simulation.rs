@@ -49,14 +49,14 @@ pub struct OffsetLookup {
     /// Of the topic.
     pub partition: i32,
     /// What to request.
-    pub question: Question,
+    pub kind: OffsetLookupKind,
     /// Identifies it in the response.
     pub name: OffsetLookupId,
 }
 
 /// See [`OffsetLookup`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Question {
+pub enum OffsetLookupKind {
     /// The committed offset, from the group's coordinator.
     Committed,
     /// The start of the log, from the leader.
@@ -193,13 +193,13 @@ impl SteppedConsumer {
     pub fn lookups(&self, now_us: u64) -> Vec<OffsetLookup> {
         let lookups = self.state.lock().partitions_without_position(self.at(now_us));
         let lookup = |one: PositionRequest| {
-            let question = match one.phase {
-                Phase::Committed => Question::Committed,
-                Phase::Reset(OffsetSpec::Earliest) => Question::Beginning,
-                Phase::Validating => Question::EpochEnd(one.epoch),
+            let kind = match one.phase {
+                Phase::Committed => OffsetLookupKind::Committed,
+                Phase::Reset(OffsetSpec::Earliest) => OffsetLookupKind::Beginning,
+                Phase::Validating => OffsetLookupKind::EpochEnd(one.epoch),
                 Phase::Reset(_) | Phase::Fetching | Phase::Failed => return None,
             };
-            Some(OffsetLookup { partition: one.at.partition, question, name: OffsetLookupId(one) })
+            Some(OffsetLookup { partition: one.at.partition, kind, name: OffsetLookupId(one) })
         };
         lookups.into_iter().filter_map(lookup).collect()
     }

@@ -8,12 +8,12 @@ use varve_replication::sabotage::{self, Sabotage};
 use varve_storage::AppendOrigin;
 
 use super::super::changes::{self, ClusterChange};
+use super::super::cluster_requests::{self, ClusterRequest};
 use super::super::coordinator_set::coordinator_now;
 use super::super::coordinators::GroupRequest;
 use super::super::leading;
 use super::super::membership::Phase;
 use super::super::options::StartError;
-use super::super::questions::{self, ClusterRequest};
 use super::super::shard::Token;
 use super::super::wire::Output;
 use super::SimulatedBroker;
@@ -115,10 +115,11 @@ impl SimulatedBroker {
     ///
     /// # Errors
     /// Same as [`Self::on_time`].
-    pub fn ask_cluster(&mut self, number: u64, question: ClusterRequest) -> Result<(), StartError> {
+    pub fn ask_cluster(&mut self, number: u64, request: ClusterRequest) -> Result<(), StartError> {
         let metadata = self.metadata.clone();
-        let answer =
-            async move { Answered::Cluster(number, questions::answer(&metadata, question).await) };
+        let answer = async move {
+            Answered::Cluster(number, cluster_requests::answer(&metadata, request).await)
+        };
         self.calls.push(Call { to: CallFor::Itself, answer: Box::pin(answer) });
         self.settle()
     }

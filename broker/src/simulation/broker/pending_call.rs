@@ -4,7 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use super::super::changes::ChangeOutcome;
-use super::super::questions::ClusterResponse;
+use super::super::cluster_requests::ClusterResponse;
 use super::super::transactions::TransactionResponse;
 use super::super::wire::{ConnectionId, Packet};
 use crate::controller::ChangeError;

@@ -73,7 +73,7 @@ impl World {
     }
 
     /// Passes a request to the broker that received it, or with `must_decide` to the controller.
-    fn ask_cluster(&mut self, number: u64, must_decide: bool, question: ClusterRequest) {
+    fn ask_cluster(&mut self, number: u64, must_decide: bool, call: ClusterRequest) {
         if let Some(request) = self.frontend.requests.get_mut(&number)
             && matches!(request.kind, Kind::New)
         {
@@ -81,7 +81,7 @@ impl World {
         }
         let Some((index, run)) = self.asked(number, must_decide) else { return };
         let part = self.frontend.part(number, 0);
-        self.step(index, run, "ask", |broker| broker.ask_cluster(part, question));
+        self.step(index, run, "ask", |broker| broker.ask_cluster(part, call));
     }
 
     /// Submits a change of the metadata to the controller.

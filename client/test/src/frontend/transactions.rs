@@ -114,7 +114,7 @@ impl World {
     }
 
     /// Passes a request to the broker that received it.
-    fn transact(&mut self, number: u64, kind: Kind, question: TransactionRequest) {
+    fn transact(&mut self, number: u64, kind: Kind, call: TransactionRequest) {
         let is_serving = self.broker(number).is_some_and(SimulatedBroker::is_serving);
         let Some(request) = self.frontend.requests.get_mut(&number) else { return };
         let (link, (index, run)) = (request.link, request.machine);
@@ -126,7 +126,7 @@ impl World {
         // The controller may have allocated a producer ID. Its failure does not matter any more.
         request.decides = None;
         let part = self.frontend.part(number, 0);
-        self.step(index, run, "transact", |broker| broker.transact(part, question));
+        self.step(index, run, "transact", |broker| broker.transact(part, call));
     }
 
     pub(crate) fn on_transacted(&mut self, part: u64, response: TransactionResponse) {

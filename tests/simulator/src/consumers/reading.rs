@@ -1,7 +1,7 @@
 //! The requests of a consumer, and the records that it returns.
 
 use varve_broker::simulation::SimulatedBroker;
-use varve_client::simulation::{Fetched, Question};
+use varve_client::simulation::{Fetched, OffsetLookupKind};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
 
@@ -49,10 +49,10 @@ impl World {
             let partition = lookup.partition;
             let tp = self.clients.tp(partition);
             let Some((broker, epoch)) = self.leader_for(member, partition) else { continue };
-            match lookup.question {
+            match lookup.kind {
                 // The coordinator responds to this.
-                Question::Committed => {}
-                Question::Beginning => {
+                OffsetLookupKind::Committed => {}
+                OffsetLookupKind::Beginning => {
                     let Ok(replica) = broker.led(&tp, epoch) else { continue };
                     // The log of another replica may start earlier than that of the replica that
                     // rejected the position.
@@ -67,7 +67,7 @@ impl World {
                     self.invariants.consumed.on_position(reader, begin)?;
                     self.coverage.hit(Branch::PositionReset);
                 }
-                Question::EpochEnd(asked) => {
+                OffsetLookupKind::EpochEnd(asked) => {
                     let Ok(end) = broker.epoch_end_for(&tp, epoch, LeaderEpoch(asked)) else {
                         continue;
                     };
@@ -241,7 +241,7 @@ impl World {
         for lookup in application.consumer.lookups(now_us) {
             let found = offsets.iter().find(|(partition, _)| *partition == lookup.partition);
             let Some((partition, offset)) =
-                found.filter(|_| lookup.question == Question::Committed)
+                found.filter(|_| lookup.kind == OffsetLookupKind::Committed)
             else {
                 continue;
             };

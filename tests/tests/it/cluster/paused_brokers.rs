@@ -27,7 +27,7 @@ const TOPIC: &str = "still";
 const LONGER_THAN_AN_ELECTION: Duration = Duration::from_secs(3);
 
 /// The number of requests that wait for the broker.
-const QUESTIONS: usize = 40;
+const REQUESTS: usize = 40;
 
 #[test]
 fn a_paused_controller_returns_no_stale_log_end() {
@@ -35,7 +35,7 @@ fn a_paused_controller_returns_no_stale_log_end() {
     let mut cluster = Cluster::start(folder.path(), 3, &[]);
     let (controller, topic) = topic_of_controller(&cluster);
     produce(&cluster, &topic, None, 0);
-    let mut asking: Vec<_> = (0..QUESTIONS).map(|_| connect_to(&cluster, controller)).collect();
+    let mut asking: Vec<_> = (0..REQUESTS).map(|_| connect_to(&cluster, controller)).collect();
     cluster.broker(controller).pause();
     // The requests are in its socket buffers, and are the first thing that it reads after the
     // pause.
@@ -62,7 +62,7 @@ fn a_paused_controller_returns_no_false_out_of_range() {
     let mut cluster = Cluster::start(folder.path(), 3, &[]);
     let (controller, topic) = topic_of_controller(&cluster);
     let position = produce(&cluster, &topic, None, 0) + 2;
-    let mut asking: Vec<_> = (0..QUESTIONS).map(|_| connect_to(&cluster, controller)).collect();
+    let mut asking: Vec<_> = (0..REQUESTS).map(|_| connect_to(&cluster, controller)).collect();
     cluster.broker(controller).pause();
     let ask = |connection: &mut Connection| {
         let request = fetch_request(&topic, &[(0, position)], 0);

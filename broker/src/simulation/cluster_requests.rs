@@ -41,8 +41,8 @@ pub enum ClusterResponse {
     IncrementalAlterConfigs(IncrementalAlterConfigsResponse),
 }
 
-pub(super) async fn answer(handle: &MetadataHandle, question: ClusterRequest) -> ClusterResponse {
-    match question {
+pub(super) async fn answer(handle: &MetadataHandle, request: ClusterRequest) -> ClusterResponse {
+    match request {
         ClusterRequest::Metadata(version, request) => ClusterResponse::Metadata(
             metadata::answer(handle, KAFKA_LISTENER, version, request).await,
         ),
