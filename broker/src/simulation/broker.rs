@@ -28,7 +28,7 @@ use varve_replication::quorum::QuorumOptions;
 use varve_storage::config::ShardId;
 use varve_storage::{CommitJob, Disk, LogShard, MaintenanceDone, MaintenanceJob, SimDisk};
 
-pub use self::consumers::{Served, StableRecords};
+pub use self::consumers::{FetchedRecords, StableRecords};
 use self::pending_call::Call;
 use self::space::DiskSpaceMonitor;
 use super::coordinators::Coordinators;

@@ -39,7 +39,7 @@ mod wire;
 
 pub use crate::config::Voter;
 pub use crate::shard::error_codes::{batch_error, produce_error};
-pub use broker::{Served, SimulatedBroker, StableRecords};
+pub use broker::{FetchedRecords, SimulatedBroker, StableRecords};
 pub use changes::{ChangeOutcome, ClusterChange};
 pub use cluster_requests::{ClusterRequest, ClusterResponse};
 pub use coordinators::{GroupRequest, GroupResponse};

@@ -13,7 +13,7 @@ use crate::shard::ReplicaRole;
 
 /// The response to a consumer.
 #[derive(Clone, Debug)]
-pub struct Served {
+pub struct FetchedRecords {
     /// Whole batches. Empty at the end of the log.
     pub records: Bytes,
     /// The current state of the replica.
@@ -60,7 +60,7 @@ impl SimulatedBroker {
         epoch: i32,
         from: Offset,
         bytes_max: usize,
-    ) -> Result<Served, ErrorCode> {
+    ) -> Result<FetchedRecords, ErrorCode> {
         let replica = self.led(tp, epoch)?;
         let at = &replica.positions;
         if from < at.log_start || from > at.log_end {
@@ -71,7 +71,7 @@ impl SimulatedBroker {
             let read = self.fetch(tp, from, bytes_max);
             (records, _) = read.ok_or(ErrorCode::KafkaStorageError)?;
         }
-        Ok(Served { records, replica })
+        Ok(FetchedRecords { records, replica })
     }
 
     /// Returns records for a `read_committed` consumer. `None` if this broker does not lead the
