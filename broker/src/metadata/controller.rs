@@ -8,7 +8,7 @@ use varve_protocol::vocabulary::BrokerId;
 use varve_replication::quorum::QuorumStatus;
 
 use super::gateway::ControllerGateway;
-use super::handle::{Command, MetadataHandle, Urgent};
+use super::handle::{Command, MetadataHandle, PriorityInput};
 use crate::controller::{ChangeError, Heartbeat, HeartbeatAnswer};
 use crate::peers::LogExtent;
 
@@ -83,14 +83,14 @@ impl MetadataHandle {
     pub fn on_peer_lost(&self, broker: BrokerId) {
         // It may be there again, as another process, before this broker is the controller.
         let epoch = self.load().broker(broker).map_or(-1, |known| known.epoch);
-        self.push_urgent(|urgent| {
-            urgent.lost.insert(broker, epoch);
+        self.push_priority_input(|input| {
+            input.lost.insert(broker, epoch);
         });
     }
 
     /// A broker has connected and reported how far its log goes.
     pub fn on_peer_log(&self, broker: BrokerId, log: LogExtent) {
-        self.push_urgent(|urgent| drop(urgent.logs.insert(broker, log)));
+        self.push_priority_input(|input| drop(input.logs.insert(broker, log)));
     }
 
     /// How far this broker's log goes, as of the last step of its member of the quorum.
@@ -101,8 +101,8 @@ impl MetadataHandle {
         LogExtent { last: status.last, commit: status.commit, first_voters }
     }
 
-    fn push_urgent(&self, push: impl FnOnce(&mut Urgent)) {
-        push(&mut self.shared.urgent.lock());
+    fn push_priority_input(&self, push: impl FnOnce(&mut PriorityInput)) {
+        push(&mut self.shared.priority_input.lock());
         // The thread is awake if its queue is full, and has ended if the queue is closed.
         let _ = self.commands.try_send(Command::Wake);
     }

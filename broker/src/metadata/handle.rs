@@ -56,8 +56,8 @@ pub(super) struct Shared {
     /// The last log entry that is part of the image.
     pub(super) applied: watch::Sender<u64>,
     pub(super) metrics: Arc<QuorumMetrics>,
-    /// Guards the urgent input; held briefly.
-    pub(super) urgent: Mutex<Urgent>,
+    /// Guards the priority input; held briefly.
+    pub(super) priority_input: Mutex<PriorityInput>,
     /// Signals that the creation of missing logs is to be tried again.
     pub(super) retry_due: Notify,
     /// Guards the list; held for a lookup.
@@ -78,7 +78,7 @@ pub struct MetadataUpdate {
 pub(super) enum Command {
     Change(Box<dyn QueuedChange>),
     Messages(BrokerId, Vec<Bytes>),
-    /// There is new input in [`Urgent`].
+    /// There is new input in [`PriorityInput`].
     Wake,
     Heartbeat(Heartbeat, oneshot::Sender<HeartbeatAnswer>),
     TransferLeadership(BrokerId),
@@ -90,7 +90,7 @@ pub(super) enum Command {
 /// Input for the metadata thread that bypasses the command queue: it is never dropped and does not
 /// wait for queued commands. Bounded by the number of brokers.
 #[derive(Debug, Default)]
-pub(super) struct Urgent {
+pub(super) struct PriorityInput {
     /// Brokers whose processes have died, with the epoch of their registration; −1 if it is
     /// unknown.
     pub(super) lost: BTreeMap<BrokerId, i64>,
@@ -189,7 +189,7 @@ impl MetadataHandle {
             status,
             applied,
             metrics,
-            urgent: Mutex::default(),
+            priority_input: Mutex::default(),
             retry_due: Notify::new(),
             fenced_since: Mutex::default(),
         };

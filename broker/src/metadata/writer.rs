@@ -120,13 +120,13 @@ impl MetadataWriter {
     /// Processes commands. Returns false on a stop command. Ticks that were missed because of a
     /// slow disk count as one: a broker must not be fenced while its heartbeats wait in this queue.
     fn on_commands(&mut self, commands: &mut Vec<Command>, has_ticked: bool, now_ms: i64) -> bool {
-        let urgent = std::mem::take(&mut *self.shared.urgent.lock());
+        let input = std::mem::take(&mut *self.shared.priority_input.lock());
         // These come before messages of the same brokers, and before anything that the quorum has
         // to make durable first.
-        for (broker, log) in urgent.logs {
+        for (broker, log) in input.logs {
             self.node.on_member_log(broker, &log);
         }
-        for (broker, epoch) in urgent.lost {
+        for (broker, epoch) in input.lost {
             self.node.on_peer_lost(broker);
             self.lost.insert(broker, epoch);
         }
