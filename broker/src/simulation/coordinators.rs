@@ -10,8 +10,8 @@ use super::coordinator_set::{CoordinatorSet, SteppedCoordinator};
 use super::shard::{SteppedShard, Token};
 use super::view::{CoordinatorView, GroupView};
 use crate::coordinator::groups::{
-    Answer, Commit, Coordinator, Group, GroupSettings, Heartbeat, Join, JoinAnswer, Leaving, Sync,
-    SyncAnswer, TransactionEnd, TransactionalCommit,
+    Answer, Commit, Coordinator, Group, GroupSettings, Heartbeat, Join, JoinAnswer, LeavingMember,
+    Sync, SyncAnswer, TransactionEnd, TransactionalCommit,
 };
 use crate::coordinator::{AppendId, Now, Output};
 use crate::metadata::{CONSUMER_OFFSETS, MetadataImage};
@@ -264,7 +264,7 @@ impl SteppedCoordinator<Coordinator, Requester> {
                 Some(GroupResponse::Heartbeat(core.machine_mut().on_heartbeat(now, &beat)))
             }
             GroupRequest::Leave { group, member } => {
-                let leaving = Leaving { member_id: member, instance_id: None, reason: None };
+                let leaving = LeavingMember { member_id: member, instance_id: None, reason: None };
                 let left = core.machine_mut().on_leave(now, &group, &[leaving]);
                 let code = match left {
                     Ok(codes) => codes.first().copied().unwrap_or(ErrorCode::None),

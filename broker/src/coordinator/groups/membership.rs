@@ -25,7 +25,7 @@ pub struct Heartbeat<'a> {
 
 /// A member that leaves, or that an administrator removes by its instance id.
 #[derive(Clone, Debug)]
-pub struct Leaving {
+pub struct LeavingMember {
     /// Its id; empty when an administrator removes a static member.
     pub member_id: String,
     /// Its instance id.
@@ -54,7 +54,11 @@ impl Group {
     }
 
     /// Handles LeaveGroup. Returns one result for each member.
-    pub(super) fn on_leave(&mut self, step: &mut Step<'_>, leaving: &[Leaving]) -> Vec<ErrorCode> {
+    pub(super) fn on_leave(
+        &mut self,
+        step: &mut Step<'_>,
+        leaving: &[LeavingMember],
+    ) -> Vec<ErrorCode> {
         let mut reason = None;
         let mut had_pending = false;
         let results: Vec<ErrorCode> = leaving
@@ -82,7 +86,7 @@ impl Group {
         results
     }
 
-    fn leave_one(&mut self, step: &mut Step<'_>, leaving: &Leaving) -> ErrorCode {
+    fn leave_one(&mut self, step: &mut Step<'_>, leaving: &LeavingMember) -> ErrorCode {
         if leaving.member_id.is_empty() {
             let instance = leaving.instance_id.as_deref();
             let id = instance.and_then(|id| self.static_members.get(id)).cloned();

@@ -40,7 +40,7 @@ pub use group::{Group, StateName};
 pub use ids::{GroupId, MemberId};
 pub use join::Join;
 pub use member::{Member, Protocol};
-pub use membership::{Heartbeat, Leaving};
+pub use membership::{Heartbeat, LeavingMember};
 pub use offsets::{Committed, Offsets};
 pub use pending_offsets::{PendingKey, PendingOffset, PendingOffsets};
 pub use replay::Replay;

@@ -8,7 +8,7 @@ use varve_protocol::messages::leave_group::{
 };
 
 use crate::broker::Broker;
-use crate::coordinator::groups::Leaving;
+use crate::coordinator::groups::LeavingMember;
 use crate::handlers::RequestContext;
 
 /// The first version with several members per request (KIP-345).
@@ -20,17 +20,17 @@ pub(crate) async fn handle(
     request: LeaveGroupRequest,
 ) -> LeaveGroupResponse {
     let is_batch = context.api_version >= BATCH_VERSION_MIN;
-    let leaving: Vec<Leaving> = if is_batch {
+    let leaving: Vec<LeavingMember> = if is_batch {
         let members = request.members.into_iter();
         members
-            .map(|member| Leaving {
+            .map(|member| LeavingMember {
                 member_id: member.member_id,
                 instance_id: member.group_instance_id,
                 reason: member.reason,
             })
             .collect()
     } else {
-        vec![Leaving { member_id: request.member_id, instance_id: None, reason: None }]
+        vec![LeavingMember { member_id: request.member_id, instance_id: None, reason: None }]
     };
     let group = request.group_id.as_str();
     let results = if group.is_empty() {

@@ -1,7 +1,8 @@
 //! Groups: members, and committed offsets.
 
 use varve_broker::coordinator::groups::{
-    Commit, Committed, Group, Heartbeat, Join, Leaving, Offsets, PendingOffsets, Protocol, Sync,
+    Commit, Committed, Group, Heartbeat, Join, LeavingMember, Offsets, PendingOffsets, Protocol,
+    Sync,
 };
 use varve_broker::metadata::{CONSUMER_OFFSETS, MetadataImage};
 use varve_broker::simulation::{GroupRequest, GroupResponse};
@@ -80,12 +81,12 @@ impl World {
     }
 
     pub(super) fn leave_group(&mut self, number: u64, request: LeaveGroupRequest) {
-        let members = request.members.into_iter().map(|member| Leaving {
+        let members = request.members.into_iter().map(|member| LeavingMember {
             member_id: member.member_id,
             instance_id: member.group_instance_id,
             reason: member.reason,
         });
-        let leaving: Vec<Leaving> = members.collect();
+        let leaving: Vec<LeavingMember> = members.collect();
         let results = self.with_coordinator(number, &request.group_id, |core, now| {
             core.on_leave(now, &request.group_id, &leaving)
         });

@@ -10,7 +10,7 @@ use super::super::group::Group;
 use super::super::ids::GroupId;
 use super::super::join::Join;
 use super::super::member::Protocol;
-use super::super::membership::{Heartbeat, Leaving};
+use super::super::membership::{Heartbeat, LeavingMember};
 use super::super::settings::TEXT_BYTES_MAX;
 use super::super::sync::Sync;
 use super::{Coordinator, step};
@@ -112,7 +112,7 @@ impl Coordinator {
         &mut self,
         now: Now,
         group_id: &str,
-        leaving: &[Leaving],
+        leaving: &[LeavingMember],
     ) -> Result<Vec<ErrorCode>, ErrorCode> {
         if group_id.is_empty() {
             return Err(ErrorCode::InvalidGroupId);

@@ -17,7 +17,7 @@ use varve_protocol::vocabulary::{TimestampMs, TopicId};
 use crate::coordinator::groups::records::CoordinatorRecord;
 use crate::coordinator::groups::{
     Answer, AppendId, Commit, CommitOffset, Coordinator, Effect, GroupSettings, Heartbeat, Join,
-    JoinAnswer, Leaving, Millis, Now, Protocol, Replay, StateName, Sync, Token,
+    JoinAnswer, LeavingMember, Millis, Now, Protocol, Replay, StateName, Sync, Token,
 };
 use crate::coordinator::state_machine::{LogRecord, LogReplay, StateMachine};
 
@@ -285,7 +285,7 @@ impl World {
     }
 
     fn leave(&mut self, client: usize) {
-        let leaving = Leaving {
+        let leaving = LeavingMember {
             member_id: std::mem::take(&mut self.clients[client].member_id),
             instance_id: Self::instance_of(client),
             reason: None,

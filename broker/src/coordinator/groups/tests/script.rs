@@ -11,7 +11,7 @@ use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs, TopicId
 use crate::coordinator::groups::records::CoordinatorRecord;
 use crate::coordinator::groups::{
     Answer, AppendId, Commit, CommitOffset, Coordinator, Effect, GroupEvent, GroupSettings,
-    Heartbeat, Join, Leaving, Millis, Now, Protocol, Replay, Sync, Token, TransactionEnd,
+    Heartbeat, Join, LeavingMember, Millis, Now, Protocol, Replay, Sync, Token, TransactionEnd,
     TransactionalCommit,
 };
 use crate::coordinator::state_machine::{LogRecord, LogReplay, StateMachine};
@@ -275,11 +275,11 @@ impl Script {
 
     fn leave(&mut self, mut words: Words<'_>) {
         let group = words.next();
-        let leaving: Vec<Leaving> = std::mem::take(&mut words.plain)
+        let leaving: Vec<LeavingMember> = std::mem::take(&mut words.plain)
             .into_iter()
             .map(|word| {
                 let (member_id, instance) = word.split_once('/').unwrap_or((word, ""));
-                Leaving {
+                LeavingMember {
                     member_id: member_id.to_owned(),
                     instance_id: (!instance.is_empty()).then(|| instance.to_owned()),
                     reason: words.option("reason"),
