@@ -1,7 +1,7 @@
 //! `varve dev`: runs a cluster on this machine for development. Each broker is a process and has
 //! its own rack. Without `--persist`, all files are removed on exit.
 
-mod fleet;
+mod cluster;
 mod folder;
 mod internal_transport;
 mod kill_revive;
@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
-use self::fleet::{Ended, Fleet, KAFKA_PORT, Started};
+use self::cluster::{DevCluster, Ended, KAFKA_PORT, Started};
 use self::folder::{BrokerEntry, Folder, take_restart_request, write_supervisor};
 use self::internal_transport::InternalTransport;
 use super::exit::CliError;
@@ -76,8 +76,8 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
     let folder = Folder::open(arguments.persist.as_deref())?;
     let nodes = node_count(arguments.nodes, &folder)?;
     let port = if arguments.any_port { 0 } else { arguments.port };
-    let (mut fleet, started) =
-        Fleet::prepare(folder.path(), nodes, port, arguments.internal_transport)?;
+    let (mut cluster, started) =
+        DevCluster::prepare(folder.path(), nodes, port, arguments.internal_transport)?;
     // Installs the signal handlers before the brokers start, so that an early signal stops them
     // cleanly.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -86,10 +86,10 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
     let is_terminal = nodes > 1 && std::io::stdin().is_terminal();
     let lines = is_terminal.then(prompt_lines);
     let mut events = Events { signals, started, lines };
-    let outcome = fleet.start().and_then(|()| {
-        runtime.block_on(watch(&mut fleet, &folder, &mut events, arguments.no_profile))
+    let outcome = cluster.start().and_then(|()| {
+        runtime.block_on(watch(&mut cluster, &folder, &mut events, arguments.no_profile))
     });
-    let ended = runtime.block_on(end(&mut fleet, &mut events.signals, outcome.is_ok()));
+    let ended = runtime.block_on(end(&mut cluster, &mut events.signals, outcome.is_ok()));
     if !arguments.no_profile {
         Profile::remove_if_written_by(std::process::id());
     }
@@ -271,15 +271,15 @@ impl Events {
 
 /// Monitors the brokers, and handles events until the user stops the cluster.
 async fn watch(
-    fleet: &mut Fleet,
+    cluster: &mut DevCluster,
     folder: &Folder,
     events: &mut Events,
     no_profile: bool,
 ) -> Result<(), CliError> {
-    let is_single = fleet.entries().len() == 1;
+    let is_single = cluster.entries().len() == 1;
     let mut is_ready = false;
     loop {
-        for Ended { id, status, failure, .. } in fleet.take_ended()? {
+        for Ended { id, status, failure, .. } in cluster.take_ended()? {
             match failure {
                 // If a broker fails before the cluster is ready, the start of the cluster has
                 // failed.
@@ -299,16 +299,16 @@ async fn watch(
                 }
             }
         }
-        for BrokerEntry { id, .. } in fleet.entries() {
+        for BrokerEntry { id, .. } in cluster.entries() {
             if take_restart_request(folder.path(), id)
-                && let Err(error) = fleet.revive(id)
+                && let Err(error) = cluster.revive(id)
             {
                 error.print();
             }
         }
-        if !is_ready && fleet.is_serving() {
+        if !is_ready && cluster.is_serving() {
             is_ready = true;
-            let brokers = fleet.entries();
+            let brokers = cluster.entries();
             if !no_profile {
                 save_profile(folder, &brokers);
             }
@@ -318,16 +318,16 @@ async fn watch(
             Event::CheckBrokers => {}
             Event::End => return Ok(()),
             Event::Started(started) => {
-                if fleet.on_started(&started)? && is_ready {
+                if cluster.on_started(&started)? && is_ready {
                     print_line(&format!("broker {} is ready again", started.id));
                 }
             }
             Event::Line(line) => match line.split_whitespace().collect::<Vec<_>>()[..] {
                 [] => {}
                 ["quit" | "exit"] => return Ok(()),
-                ["kill", id] => print_outcome(number(id).and_then(|id| fleet.kill(id)), "killed"),
+                ["kill", id] => print_outcome(number(id).and_then(|id| cluster.kill(id)), "killed"),
                 ["revive", id] => {
-                    print_outcome(number(id).and_then(|id| fleet.revive(id)), "starting")
+                    print_outcome(number(id).and_then(|id| cluster.revive(id)), "starting")
                 }
                 _ => print_line("commands: kill ID, revive ID, quit"),
             },
@@ -337,27 +337,31 @@ async fn watch(
 
 /// Shuts the brokers down. A second signal kills them. If `is_requested` is false, the cluster
 /// stops because of an error, and this function prints nothing.
-async fn end(fleet: &mut Fleet, signals: &mut Signals, is_requested: bool) -> Result<(), CliError> {
-    let count = fleet.running_count();
+async fn end(
+    cluster: &mut DevCluster,
+    signals: &mut Signals,
+    is_requested: bool,
+) -> Result<(), CliError> {
+    let count = cluster.running_count();
     if is_requested {
         print_line(&format!(
             "\nStopping {} …",
             if count == 1 { "the broker" } else { "the brokers" }
         ));
     }
-    fleet.terminate();
+    cluster.terminate();
     let mut failed = Vec::new();
-    while fleet.running_count() > 0 {
-        for Ended { id, status, has_served, .. } in fleet.take_ended()? {
+    while cluster.running_count() > 0 {
+        for Ended { id, status, has_served, .. } in cluster.take_ended()? {
             // A broker that was still starting has no requests to finish, so its exit status does
             // not matter.
             if has_served && !status.success() {
                 failed.push(format!("broker {id}: {status}"));
             }
         }
-        if fleet.running_count() > 0 {
+        if cluster.running_count() > 0 {
             tokio::select! {
-                () = signals.end.next() => fleet.kill_all(),
+                () = signals.end.next() => cluster.kill_all(),
                 _ = signals.child_ended.recv() => {}
             }
         }

@@ -19,14 +19,14 @@
 //!   clients. Most of these files contain state that the `World` owns. Their submodules implement
 //!   how it changes.
 //! - `profile`: the kind of run for a seed. `coverage`: the faults and code paths that occurred.
-//! - `fleet`: many seeds. `sabotage`: deliberate bugs that the simulator must find.
+//! - `seeds`: many seeds. `sabotage`: deliberate bugs that the simulator must find.
 #![forbid(unsafe_code)]
 
 pub mod coverage;
-pub mod fleet;
 pub mod invariants;
 pub mod profile;
 pub mod sabotage;
+pub mod seeds;
 
 mod addresses;
 mod administrator;

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use varve_simulator::coverage::Branch;
-use varve_simulator::fleet::{BugSearch, BugSearchObserver, Fleet, FleetOptions, Observer};
 use varve_simulator::profile::Profile;
 use varve_simulator::sabotage::Bug;
-use varve_simulator::{Length, RunOptions, fleet, simulate};
+use varve_simulator::seeds::{BugSearch, BugSearchObserver, Observer, SeedsOptions, Summary};
+use varve_simulator::{Length, RunOptions, seeds, simulate};
 
 /// With the system's allocator, a run spends an eighth of its time on allocation.
 #[global_allocator]
@@ -122,7 +122,7 @@ fn run_many(arguments: &Arguments) -> ExitCode {
         0 => u64::MAX - from,
         seeds => seeds,
     };
-    let options = FleetOptions {
+    let options = SeedsOptions {
         seeds: from..from + seeds,
         length,
         brokers: arguments.brokers,
@@ -130,16 +130,16 @@ fn run_many(arguments: &Arguments) -> ExitCode {
         failures_max: usize::try_from(arguments.failures.unwrap_or(1)).unwrap_or(1),
     };
     let began = clock::now();
-    let fleet = fleet::run(&options, &reporter(arguments, began));
+    let summary = seeds::run(&options, &reporter(arguments, began));
     let took = began.elapsed();
     for branch in Branch::ALL {
-        println!("{:>10}  {}", fleet.coverage.count(*branch), branch.name());
+        println!("{:>10}  {}", summary.coverage.count(*branch), branch.name());
     }
-    println!("{}, traces {:016x}", totals(&fleet, from, took), fleet.hash);
-    if !fleet.failed.is_empty() {
+    println!("{}, traces {:016x}", totals(&summary, from, took), summary.hash);
+    if !summary.failed.is_empty() {
         return ExitCode::FAILURE;
     }
-    let missing: Vec<_> = fleet.coverage.missing().map(Branch::name).collect();
+    let missing: Vec<_> = summary.coverage.missing().map(Branch::name).collect();
     // Few seeds do not cover every situation. Long runs, and runs with one cluster size, do not
     // have to.
     let has_all = length == Length::Short && arguments.brokers.is_none();
@@ -156,7 +156,7 @@ fn reporter(arguments: &Arguments, began: Instant) -> Observer {
     let (from, length) = (arguments.from, arguments.length);
     let every = arguments.report.map(Duration::from_secs);
     let reported = Mutex::new(began);
-    Arc::new(move |fleet, seed, outcome| {
+    Arc::new(move |summary, seed, outcome| {
         if let Some(violation) = &outcome.violation {
             let (invariant, what) = (violation.invariant, &violation.what);
             let length = if length == Length::Long { " --long" } else { "" };
@@ -168,22 +168,22 @@ fn reporter(arguments: &Arguments, began: Instant) -> Observer {
         let mut reported = reported.lock();
         if every.is_some_and(|every| reported.elapsed() >= every) {
             *reported = clock::now();
-            println!("{}", totals(fleet, from, began.elapsed()));
+            println!("{}", totals(summary, from, began.elapsed()));
         }
     })
 }
 
-fn totals(fleet: &Fleet, from: u64, took: Duration) -> String {
-    let (simulated, took) = (fleet.simulated_us as f64 / 1e6, took.as_secs_f64());
+fn totals(summary: &Summary, from: u64, took: Duration) -> String {
+    let (simulated, took) = (summary.simulated_us as f64 / 1e6, took.as_secs_f64());
     format!(
         "{} seeds from {from}, {} events, {:.2} hours simulated in {took:.1} s ({:.0} times as fast), \
          {:.0} events a second, {} batches acknowledged",
-        fleet.seeds,
-        fleet.events,
+        summary.seeds,
+        summary.events,
         simulated / 3_600.0,
         simulated / took,
-        fleet.events as f64 / took,
-        fleet.acknowledged,
+        summary.events as f64 / took,
+        summary.acknowledged,
     )
 }
 
@@ -202,7 +202,7 @@ fn search(arguments: &Arguments) -> ExitCode {
         println!("{}", reported(bug, search));
         missed.fetch_or(search.mean().is_none(), Ordering::Relaxed);
     });
-    fleet::search_all(&bugs, (arguments.from, rounds), threads, &observer);
+    seeds::search_all(&bugs, (arguments.from, rounds), threads, &observer);
     match has_missed.load(Ordering::Relaxed) {
         true => ExitCode::FAILURE,
         false => ExitCode::SUCCESS,

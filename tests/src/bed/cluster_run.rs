@@ -13,9 +13,9 @@ use varve_client::{Client, ElectionType};
 use crate::bed::clients::{
     ClientContext, ClientThreads, TRANSACTION_TIMEOUT, read_everything, write_end_records,
 };
+use crate::bed::cluster::{Cluster, LIVENESS_LIMIT, heal_network};
 use crate::bed::fault::Fault;
 use crate::bed::faults::{self, FaultContext};
-use crate::bed::fleet::{Fleet, LIVENESS_LIMIT, heal_network};
 use crate::bed::network::Network;
 use crate::bed::operations::Operator;
 use crate::bed::plan::Plan;
@@ -49,7 +49,7 @@ pub(super) struct ClusterRun<'a> {
     rounds: u32,
     folder: PathBuf,
     network: &'a Network,
-    fleet: Fleet,
+    cluster: Cluster,
     context: ClientContext,
     client_threads: ClientThreads,
     operator: Operator,
@@ -68,15 +68,15 @@ impl<'a> ClusterRun<'a> {
     pub(super) fn begin(plan: &Plan, number: u32, network: &'a Network) -> Result<Self, String> {
         heal_network(network);
         let folder = plan.folder.join(format!("life-{number}"));
-        let mut fleet = Fleet::start(plan.brokers, &folder)?;
-        create_topic(&fleet, TOPIC)?;
-        create_topic(&fleet, TRANSACTIONAL_TOPIC)?;
-        fleet.wait_until_in_sync(LIVENESS_LIMIT)?;
+        let mut cluster = Cluster::start(plan.brokers, &folder)?;
+        create_topic(&cluster, TOPIC)?;
+        create_topic(&cluster, TRANSACTIONAL_TOPIC)?;
+        cluster.wait_until_in_sync(LIVENESS_LIMIT)?;
         let about = format!("fault-bed --seed {}, life {number}", plan.seed);
         let recorder = Arc::new(HistoryRecorder::begin(&folder.join("history.jsonl"), &about));
         let bed = recorder.open("bed");
         let context = ClientContext {
-            bootstrap: fleet.bootstrap(),
+            bootstrap: cluster.bootstrap(),
             topic: TOPIC.to_owned(),
             transactional_topic: TRANSACTIONAL_TOPIC.to_owned(),
             partitions: PARTITIONS,
@@ -92,7 +92,7 @@ impl<'a> ClusterRun<'a> {
             rounds: 0,
             folder,
             network,
-            fleet,
+            cluster,
             context,
             client_threads,
             operator,
@@ -145,33 +145,33 @@ impl<'a> ClusterRun<'a> {
         self.wait_committed(monotonic_ns())?;
         self.operator.run(!fault.may_lose_page_cache());
         pause(Duration::from_millis(random.random_range(100..500)));
-        let victim = self.fleet.leader(TOPIC, random.random_range(0..PARTITIONS))?;
+        let victim = self.cluster.leader(TOPIC, random.random_range(0..PARTITIONS))?;
         let first = self.context.recorder.acked();
         let hold_ms = random.random_range(fault.duration_ms());
         let struck_ns = monotonic_ns();
         self.note(fault, "", true);
         let mut fault_context =
-            FaultContext { fleet: &mut self.fleet, network: self.network, random, victim };
+            FaultContext { cluster: &mut self.cluster, network: self.network, random, victim };
         round.detail = faults::inject(fault, &mut fault_context, hold_ms)?;
         if fault != Fault::Reset {
             pause(Duration::from_millis(hold_ms));
         }
         if !fault.may_end_broker() {
-            fault_context.fleet.check()?;
+            fault_context.cluster.check()?;
         }
         round.detail.push_str(&faults::heal(fault, &mut fault_context)?);
         if fault == Fault::Corruption {
             // A corrupt record is found when it is read: by a follower, or by clients if this
             // broker becomes the leader.
-            self.fleet.wait_until_in_sync(LIVENESS_LIMIT)?;
+            self.cluster.wait_until_in_sync(LIVENESS_LIMIT)?;
             elect_preferred(&self.context);
         }
         self.note(fault, &round.detail, false);
         let healed_ns = monotonic_ns();
-        self.fleet.wait_until_in_sync(LIVENESS_LIMIT)?;
+        self.cluster.wait_until_in_sync(LIVENESS_LIMIT)?;
         self.wait_acknowledged(healed_ns, has_librdkafka)?;
         // Before it could acknowledge, a leader may have removed a replica from the ISR.
-        self.fleet.wait_until_in_sync(LIVENESS_LIMIT)?;
+        self.cluster.wait_until_in_sync(LIVENESS_LIMIT)?;
         let live_ns = monotonic_ns();
         round.healed_in = Duration::from_nanos(live_ns - healed_ns);
         let mut acks = self.context.recorder.acks_from(first.saturating_sub(400));
@@ -218,7 +218,7 @@ impl<'a> ClusterRun<'a> {
             }
             pause(Duration::from_millis(20));
         }
-        self.fleet.check()?;
+        self.cluster.check()?;
         self.client_threads.go();
         Ok(())
     }
@@ -291,7 +291,7 @@ impl<'a> ClusterRun<'a> {
     /// The panics in the logs of the brokers that no earlier round has reported.
     fn panics(&mut self) -> Vec<String> {
         let mut found = Vec::new();
-        for host in self.fleet.hosts() {
+        for host in self.cluster.hosts() {
             let log = fs::read(host.log()).unwrap_or_default();
             let log = String::from_utf8_lossy(&log).into_owned();
             let panics = log.lines().filter(|line| line.contains("panicked at"));
@@ -308,8 +308,9 @@ impl<'a> ClusterRun<'a> {
     /// Ends clients and brokers, compares the replicas byte by byte, and checks the history again
     /// from its file. Returns everything that is wrong.
     pub(super) fn end(self, is_kept: bool) -> Vec<String> {
-        let Self { folder, mut fleet, context, client_threads, operator, is_broken, known, .. } =
-            self;
+        let Self {
+            folder, mut cluster, context, client_threads, operator, is_broken, known, ..
+        } = self;
         operator.stop();
         let ready = if is_broken {
             Ok(Vec::new())
@@ -321,11 +322,11 @@ impl<'a> ClusterRun<'a> {
         client_threads.stop();
         let mut wrong = Vec::new();
         match ready {
-            Ok(ends) if !is_broken => wrong.extend(compare_replicas(&mut fleet, &ends)),
+            Ok(ends) if !is_broken => wrong.extend(compare_replicas(&mut cluster, &ends)),
             Ok(_) => {}
             Err(words) => wrong.push(words),
         }
-        drop(fleet);
+        drop(cluster);
         let ClientContext { recorder, .. } = context;
         let Ok(recorder) = Arc::try_unwrap(recorder) else {
             return vec!["a client did not end".to_owned()];
@@ -349,10 +350,10 @@ impl<'a> ClusterRun<'a> {
     }
 }
 
-fn create_topic(fleet: &Fleet, topic: &str) -> Result<(), String> {
+fn create_topic(cluster: &Cluster, topic: &str) -> Result<(), String> {
     let until = now() + LIVENESS_LIMIT;
     loop {
-        let created = fleet.connect().and_then(|mut connection| {
+        let created = cluster.connect().and_then(|mut connection| {
             let created = connection.create_replicated_topic(topic, PARTITIONS, 3, &CONFIGS);
             created.map_err(|error| error.to_string())
         });
@@ -375,28 +376,28 @@ fn elect_preferred(context: &ClientContext) {
     });
 }
 
-fn topic_ids(fleet: &Fleet) -> Result<BTreeMap<&'static str, String>, String> {
+fn topic_ids(cluster: &Cluster) -> Result<BTreeMap<&'static str, String>, String> {
     let mut ids = BTreeMap::new();
     for topic in [TOPIC, TRANSACTIONAL_TOPIC] {
-        let id = fleet.connect()?.topic_id(topic).map_err(|error| error.to_string())?;
+        let id = cluster.connect()?.topic_id(topic).map_err(|error| error.to_string())?;
         ids.insert(topic, id);
     }
     Ok(ids)
 }
 
 /// Shuts down all brokers and compares their replicas byte by byte.
-fn compare_replicas(fleet: &mut Fleet, ends: &[(At, i64)]) -> Vec<String> {
+fn compare_replicas(cluster: &mut Cluster, ends: &[(At, i64)]) -> Vec<String> {
     let compared = (|| {
-        fleet.wait_until_in_sync(LIVENESS_LIMIT)?;
-        let ids = topic_ids(fleet)?;
-        for host in fleet.hosts() {
+        cluster.wait_until_in_sync(LIVENESS_LIMIT)?;
+        let ids = topic_ids(cluster)?;
+        for host in cluster.hosts() {
             host.signal(rustix::process::Signal::TERM);
         }
-        for host in fleet.hosts() {
+        for host in cluster.hosts() {
             host.wait_end()?;
         }
         let mut logs = Vec::new();
-        for host in fleet.hosts() {
+        for host in cluster.hosts() {
             logs.push(read_logs(&host.data()).map_err(|error| error.to_string())?);
         }
         let mut wrong = Vec::new();

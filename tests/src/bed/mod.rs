@@ -18,11 +18,11 @@
 //! panic. The [`sandbox`] removes everything at the end.
 
 pub mod clients;
+pub mod cluster;
 mod cluster_run;
 pub mod disk;
 mod fault;
 mod faults;
-pub mod fleet;
 pub mod host;
 pub mod network;
 mod operations;

@@ -1,24 +1,24 @@
 //! Some simulated clusters. `just simulate` runs thousands.
 
-use varve_simulator::fleet::FleetOptions;
-use varve_simulator::{Length, RunOptions, fleet, simulate};
+use varve_simulator::seeds::SeedsOptions;
+use varve_simulator::{Length, RunOptions, seeds, simulate};
 
 #[test]
 fn seeds_pass() {
-    let options = FleetOptions {
+    let options = SeedsOptions {
         seeds: 0..4,
         length: Length::Short,
         brokers: None,
         threads: 2,
         failures_max: 1,
     };
-    let fleet = fleet::run(&options, &fleet::unobserved());
-    if let Some((seed, outcome)) = fleet.failed.first() {
+    let summary = seeds::run(&options, &seeds::unobserved());
+    if let Some((seed, outcome)) = summary.failed.first() {
         let replay = format!("just simulate 1 --seed {seed} --trace");
         panic!("seed {seed}: {:?}; replay: {replay}", outcome.violation);
     }
-    assert_eq!(fleet.seeds, 4);
-    assert!(fleet.acknowledged > 0);
+    assert_eq!(summary.seeds, 4);
+    assert!(summary.acknowledged > 0);
 }
 
 /// The seed determines everything that happens.

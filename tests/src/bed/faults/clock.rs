@@ -29,7 +29,7 @@ pub(super) fn inject(fault_context: &mut FaultContext<'_>) -> Result<String, Str
     let library = probe()?;
     let hours: i32 = fault_context.random.random_range(1..72);
     let first: i32 = if fault_context.random.random() { hours } else { -hours };
-    let host = fault_context.fleet.host(fault_context.victim);
+    let host = fault_context.cluster.host(fault_context.victim);
     let offset = host.log().with_file_name("clock");
     set(&offset, 0);
     host.terminate()?;
@@ -47,7 +47,7 @@ pub(super) fn inject(fault_context: &mut FaultContext<'_>) -> Result<String, Str
 }
 
 pub(super) fn heal(fault_context: &mut FaultContext<'_>) -> Result<(), String> {
-    let host = fault_context.fleet.host(fault_context.victim);
+    let host = fault_context.cluster.host(fault_context.victim);
     host.terminate()?;
     host.start(&[]);
     host.wait_serving(START_LIMIT).map(|_| ())

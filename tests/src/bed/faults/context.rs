@@ -2,13 +2,13 @@
 
 use rand::rngs::StdRng;
 
-use crate::bed::fleet::Fleet;
+use crate::bed::cluster::Cluster;
 use crate::bed::network::Network;
 
 /// What a fault needs.
 #[derive(Debug)]
 pub(in crate::bed) struct FaultContext<'a> {
-    pub(in crate::bed) fleet: &'a mut Fleet,
+    pub(in crate::bed) cluster: &'a mut Cluster,
     pub(in crate::bed) network: &'a Network,
     /// Decides the details of a fault.
     pub(in crate::bed) random: &'a mut StdRng,
@@ -19,7 +19,7 @@ pub(in crate::bed) struct FaultContext<'a> {
 impl FaultContext<'_> {
     /// All hosts except the victim: the brokers, and with `with_clients` also the clients.
     pub(super) fn others(&self, with_clients: bool) -> Vec<u8> {
-        let brokers = self.fleet.numbers();
+        let brokers = self.cluster.numbers();
         let is_meant = |host: &u8| *host != self.victim && (with_clients || brokers.contains(host));
         self.network.all().filter(is_meant).collect()
     }

@@ -10,8 +10,8 @@ mod storage;
 
 pub(super) use context::FaultContext;
 
+use crate::bed::cluster::heal_network;
 use crate::bed::fault::Fault;
-use crate::bed::fleet::heal_network;
 use crate::bed::network;
 use crate::bed::tool::{is_there, run};
 

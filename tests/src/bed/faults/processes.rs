@@ -15,26 +15,26 @@ const IN_SYNC_LIMIT: Duration = Duration::from_secs(60);
 pub(super) fn inject(fault: Fault, fault_context: &mut FaultContext<'_>) -> Result<String, String> {
     let victim = fault_context.victim;
     match fault {
-        Fault::Kill => fault_context.fleet.host(victim).kill()?,
+        Fault::Kill => fault_context.cluster.host(victim).kill()?,
         Fault::KillAll => {
-            for host in fault_context.fleet.hosts() {
+            for host in fault_context.cluster.hosts() {
                 host.signal(Signal::KILL);
             }
-            for host in fault_context.fleet.hosts() {
+            for host in fault_context.cluster.hosts() {
                 host.kill()?;
             }
         }
-        Fault::Pause => fault_context.fleet.host(victim).signal(Signal::STOP),
+        Fault::Pause => fault_context.cluster.host(victim).signal(Signal::STOP),
         Fault::Stop => {
-            let took = fault_context.fleet.host(victim).terminate()?;
+            let took = fault_context.cluster.host(victim).terminate()?;
             return Ok(format!("broker {victim} ended in {took:.0?}"));
         }
         Fault::Rolling => {
-            for number in fault_context.fleet.numbers() {
-                fault_context.fleet.host(number).terminate()?;
-                fault_context.fleet.host(number).start(&[]);
-                fault_context.fleet.host(number).wait_serving(START_LIMIT)?;
-                fault_context.fleet.wait_until_in_sync(IN_SYNC_LIMIT)?;
+            for number in fault_context.cluster.numbers() {
+                fault_context.cluster.host(number).terminate()?;
+                fault_context.cluster.host(number).start(&[]);
+                fault_context.cluster.host(number).wait_serving(START_LIMIT)?;
+                fault_context.cluster.wait_until_in_sync(IN_SYNC_LIMIT)?;
             }
         }
         _ => unreachable!("{fault:?} is no fault of processes"),
@@ -45,7 +45,7 @@ pub(super) fn inject(fault: Fault, fault_context: &mut FaultContext<'_>) -> Resu
 pub(super) fn heal(fault: Fault, fault_context: &mut FaultContext<'_>) -> Result<(), String> {
     match fault {
         Fault::Pause => {
-            fault_context.fleet.host(fault_context.victim).signal(Signal::CONT);
+            fault_context.cluster.host(fault_context.victim).signal(Signal::CONT);
             Ok(())
         }
         _ => start_all(fault_context),
@@ -55,14 +55,14 @@ pub(super) fn heal(fault: Fault, fault_context: &mut FaultContext<'_>) -> Result
 /// Starts every broker that is not running, all at once, and waits until they serve.
 pub(super) fn start_all(fault_context: &mut FaultContext<'_>) -> Result<(), String> {
     let mut started = Vec::new();
-    for host in fault_context.fleet.hosts() {
+    for host in fault_context.cluster.hosts() {
         if host.process().is_none() {
             host.start(&[]);
             started.push(host.number());
         }
     }
     for number in started {
-        fault_context.fleet.host(number).wait_serving(START_LIMIT)?;
+        fault_context.cluster.host(number).wait_serving(START_LIMIT)?;
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ const INTERRUPTED_WITHIN_MS: u64 = 500;
 /// settings, and is interrupted in the same way at a random moment.
 pub(super) fn change_settings(fault_context: &mut FaultContext<'_>) -> Result<String, String> {
     let victims = if fault_context.random.random() {
-        fault_context.fleet.numbers()
+        fault_context.cluster.numbers()
     } else {
         vec![fault_context.victim]
     };
@@ -30,7 +30,7 @@ pub(super) fn change_settings(fault_context: &mut FaultContext<'_>) -> Result<St
     for _ in 0..starts {
         stop(fault_context, &victims, loses_power)?;
         for &victim in &victims {
-            let host = fault_context.fleet.host(victim);
+            let host = fault_context.cluster.host(victim);
             host.configure(draw(host.settings(), fault_context.random));
             host.start(&[]);
         }
@@ -47,13 +47,13 @@ pub(super) fn change_settings(fault_context: &mut FaultContext<'_>) -> Result<St
 /// current address of another one.
 pub(super) fn change_addresses(fault_context: &mut FaultContext<'_>) -> Result<String, String> {
     let in_order: bool = fault_context.random.random();
-    let all = fault_context.fleet.numbers();
+    let all = fault_context.cluster.numbers();
     for &number in &all {
-        let host = fault_context.fleet.host(number);
+        let host = fault_context.cluster.host(number);
         if in_order { host.terminate().map(|_| ())? } else { host.kill()? }
     }
     for &number in &all {
-        let host = fault_context.fleet.host(number);
+        let host = fault_context.cluster.host(number);
         let settings = host.settings();
         host.configure(Settings { internal_port: settings.internal_port + 1, ..settings });
     }
@@ -64,7 +64,7 @@ pub(super) fn change_addresses(fault_context: &mut FaultContext<'_>) -> Result<S
 pub(super) fn heal(fault_context: &mut FaultContext<'_>) -> Result<String, String> {
     let begun = now();
     start_all(fault_context)?;
-    fault_context.fleet.wait_until_in_sync(START_LIMIT)?;
+    fault_context.cluster.wait_until_in_sync(START_LIMIT)?;
     Ok(format!("; in sync {:.1?} after the start", now() - begun))
 }
 
@@ -76,7 +76,7 @@ fn stop(
     if loses_power {
         return cut_power(fault_context, victims);
     }
-    victims.iter().try_for_each(|victim| fault_context.fleet.host(*victim).kill())
+    victims.iter().try_for_each(|victim| fault_context.cluster.host(*victim).kill())
 }
 
 fn draw(settings: Settings, random: &mut StdRng) -> Settings {

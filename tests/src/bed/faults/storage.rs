@@ -27,18 +27,20 @@ pub(super) fn probe_slow_disk() -> Result<(), String> {
 pub(super) fn inject(fault: Fault, fault_context: &mut FaultContext<'_>) -> Result<String, String> {
     let victim = fault_context.victim;
     match fault {
-        Fault::FullDisk => fault_context.fleet.host(victim).disk().fill()?,
+        Fault::FullDisk => fault_context.cluster.host(victim).disk().fill()?,
         Fault::SlowDisk => return slow_down(fault_context),
         Fault::PowerCut => cut_power(fault_context, &[victim])?,
         Fault::PowerCutAll => {
-            let all = fault_context.fleet.numbers();
+            let all = fault_context.cluster.numbers();
             cut_power(fault_context, &all)?;
             return Ok("all brokers".to_owned());
         }
-        Fault::WritebackError => fault_context.fleet.host(victim).disk().exhaust_device_space()?,
+        Fault::WritebackError => {
+            fault_context.cluster.host(victim).disk().exhaust_device_space()?
+        }
         Fault::Corruption => {
             let is_in_order: bool = fault_context.random.random();
-            let host = fault_context.fleet.host(victim);
+            let host = fault_context.cluster.host(victim);
             if is_in_order {
                 host.terminate().map(|_| ())?
             } else {
@@ -47,7 +49,7 @@ pub(super) fn inject(fault: Fault, fault_context: &mut FaultContext<'_>) -> Resu
             return corrupt_segment(fault_context);
         }
         Fault::NewDisk => {
-            let host = fault_context.fleet.host(victim);
+            let host = fault_context.cluster.host(victim);
             host.kill()?;
             host.disk().replace();
         }
@@ -59,12 +61,12 @@ pub(super) fn inject(fault: Fault, fault_context: &mut FaultContext<'_>) -> Resu
 pub(super) fn heal(fault: Fault, fault_context: &mut FaultContext<'_>) -> Result<String, String> {
     match fault {
         Fault::FullDisk => {
-            fault_context.fleet.host(fault_context.victim).disk().empty();
+            fault_context.cluster.host(fault_context.victim).disk().empty();
             Ok(String::new())
         }
         Fault::SlowDisk => speed_up(fault_context).map(|()| String::new()),
         Fault::WritebackError => {
-            let host = fault_context.fleet.host(fault_context.victim);
+            let host = fault_context.cluster.host(fault_context.victim);
             // The broker may have noticed and ended, or it may continue without its disk. Both are
             // correct as long as no data is lost.
             let ended = host.kill().is_err();
@@ -88,18 +90,18 @@ pub(super) fn cut_power(
     victims: &[u8],
 ) -> Result<(), String> {
     for victim in victims {
-        fault_context.fleet.host(*victim).freeze();
+        fault_context.cluster.host(*victim).freeze();
     }
     for victim in victims {
-        fault_context.fleet.host(*victim).disk().cut_power()?;
+        fault_context.cluster.host(*victim).disk().cut_power()?;
     }
     for victim in victims {
         // The broker may have ended by itself before.
-        let _ = fault_context.fleet.host(*victim).kill();
+        let _ = fault_context.cluster.host(*victim).kill();
     }
     for victim in victims {
-        fault_context.fleet.host(*victim).disk().unmount();
-        fault_context.fleet.host(*victim).disk().mount();
+        fault_context.cluster.host(*victim).disk().unmount();
+        fault_context.cluster.host(*victim).disk().mount();
     }
     Ok(())
 }
@@ -108,7 +110,7 @@ pub(super) fn cut_power(
 fn corrupt_segment(fault_context: &mut FaultContext<'_>) -> Result<String, String> {
     let victim = fault_context.victim;
     let mut found: Vec<(PathBuf, u64)> = Vec::new();
-    let partitions = fault_context.fleet.host(victim).data().join("p");
+    let partitions = fault_context.cluster.host(victim).data().join("p");
     let folders = fs::read_dir(&partitions).map_err(|error| error.to_string())?;
     for folder in folders.flatten() {
         for file in fs::read_dir(folder.path()).map_err(|error| error.to_string())?.flatten() {
@@ -137,7 +139,7 @@ fn corrupt_segment(fault_context: &mut FaultContext<'_>) -> Result<String, Strin
 /// Starts a broker. If it refuses its disk, which is correct after some faults, it gets a new one.
 /// Returns what happened.
 fn start_or_replace(fault_context: &mut FaultContext<'_>) -> Result<String, String> {
-    let host = fault_context.fleet.host(fault_context.victim);
+    let host = fault_context.cluster.host(fault_context.victim);
     host.start(&[]);
     let Err(refusal) = host.wait_serving(START_LIMIT) else { return Ok(String::new()) };
     if host.process().is_some() {
@@ -161,7 +163,7 @@ fn limits(victim: u8) -> PathBuf {
 fn slow_down(fault_context: &mut FaultContext<'_>) -> Result<String, String> {
     let victim = fault_context.victim;
     let writes = fault_context.random.random_range(5..40);
-    let host = fault_context.fleet.host(victim);
+    let host = fault_context.cluster.host(victim);
     let folder = limits(victim);
     let write = |file: &str, text: String| {
         fs::write(folder.join(file), text).map_err(|error| format!("{file}: {error}"))
@@ -176,7 +178,7 @@ fn slow_down(fault_context: &mut FaultContext<'_>) -> Result<String, String> {
 fn speed_up(fault_context: &mut FaultContext<'_>) -> Result<(), String> {
     let victim = fault_context.victim;
     let folder = limits(victim);
-    let host = fault_context.fleet.host(victim);
+    let host = fault_context.cluster.host(victim);
     let device = host.disk().device()?;
     // Removing the limit releases the writes that wait for it.
     fs::write(folder.join("blkio.throttle.write_iops_device"), format!("{device} 0"))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::bed::fleet::LIVENESS_LIMIT;
+use crate::bed::cluster::LIVENESS_LIMIT;
 use crate::clock::now;
 
 /// The pause before a request is repeated.

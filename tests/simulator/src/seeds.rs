@@ -14,7 +14,7 @@ use crate::spawn;
 
 /// The combined result of many seeds.
 #[derive(Debug, Default)]
-pub struct Fleet {
+pub struct Summary {
     /// The number of seeds that were run.
     pub seeds: u64,
     /// The failed seeds with their results, in ascending order.
@@ -33,7 +33,7 @@ pub struct Fleet {
 
 /// The options for many runs.
 #[derive(Clone, Debug)]
-pub struct FleetOptions {
+pub struct SeedsOptions {
     /// The seeds.
     pub seeds: Range<u64>,
     /// The length of each run.
@@ -46,29 +46,30 @@ pub struct FleetOptions {
     pub failures_max: usize,
 }
 
-impl FleetOptions {
+impl SeedsOptions {
     fn wants(&self, seed: u64) -> bool {
         self.brokers.is_none_or(|brokers| Profile::of(seed, self.length).brokers == brokers)
     }
 }
 
 /// Called after each seed, with the results so far.
-pub type Observer = Arc<dyn Fn(&Fleet, u64, &Outcome) + Send + Sync>;
+pub type Observer = Arc<dyn Fn(&Summary, u64, &Outcome) + Send + Sync>;
 
 /// An observer that does nothing.
 #[must_use]
 pub fn unobserved() -> Observer {
-    Arc::new(|_: &Fleet, _, _: &Outcome| {})
+    Arc::new(|_: &Summary, _, _: &Outcome| {})
 }
 
 /// Runs seeds.
 #[must_use]
-pub fn run(options: &FleetOptions, observer: &Observer) -> Fleet {
+pub fn run(options: &SeedsOptions, observer: &Observer) -> Summary {
     let next = Arc::new(AtomicU64::new(options.seeds.start));
     let is_over = Arc::new(AtomicBool::new(false));
-    let fleet = Arc::new(Mutex::new(Fleet::default()));
+    let summary = Arc::new(Mutex::new(Summary::default()));
     let runner = |number: usize| {
-        let (next, is_over, fleet) = (Arc::clone(&next), Arc::clone(&is_over), Arc::clone(&fleet));
+        let (next, is_over, summary) =
+            (Arc::clone(&next), Arc::clone(&is_over), Arc::clone(&summary));
         let (options, observer) = (options.clone(), Arc::clone(observer));
         spawn::thread(format!("simulate-{number}"), move || {
             loop {
@@ -81,12 +82,12 @@ pub fn run(options: &FleetOptions, observer: &Observer) -> Fleet {
                 }
                 let how = RunOptions { length: options.length, ..RunOptions::default() };
                 let outcome = simulate(seed, how);
-                let mut fleet = fleet.lock();
-                fleet.add(&outcome);
-                observer(&fleet, seed, &outcome);
+                let mut summary = summary.lock();
+                summary.add(&outcome);
+                observer(&summary, seed, &outcome);
                 if outcome.violation.is_some() {
-                    fleet.failed.push((seed, outcome));
-                    is_over.store(fleet.failed.len() >= options.failures_max, Ordering::Relaxed);
+                    summary.failed.push((seed, outcome));
+                    is_over.store(summary.failed.len() >= options.failures_max, Ordering::Relaxed);
                 }
             }
         })
@@ -95,12 +96,12 @@ pub fn run(options: &FleetOptions, observer: &Observer) -> Fleet {
     for runner in runners {
         runner.join().expect("a run catches its panics");
     }
-    let mut fleet = Arc::try_unwrap(fleet).expect("the runners have ended").into_inner();
-    fleet.failed.sort_by_key(|(seed, _)| *seed);
-    fleet
+    let mut summary = Arc::try_unwrap(summary).expect("the runners have ended").into_inner();
+    summary.failed.sort_by_key(|(seed, _)| *seed);
+    summary
 }
 
-impl Fleet {
+impl Summary {
     fn add(&mut self, outcome: &Outcome) {
         self.seeds += 1;
         self.coverage.add(&outcome.coverage);

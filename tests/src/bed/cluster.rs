@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A cluster: broker `n` runs on host `n`.
 #[derive(Debug)]
-pub struct Fleet {
+pub struct Cluster {
     hosts: Vec<Host>,
 }
 
@@ -39,7 +39,7 @@ pub struct State {
 /// All partitions that a broker reports.
 pub type Metadata = BTreeMap<(String, i32), State>;
 
-impl Fleet {
+impl Cluster {
     /// Creates hosts for `count` brokers below `folder` and starts them.
     ///
     /// # Errors

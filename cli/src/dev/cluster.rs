@@ -36,7 +36,7 @@ struct Member {
 
 /// All brokers of the cluster.
 #[derive(Debug)]
-pub(super) struct Fleet {
+pub(super) struct DevCluster {
     folder: PathBuf,
     members: Vec<Member>,
     /// Sends an event when a broker starts to serve clients.
@@ -63,7 +63,7 @@ pub(super) struct Ended {
     pub(super) failure: Option<CliError>,
 }
 
-impl Fleet {
+impl DevCluster {
     /// Writes the configuration files of `nodes` brokers. For clients, the brokers use `port` and
     /// the next ports, or any free ports if `port` is 0. The receiver returns an event for each
     /// broker that starts to serve clients.
