@@ -130,12 +130,12 @@ impl<'a> GroupMember<'a> {
                     self.shared.report_transport_error(error, ErrorContext::group(self.group));
                     self.wait().await;
                 }
-                Step::Fenced(code) => self.lose(FenceReason::Coordinator(code)),
+                Step::Fenced(code) => self.on_partitions_lost(FenceReason::Coordinator(code)),
                 Step::PollTimeout { since, polls } => {
                     let deadline = clock::now() + LEAVE_TIMEOUT;
                     self.leave("recv was not called within max_poll_interval", deadline).await;
                     let limit = self.shared.config.max_poll_interval;
-                    self.lose(FenceReason::PollInterval { since, limit });
+                    self.on_partitions_lost(FenceReason::PollInterval { since, limit });
                     self.wait_for_poll(polls).await;
                 }
                 Step::Fatal(error) => {
@@ -247,7 +247,7 @@ impl<'a> GroupMember<'a> {
     }
 
     /// The partitions were lost without a commit. Reports this to the caller.
-    fn lose(&mut self, reason: FenceReason) {
+    fn on_partitions_lost(&mut self, reason: FenceReason) {
         self.member_id.clear();
         self.generation = -1;
         let lost = self.shared.state.lock().assigned();

@@ -182,7 +182,7 @@ impl SteppedConsumer {
     }
 
     /// Removes all partitions.
-    pub fn lose(&mut self) {
+    pub fn on_partitions_lost(&mut self) {
         let state = self.state.get_mut();
         let lost = state.assigned();
         state.remove(&lost);

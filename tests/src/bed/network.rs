@@ -112,7 +112,7 @@ impl Network {
     ///
     /// # Errors
     /// The error of the failed command.
-    pub fn lose(&self, host: u8, percent: u8) -> Result<(), String> {
+    pub fn set_packet_loss(&self, host: u8, percent: u8) -> Result<(), String> {
         let percent = percent.to_string();
         run_in_namespace(host, &["nft", "add", "table", "inet", "bed"])?;
         let chain = "{ type filter hook input priority 0 ; }";

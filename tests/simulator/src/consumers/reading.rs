@@ -257,7 +257,7 @@ impl World {
     /// A member loses its assignment.
     pub(crate) fn revoke_assignment(&mut self, member: usize) {
         let application = self.members.application(member);
-        application.consumer.lose();
+        application.consumer.on_partitions_lost();
         application.open.clear();
         self.invariants.consumed.on_lost(member);
     }

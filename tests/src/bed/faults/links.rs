@@ -67,7 +67,7 @@ pub(super) fn inject(
         }
         Fault::LossyLink => {
             let percent = fault_context.random.random_range(5..35);
-            fault_context.network.lose(victim, percent)?;
+            fault_context.network.set_packet_loss(victim, percent)?;
             Ok(format!("broker {victim} loses {percent} % of what is sent to it"))
         }
         _ => unreachable!("{fault:?} is no fault of links"),
