@@ -129,7 +129,7 @@ many-partitions *options:
 many-clients *options:
     cargo run --release -p varve-tests --bin many-clients -- {{options}}
 
-# --strike kill|pause|terminate|kill-all; --client crate|crate-quic|librdkafka|java|franz-go
+# --fault kill|pause|terminate|kill-all; --client crate|crate-quic|librdkafka|java|franz-go
 # Three brokers, 30 leader failures: measures pauses of the producer, checks for lost records, compares all replicas
 failover-rounds *options:
     cargo run --release -p varve-tests --bin failover-rounds -- {{options}}

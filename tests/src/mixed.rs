@@ -34,7 +34,7 @@ pub struct Plan {
     /// The clients.
     pub clients: Vec<ClientKind>,
     /// The faults, which are injected one after the other.
-    pub strikes: Vec<LeaderFault>,
+    pub faults: Vec<LeaderFault>,
     /// The seed for the times of the faults.
     pub seed: u64,
     /// The folder for the files of the brokers.
@@ -118,7 +118,7 @@ pub fn run(plan: &Plan, mut progress: impl FnMut(&str)) -> Vec<Report> {
     for lane in &lanes {
         wait_for_acks(&lane.place.observations, RECOVERED_RECORDS);
     }
-    for (round, leader_fault) in (0..plan.rounds as usize).zip(plan.strikes.iter().cycle()) {
+    for (round, leader_fault) in (0..plan.rounds as usize).zip(plan.faults.iter().cycle()) {
         pause(Duration::from_millis(random.random_range(100..500)));
         let topic = lanes[round % lanes.len()].place.topic.clone();
         let victim = cluster.leader(&topic, 0);

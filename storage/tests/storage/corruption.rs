@@ -230,7 +230,7 @@ fn misplaced_batches_do_not_count_as_a_gap() {
     let world = World::filled();
     let reader = world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
     let whole = read_all(&reader);
-    let mut struck = 0;
+    let mut corrupted = 0;
     for (path, starts) in batches_of(&world.disk) {
         let file = world.disk.open(&path, OpenMode::Write).unwrap();
         for (to, from) in
@@ -254,10 +254,10 @@ fn misplaced_batches_do_not_count_as_a_gap() {
             let found = scrub(&reader);
             assert!(matches!(found, Err(ReadError::Corrupt(_))), "{place}: {found:?}");
             file.write_at(at, &[&before]).unwrap();
-            struck += 1;
+            corrupted += 1;
         }
     }
-    assert!(struck > 50, "{struck}");
+    assert!(corrupted > 50, "{corrupted}");
 }
 
 /// A misplaced write starts within a header, at the same position in the header of another batch of
@@ -267,7 +267,7 @@ fn misplaced_batches_do_not_count_as_a_gap() {
 fn a_batch_overwritten_behind_its_header_is_detected() {
     let world = World::filled();
     let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
-    let mut struck = 0;
+    let mut corrupted = 0;
     for (path, starts) in batches_of(&world.disk) {
         let pairs = starts.windows(3).map(|three| (three[0], three[1], three[2]));
         for (number, (to, from, from_end)) in pairs.enumerate() {
@@ -314,9 +314,9 @@ fn a_batch_overwritten_behind_its_header_is_detected() {
                 log.truncate_corruption(corruption, TimestampMs(31_000)).unwrap();
                 let left = read_all(&reader);
                 assert_eq!(left, whole[..left.len()], "{place}");
-                struck += 1;
+                corrupted += 1;
             }
         }
     }
-    assert!(struck > 20, "{struck}");
+    assert!(corrupted > 20, "{corrupted}");
 }

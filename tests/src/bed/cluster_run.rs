@@ -148,7 +148,7 @@ impl<'a> ClusterRun<'a> {
         let victim = self.cluster.leader(TOPIC, random.random_range(0..PARTITIONS))?;
         let first = self.context.recorder.acked();
         let hold_ms = random.random_range(fault.duration_ms());
-        let struck_ns = monotonic_ns();
+        let injected_ns = monotonic_ns();
         self.note(fault, "", true);
         let mut fault_context =
             FaultContext { cluster: &mut self.cluster, network: self.network, random, victim };
@@ -176,7 +176,7 @@ impl<'a> ClusterRun<'a> {
         round.healed_in = Duration::from_nanos(live_ns - healed_ns);
         let mut acks = self.context.recorder.acks_from(first.saturating_sub(400));
         acks.retain(|ack| ack.at.topic == TOPIC);
-        round.silences = silences(&acks, struck_ns, live_ns);
+        round.silences = silences(&acks, injected_ns, live_ns);
         self.wait_for_reader()?;
         self.wait_committed(healed_ns)?;
         let report = self.operator.check()?;

@@ -1,4 +1,4 @@
-//! `failover-rounds [--rounds 30] [--strike kill|pause|terminate|kill-all] [--client
+//! `failover-rounds [--rounds 30] [--fault kill|pause|terminate|kill-all] [--client
 //! crate|crate-quic|librdkafka|java|franz-go] [--rate 1000] [--compare-every N] [--settle-ms N]
 //! [--p50-ms N] [--max-ms N] [--seed N] [--folder DIR]`: runs three brokers in three racks and a
 //! producer at a steady rate, and repeatedly injects a fault into the leader. Prints how long the
@@ -17,7 +17,7 @@ use std::time::Duration;
 use varve_tests::clients::ClientKind;
 use varve_tests::failover::{FailoverReport, LeaderFault, Plan, run};
 
-const USAGE: &str = "failover-rounds [--rounds 30] [--strike kill|pause|terminate|kill-all] \
+const USAGE: &str = "failover-rounds [--rounds 30] [--fault kill|pause|terminate|kill-all] \
     [--client crate|crate-quic|librdkafka|java|franz-go] [--rate 1000] [--compare-every N] [--settle-ms N] \
     [--p50-ms N] [--max-ms N] [--seed N] [--folder DIR]";
 
@@ -36,7 +36,7 @@ fn main() -> ExitCode {
                 folder = Some(PathBuf::from(&value));
                 !value.is_empty()
             }
-            "--strike" => {
+            "--fault" => {
                 LeaderFault::parse(&value).map(|value| plan.leader_fault = value).is_some()
             }
             "--client" => ClientKind::parse(&value).map(|value| plan.client = value).is_some(),

@@ -1,5 +1,5 @@
 //! `mixed-clients [--rounds 6] [--rate 200] [--clients crate,crate-quic,librdkafka,java,franz-go]
-//! [--strikes kill,pause,terminate] [--seed N] [--folder DIR]`: runs one cluster of three brokers
+//! [--faults kill,pause,terminate] [--seed N] [--folder DIR]`: runs one cluster of three brokers
 //! with clients of all kinds at once. Each kind has a producer on its own topic and a consumer on
 //! the topic of the next kind. Meanwhile, faults affect the leaders of those topics, one after the
 //! other. Every acknowledged record must exist once, in order, on all brokers, and must have been
@@ -17,7 +17,7 @@ use varve_tests::failover::LeaderFault;
 use varve_tests::mixed::{Plan, run};
 
 const USAGE: &str = "mixed-clients [--rounds 6] [--rate 200] \
-    [--clients crate,crate-quic,librdkafka,java,franz-go] [--strikes kill,pause,terminate] \
+    [--clients crate,crate-quic,librdkafka,java,franz-go] [--faults kill,pause,terminate] \
     [--seed N] [--folder DIR]";
 
 fn main() -> ExitCode {
@@ -25,7 +25,7 @@ fn main() -> ExitCode {
         rounds: 6,
         rate: 200,
         clients: ClientKind::ALL.to_vec(),
-        strikes: vec![LeaderFault::Kill, LeaderFault::Pause, LeaderFault::Terminate],
+        faults: vec![LeaderFault::Kill, LeaderFault::Pause, LeaderFault::Terminate],
         seed: rand::random(),
         folder: PathBuf::new(),
     };
@@ -41,9 +41,9 @@ fn main() -> ExitCode {
                 let named: Option<Vec<_>> = value.split(',').map(ClientKind::parse).collect();
                 named.map(|named| plan.clients = named).is_some()
             }
-            "--strikes" => {
+            "--faults" => {
                 let named: Option<Vec<_>> = value.split(',').map(LeaderFault::parse).collect();
-                named.map(|named| plan.strikes = named).is_some()
+                named.map(|named| plan.faults = named).is_some()
             }
             "--folder" => {
                 folder = Some(PathBuf::from(&value));

@@ -140,11 +140,11 @@ pub fn run(plan: &Plan, mut progress: impl FnMut(u32, Duration)) -> FailoverRepo
             inject_leader_fault((plan.leader_fault, plan.client), &mut cluster, &observations);
         report.silences.push(silence);
         report.moves.extend(moved);
-        let struck = now();
+        let injected = now();
         cluster.wait_for_isr(TOPIC, 0, BROKERS);
-        report.returns.push(now() - struck);
+        report.returns.push(now() - injected);
         pause(plan.settle);
-        report.calms.push(observations.longest_silence(struck));
+        report.calms.push(observations.longest_silence(injected));
         progress(round, silence);
         assert!(!producer.is_finished(), "the producer ended by itself");
         if round % plan.compare_every == 0 {

@@ -79,15 +79,15 @@ fn a_group_outlives_its_coordinator() {
     let mut least = -1;
     committed(&cluster, None, &mut least, 10);
 
-    for strike in ["kill", "terminate"] {
+    for fault in ["kill", "terminate"] {
         let old = coordinator(&cluster, GROUP, None);
-        match strike {
+        match fault {
             "kill" => cluster.broker(old).kill(),
             _ => assert!(cluster.broker(old).terminate().success()),
         }
         let at = least;
         committed(&cluster, Some(old), &mut least, at + 100);
-        assert_eq!(members(&cluster, Some(old)), before, "members after {strike}");
+        assert_eq!(members(&cluster, Some(old)), before, "members after {fault}");
         cluster.broker(old).restart();
         cluster.wait_for_isr(TOPIC, 0, 3);
         cluster.wait_for_isr("__consumer_offsets", 0, 3);

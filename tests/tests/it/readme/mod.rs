@@ -191,13 +191,13 @@ impl Reader {
             line if line.starts_with("cargo ") => panic!("no test runs {line:?}"),
             line => line,
         };
-        let is_strike =
+        let is_fault =
             ["varve dev kill", "varve dev revive"].iter().any(|it| command.starts_with(it));
         // A cluster of one ends with its broker.
-        if is_strike && self.nodes == 1 {
+        if is_fault && self.nodes == 1 {
             return;
         }
-        let is_dev = command.starts_with("varve dev") && !is_strike;
+        let is_dev = command.starts_with("varve dev") && !is_fault;
         let is_broker = command.starts_with("varve broker") && !command.ends_with("--check");
         if is_dev || is_broker {
             self.start_brokers(command);
