@@ -4,6 +4,6 @@ use std::time::Instant;
 
 /// The current time of the monotonic clock.
 pub(crate) fn now() -> Instant {
-    #[expect(clippy::disallowed_methods, reason = "this is the file for it")]
+    #[expect(clippy::disallowed_methods, reason = "the simulator reads the clock only here")]
     Instant::now()
 }

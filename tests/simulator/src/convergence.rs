@@ -60,7 +60,7 @@ impl World {
                     self.trace.line(self.now_us, format_args!("{}: {status:?}", machine.id));
                 }
                 let waited_s = (self.now_us - self.convergence.healed_us) / 1_000_000;
-                stuck(format!("{what}, {waited_s} s after everything was well"))
+                stuck(format!("{what}, {waited_s} s after the faults ended"))
             }
             Some(_) => {
                 self.after(CHECK_INTERVAL_US, Event::CheckConvergence);
@@ -73,10 +73,10 @@ impl World {
     fn why_not_converged(&mut self) -> Option<String> {
         let tps = self.clients.all_tips();
         if self.clients.tps().is_empty() {
-            return Some("the topic is not there".to_owned());
+            return Some("the topic does not exist".to_owned());
         }
         if self.now_us < self.convergence.healed_us + 2 * CHECK_INTERVAL_US {
-            return Some("it is too early to say".to_owned());
+            return Some("the minimum waiting time has not passed".to_owned());
         }
         // Producers stop when each has an acknowledgement for a record that it sent after the
         // repair.
@@ -110,15 +110,15 @@ impl World {
         let mut hashes = Vec::new();
         for machine in &self.machines {
             let id = machine.id;
-            let Some(broker) = &machine.broker else { return Some(format!("{id} does not run")) };
+            let Some(broker) = &machine.broker else { return Some(format!("{id} is not running")) };
             if !broker.is_serving() {
-                return Some(format!("{id} does not serve"));
+                return Some(format!("{id} does not serve clients"));
             }
             let metadata = broker.metadata();
             hashes.push((metadata.shown, metadata.image.hash()));
             for tp in &tps {
                 let Some(partition) = metadata.image.partition(tp) else {
-                    return Some(format!("{id} does not know {tp}"));
+                    return Some(format!("{id} has no metadata for {tp}"));
                 };
                 let is_whole = partition.isr.len() == partition.replicas.len();
                 if partition.leader.is_none() || !is_whole || partition.is_reassigning() {
@@ -137,11 +137,13 @@ impl World {
                 };
                 let positions = replica.positions;
                 if positions.high_watermark.0 != end || positions.log_end.0 != end {
-                    return Some(format!("{id}: {tp} is at {positions:?}, committed is {end}"));
+                    return Some(format!(
+                        "{id}: {tp} is at {positions:?}, but the committed end is {end}"
+                    ));
                 }
             }
             if metadata.image.brokers().any(|broker| broker.is_fenced) {
-                return Some(format!("{id} knows of a fenced broker"));
+                return Some(format!("the metadata of {id} has a fenced broker"));
             }
         }
         if hashes.windows(2).any(|pair| pair[0] != pair[1]) {

@@ -145,7 +145,7 @@ impl World {
         let was_read = reads && corrupt_log.checks > CHECKS_CACHED && is_synced && is_checked;
         if broker.is_some_and(is_gone) || (was_read && broker.is_some_and(is_whole)) {
             self.coverage.hit(Branch::CorruptionRepaired);
-            self.trace.line(self.now_us, format_args!("{id}'s {tp} is whole"));
+            self.trace.line(self.now_us, format_args!("{id}'s {tp} is repaired"));
             self.invariants.replicas.on_repaired(tp, id);
             self.machines[index].has_disk_fault = false;
             return Ok(());

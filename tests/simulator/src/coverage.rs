@@ -62,15 +62,15 @@ branches! {
     /// A disk had no room for a while.
     FullDisk => "disk full",
     /// A broker did not start because its disk was full.
-    FullAtStart => "broker ended on a full disk",
+    FullAtStart => "broker exited on a full disk",
     /// The machines were split into two partitions.
     Split => "machines split",
     /// A new leader failed right after its election.
-    BackToBack => "leader struck right after an election",
+    BackToBack => "leader failed right after an election",
     /// The quorum elected a leader.
     QuorumElection => "quorum leader elected",
     /// A voter granted its vote.
-    VoteGiven => "vote given",
+    VoteGiven => "vote granted",
     /// Entries of the quorum's log were replaced.
     QuorumLogCut => "quorum entries replaced",
     /// A snapshot of the quorum's log was taken.
@@ -165,7 +165,7 @@ branches! {
     /// A follower deleted records that its leader had deleted.
     LogStartFollowed => "log start followed",
     /// A leader that was elected after an acknowledged deletion was checked.
-    LedAfterDeletion => "led after a deletion",
+    LedAfterDeletion => "leader elected after a deletion",
     /// The client crate's consumer returned records to the application.
     RecordsReturned => "client crate: records returned",
     /// That consumer started at the beginning of the log, because there was no committed offset or
@@ -174,7 +174,7 @@ branches! {
     /// That consumer asked a new leader whether its position is in the log.
     PositionConfirmed => "client crate: position confirmed",
     /// That consumer gave up its partitions and committed the processed records.
-    ShareHandedBack => "client crate: share handed back",
+    ShareHandedBack => "client crate: partitions revoked",
     /// A member got its assignment.
     Assigned => "group: member assigned",
     /// Offsets were committed.

@@ -113,7 +113,7 @@ impl Members {
         let is_late = |at: Option<u64>| at.is_none_or(|at| at < since_us);
         for (index, member) in self.members.iter().enumerate() {
             if is_late(member.last_success_us) || member.state != MemberState::Stable {
-                return Some(format!("member {index} is not well: {member:?}"));
+                return Some(format!("member {index} is not stable: {member:?}"));
             }
             if is_late(member.committed_us) && !member.application.consumer.share().is_empty() {
                 return Some(format!("member {index} has committed nothing new: {member:?}"));

@@ -134,7 +134,7 @@ impl World {
         }
         let image = &self.invariants.newest.image;
         if image.topics().any(|topic| topic.name.starts_with(FLOOD_PREFIX)) {
-            return Some("topics are to be deleted".to_owned());
+            return Some("topics still wait for deletion".to_owned());
         }
         for machine in &self.machines {
             let id = machine.id;
@@ -153,7 +153,7 @@ pub(super) fn anonymous_batch(value_bytes: usize, timestamp: TimestampMs) -> Val
     let value = "x".repeat(value_bytes);
     let mut builder = BatchBuilder::new(Compression::None);
     let record = NewRecord { timestamp, value: Some(value.as_bytes()), ..NewRecord::default() };
-    builder.push(record).expect("a batch has room");
+    builder.push(record).expect("the record fits the batch");
     let bytes = builder.build().expect("a batch can be built");
-    validate_batch(bytes, &ValidationLimits::default()).expect("a batch is right")
+    validate_batch(bytes, &ValidationLimits::default()).expect("the batch is valid")
 }

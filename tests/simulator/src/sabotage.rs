@@ -79,12 +79,12 @@ impl Bug {
         core("high watermark without the pending ISR", Sabotage::IgnorePendingIsr, 50),
         core("progress before the logs are compared", Sabotage::CountUnreconciled, 200),
         core("fetch without epochs", Sabotage::FetchWithoutEpochs, 100),
-        core("join the ISR from anywhere", Sabotage::JoinFromAnywhere, 100),
+        core("join the ISR without catching up", Sabotage::JoinFromAnywhere, 100),
         core("ignore min.insync.replicas", Sabotage::IgnoreMinInsync, 100)
             .only_if(|run| run.min_insync > 1),
-        core("elect anybody who lives", Sabotage::ElectAnybody, 200),
-        core("stay in sync over a restart", Sabotage::StayInSyncOnRestart, 50),
-        core("give producer ids twice", Sabotage::GiveProducerIdsTwice, 50),
+        core("elect any live replica", Sabotage::ElectAnybody, 200),
+        core("stay in sync after a restart", Sabotage::StayInSyncOnRestart, 50),
+        core("assign producer IDs twice", Sabotage::GiveProducerIdsTwice, 50),
         core("serve above the high watermark", Sabotage::ServeAboveHighWatermark, 50),
         core("commit with a stale generation", Sabotage::CommitWithoutFencing, 100)
             .only_if(|run| run.groups > 0),
@@ -92,20 +92,33 @@ impl Bug {
         core("forget generations", Sabotage::ForgetGenerations, 100).only_if(|run| run.groups > 0),
         storage("dedup window of one", StorageSabotage::DedupWindowOfOne, 50),
         storage("no dedup", StorageSabotage::NoDedup, 50),
-        core("answer deletions alone", Sabotage::DeleteAlone, 100).only_if(|run| run.deletes),
-        client("fly before established", ClientSabotage::FlyBeforeEstablished, 2_000)
-            .only_if(|run| run.in_flight_max > 1),
+        core("answer DeleteRecords without the followers", Sabotage::DeleteAlone, 100)
+            .only_if(|run| run.deletes),
+        client(
+            "pipeline before the first acknowledgement",
+            ClientSabotage::FlyBeforeEstablished,
+            2_000,
+        )
+        .only_if(|run| run.in_flight_max > 1),
         // Several connections must break in a row, which is more likely with many batches.
-        client("renumber what may be written", ClientSabotage::RenumberWhatMayBeWritten, 3_000)
-            .only_if(|run| {
-                run.in_flight_max > 1 && run.produce_every_us <= 10_000 && has_long_faults(run)
-            }),
-        client("take refusals for unwritten", ClientSabotage::TakeRefusalsForUnwritten, 1_000)
-            .only_if(has_long_faults),
+        client(
+            "renumber batches that may be written",
+            ClientSabotage::RenumberWhatMayBeWritten,
+            3_000,
+        )
+        .only_if(|run| {
+            run.in_flight_max > 1 && run.produce_every_us <= 10_000 && has_long_faults(run)
+        }),
+        client(
+            "report refused batches as not written",
+            ClientSabotage::TakeRefusalsForUnwritten,
+            1_000,
+        )
+        .only_if(has_long_faults),
         client("forget attempts", ClientSabotage::ForgetAttempts, 1_000),
-        client("commit what is not processed", ClientSabotage::CommitUnprocessed, 50)
+        client("commit unprocessed records", ClientSabotage::CommitUnprocessed, 50)
             .only_if(|run| run.groups > 0),
-        client("deliver what was fetched before", ClientSabotage::DeliverFromBefore, 1_000)
+        client("deliver records of an outdated fetch", ClientSabotage::DeliverFromBefore, 1_000)
             .only_if(|run| run.groups > 0),
         storage("default settings at a start", StorageSabotage::DefaultSettings, 250)
             .only_if(|run| matches!(run.timestamps, Timestamps::Old | Timestamps::Odd)),
@@ -116,7 +129,7 @@ impl Bug {
         // A record must follow the change of `write.caching` before the next sync.
         storage("journal behind the cache", StorageSabotage::JournalBehindCache, 1_000)
             .only_if(|run| run.caches && run.produce_every_us <= 10_000),
-        storage("forget where a log begins", StorageSabotage::ForgetLogStart, 2_000)
+        storage("forget the log start", StorageSabotage::ForgetLogStart, 2_000)
             .only_if(Profile::loses_records),
         storage("drop the latest record", StorageSabotage::DropLatestRecord, 50)
             .only_if(|run| run.compacts),

@@ -10,5 +10,5 @@ pub(crate) fn thread<T: Send + 'static>(
     name: String,
     body: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
-    std::thread::Builder::new().name(name).spawn(body).expect("the system gives threads")
+    std::thread::Builder::new().name(name).spawn(body).expect("the system can start a thread")
 }

@@ -216,7 +216,7 @@ impl World {
     fn run(&mut self) -> CheckResult {
         while !self.is_over {
             let Some((at_us, event)) = self.event_queue.pop() else {
-                return stuck("nothing is left to happen");
+                return stuck("no events are left");
             };
             self.now_us = self.now_us.max(at_us);
             if let Some(until_us) = self.paused(&event) {
@@ -358,12 +358,12 @@ pub(super) fn index_of(broker: BrokerId) -> usize {
 }
 
 pub(super) fn stuck(what: impl Into<String>) -> CheckResult {
-    Err(Violation { invariant: "the cluster comes to rest", what: what.into() })
+    Err(Violation { invariant: "the cluster recovers after the faults end", what: what.into() })
 }
 
 pub(super) fn refused(id: BrokerId, error: &StartError) -> Violation {
     let what = format!("broker {id}: {error}");
-    Violation { invariant: "a broker starts from what a crash leaves", what }
+    Violation { invariant: "a broker starts after a crash", what }
 }
 
 fn panicked(panic: Box<dyn std::any::Any + Send>) -> Violation {

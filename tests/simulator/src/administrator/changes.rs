@@ -262,8 +262,8 @@ impl World {
         self.coverage.hit(Branch::RecordsDeleted);
         if log_start.0 < before {
             let id = self.machines[index].id;
-            let what = format!("{tp} on {id}: begins at {log_start}, asked was {before}");
-            return Err(Violation { invariant: "A18: what is deleted is gone", what });
+            let what = format!("{tp} on {id}: starts at {log_start}, but {before} was requested");
+            return Err(Violation { invariant: "A18: DeleteRecords moves the log start", what });
         }
         let broker = self.machines[index].broker.as_ref();
         if let Some(view) = broker.and_then(|broker| broker.replica(&tp)) {
@@ -285,7 +285,10 @@ impl World {
                 let before = blocks.range(..end).next_back();
                 if before.is_some_and(|(_, other_end)| *other_end > start) {
                     let what = format!("{start}..{end} after {before:?}");
-                    return Err(Violation { invariant: "C1: producer ids are given once", what });
+                    return Err(Violation {
+                        invariant: "C1: each producer ID is assigned once",
+                        what,
+                    });
                 }
                 blocks.insert(start, end);
             }

@@ -115,7 +115,7 @@ impl World {
             let value = (!self.random.one_in(5)).then_some(text.as_bytes());
             let key = Some(key.as_bytes());
             let record = NewRecord { timestamp, key, value, ..NewRecord::default() };
-            builder.push(record).expect("a batch has room");
+            builder.push(record).expect("the record fits the batch");
         }
         finished(builder, producer, sequence)
     }
@@ -396,7 +396,7 @@ fn batch(
     for number in 0..count {
         let text = format!("{producer}/{}/{}", sequence + number, "x".repeat(bytes));
         let record = NewRecord { timestamp, value: Some(text.as_bytes()), ..NewRecord::default() };
-        builder.push(record).expect("a batch has room");
+        builder.push(record).expect("the record fits the batch");
     }
     finished(builder, producer, sequence)
 }
@@ -405,5 +405,5 @@ fn finished(mut builder: BatchBuilder, producer: usize, sequence: i32) -> Valida
     let id = i64::try_from(producer).expect("producers are few");
     builder.set_producer(ProducerId(1_000_000_000 + id), ProducerEpoch(0), sequence);
     let bytes = builder.build().expect("a batch can be built");
-    validate_batch(bytes, &ValidationLimits::default()).expect("a batch is right")
+    validate_batch(bytes, &ValidationLimits::default()).expect("the batch is valid")
 }

@@ -79,7 +79,10 @@ impl World {
                         let what = format!(
                             "member {member} at {position} of {tp}: epoch {asked} ends at {end:?}"
                         );
-                        return violated("A12: who has read something is not set back", what);
+                        return violated(
+                            "A12: records that a consumer has read are not truncated",
+                            what,
+                        );
                     }
                     self.coverage.hit(Branch::PositionConfirmed);
                 }

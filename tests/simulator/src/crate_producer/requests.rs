@@ -97,7 +97,7 @@ impl World {
             let value = format!("{record}/{}", "x".repeat(bytes.expect("it is small")));
             let now_us = self.now_us;
             let taken = self.producer.core.enqueue(record, partition, value, timestamp_ms, now_us);
-            taken.expect("nothing is fatal to a producer that nobody fences");
+            taken.expect("a producer that is not fenced has no fatal error");
             self.producer.open.insert(record, Made { partition, made_us: now_us });
         }
         self.step_producer()
@@ -246,7 +246,8 @@ impl World {
         }
         let (bytes, partition) = (request.bytes.clone(), request.partition);
         let tp = self.clients.tps()[usize::try_from(partition).expect("it is an index")];
-        let batch = validate_batch(bytes, &ValidationLimits::default()).expect("a batch is right");
+        let batch =
+            validate_batch(bytes, &ValidationLimits::default()).expect("the batch is valid");
         let timeout_ms = i64::try_from(self.producer.patience_us / 1_000).expect("it is small");
         self.step(machine, run, "produce", |broker| broker.produce(number, tp, batch, timeout_ms))
     }

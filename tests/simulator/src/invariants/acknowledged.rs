@@ -62,13 +62,16 @@ impl Acknowledged {
         }
         let known = committed.of(sent.tp);
         let Ok(at) = known.binary_search_by_key(&offset.0, |batch| batch.base) else {
-            let what = format!("{sent:?} at {offset}, committed is {}", committed.end(sent.tp));
-            return violated("A1: what is acknowledged is committed", what);
+            let what = format!(
+                "{sent:?} at {offset}, but the committed end is {}",
+                committed.end(sent.tp)
+            );
+            return violated("A1: acknowledged records are committed", what);
         };
         let batch = known[at];
         if (batch.crc, batch.producer, batch.sequence) != (sent.crc, sent.producer, sent.sequence) {
-            let what = format!("{sent:?} at {offset}, where {batch:?} is");
-            return violated("A5: an acknowledgement names the batch's own offset", what);
+            let what = format!("{sent:?} at {offset}, but the log has {batch:?} there");
+            return violated("A5: an acknowledgement contains the offset of its batch", what);
         }
         let is_in = |log: &ReplicaLog| {
             log.is_unread() || (log.durable >= batch.next && log.batches.get(at) == Some(&batch))
@@ -80,8 +83,8 @@ impl Acknowledged {
         let holders = demand.brokers.iter().filter(holds).count();
         if holders < demand.min_insync {
             let least = demand.min_insync;
-            let what = format!("{sent:?} at {offset} lies on {holders} of {least} replicas");
-            return violated("A17: what is acknowledged lies on enough replicas", what);
+            let what = format!("{sent:?} at {offset} is on {holders} of {least} replicas");
+            return violated("A17: acknowledged records are on enough replicas", what);
         }
         Ok(())
     }

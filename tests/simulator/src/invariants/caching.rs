@@ -76,7 +76,10 @@ impl Caching {
             let is_whole = start.0 == end || records(&tp, start).is_some();
             if end < replica.kept || !is_whole {
                 let what = format!("{tp} on {}: {replica:?}, now {:?}", seen.id, view.log);
-                return violated("what is durable without caching survives a crash", what);
+                return violated(
+                    "records that are durable without write.caching survive a crash",
+                    what,
+                );
             }
             if replica.kept > 0 {
                 coverage.hit(Branch::DurableAfterCaching);

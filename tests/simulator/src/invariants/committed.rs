@@ -96,14 +96,15 @@ impl Committed {
             }
             if known.base < high_watermark {
                 let what = format!("{tp} on {}: {own:?} where {known:?} is committed", seen.id);
-                return violated("R4: what is committed never changes", what);
+                return violated("R4: committed records never change", what);
             }
             break;
         }
         let end = committed.batches.last().map_or(0, |batch| batch.next);
         if high_watermark > end {
-            let what = format!("{tp} on {}: {high_watermark}, committed is {end}", seen.id);
-            return violated("a follower's high watermark is committed", what);
+            let what =
+                format!("{tp} on {}: {high_watermark}, but the committed end is {end}", seen.id);
+            return violated("a follower's high watermark covers only committed records", what);
         }
         Ok(())
     }
@@ -147,7 +148,7 @@ impl CommittedLog {
         }
         if (batch.sequence != next || batch.producer_epoch < epoch) && end > start {
             let what = format!("{tp}: {batch:?}, the next sequence of epoch {epoch} is {next}");
-            return violated("A7, A9: each batch once and in order", what);
+            return violated("A7, A9: each batch is in the log once and in order", what);
         }
         let next = batch.sequence + batch.count;
         self.producers.insert(batch.producer, (batch.producer_epoch, next, batch.next));

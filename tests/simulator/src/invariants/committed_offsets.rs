@@ -10,7 +10,7 @@ use varve_protocol::vocabulary::BrokerId;
 
 use super::{CheckResult, violated};
 
-const NAME: &str = "B1: committed offsets never go back";
+const NAME: &str = "B1: committed offsets never decrease";
 
 /// The acknowledged offset of each partition.
 pub(super) type Floor = BTreeMap<i32, i64>;
@@ -76,7 +76,7 @@ impl CommittedOffsets {
                 });
                 if offset.is_none_or(|(.., offset)| offset < before) {
                     let what = format!(
-                        "{group}, partition {partition}: {id} knows {offset:?}, {before} was \
+                        "{group}, partition {partition}: {id} has {offset:?}, {before} was \
                          acknowledged"
                     );
                     return violated(NAME, what);

@@ -133,7 +133,7 @@ impl Compaction {
         let is_whole = |pair: &[BatchMark]| pair[0].next == pair[1].base;
         if !batches.windows(2).all(is_whole) {
             let what = format!("{tp} on {id}: {batches:?}");
-            return Err(Violation { invariant: "R11: a log has no holes", what });
+            return Err(Violation { invariant: "R11: a log has no gaps", what });
         }
         Ok(batches)
     }
@@ -208,8 +208,8 @@ fn check_rewritten(
     let found = mark(batch.header());
     let names = |it: &BatchMark| (it.next, it.producer, it.producer_epoch, it.sequence);
     if names(&found) != names(written) {
-        let what = format!("{tp} on {id}: {found:?}, written was {written:?}");
-        return violated("compaction changes no batch's offsets and producer", what);
+        let what = format!("{tp} on {id}: {found:?}, but {written:?} was written");
+        return violated("compaction keeps the offsets and the producer of a batch", what);
     }
     let is_empty = found.count == 0;
     if is_empty && batch.compression().ok() != Some(Compression::None) {
@@ -221,7 +221,7 @@ fn check_rewritten(
 
 fn keyed_records(batch: &RecordBatch) -> Result<Vec<KeyedRecord>, Violation> {
     let unreadable = |error: &dyn std::fmt::Display| Violation {
-        invariant: "R11: a log reads back what was written",
+        invariant: "R11: a log returns the records that were written",
         what: format!("{:?}: {error}", batch.header()),
     };
     if batch.header().record_count == 0 {
@@ -239,5 +239,5 @@ fn keyed_records(batch: &RecordBatch) -> Result<Vec<KeyedRecord>, Violation> {
 
 fn unreadable(tp: TopicIdPartition, id: BrokerId, error: &str) -> Violation {
     let what = format!("{tp} on {id}: {error}");
-    Violation { invariant: "R11: a log reads back what was written", what }
+    Violation { invariant: "R11: a log returns the records that were written", what }
 }

@@ -32,7 +32,7 @@ impl Consumed {
         let reading = Reading { begin: position, next: position, open: BTreeSet::new() };
         match self.readers.insert(reader, reading) {
             Some(known) if position < known.next => {
-                let what = format!("{reader:?} goes on at {position}: {known:?}");
+                let what = format!("{reader:?} continues at {position}: {known:?}");
                 violated("A11: no consumer reads backwards or skips records", what)
             }
             _ => Ok(()),
@@ -62,7 +62,7 @@ impl Consumed {
                 Ok(())
             }
             found => {
-                let what = format!("{reader:?} is given {offset}: {found:?}");
+                let what = format!("{reader:?} receives {offset}: {found:?}");
                 violated("A11: no consumer reads backwards or skips records", what)
             }
         }
@@ -96,6 +96,6 @@ impl Consumed {
             return Ok(());
         }
         let what = format!("{reader:?} commits {offset}: {reading:?}");
-        violated("B4: what is committed is processed", what)
+        violated("B4: a consumer commits only processed records", what)
     }
 }

@@ -17,7 +17,7 @@ use super::replica_log::Changed;
 use super::{BatchMark, CheckResult, Committed, Compaction, Seen, violated};
 use crate::coverage::{Branch, Coverage};
 
-const NAME: &str = "a record disappears only by a rule in force";
+const NAME: &str = "only an active deletion rule removes records";
 
 /// A replica of a partition.
 type Replica = (TopicIdPartition, BrokerId);
@@ -181,7 +181,7 @@ impl DeletionRules {
             };
             if !is_older(time_ms) {
                 let what = format!(
-                    "{tp} on {}: begins at {start}, which takes {batch:?} away at {}; the rules are \
+                    "{tp} on {}: starts at {start}, which removes {batch:?} at {}; the rules are \
                      {rules:?}, {} bytes are left",
                     seen.id, seen.wall_ms, view.size_bytes
                 );

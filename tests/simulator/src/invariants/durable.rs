@@ -19,10 +19,10 @@ pub(super) fn check(
         }
         if batch.next <= before.durable && found != Some(batch) {
             let what = format!(
-                "{tp} on {id}: durable was {}, {batch:?} is {found:?} after the crash",
+                "{tp} on {id}: durable end {}, {batch:?} is {found:?} after the crash",
                 before.durable
             );
-            return violated("R11: what was durable is there after a crash", what);
+            return violated("R11: durable records survive a crash", what);
         }
     }
     let end = batches.last().map_or(0, |batch| batch.next);

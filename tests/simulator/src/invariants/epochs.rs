@@ -14,7 +14,7 @@ pub(super) fn check(
     let rises = |pair: &[(_, _)]| pair[0] < pair[1] && pair[0].1 < pair[1].1;
     if !view.epochs.windows(2).all(rises) {
         let what = format!("{} on {}: {:?}", changed.tp, changed.id, view.epochs);
-        return violated("R9: epochs rise", what);
+        return violated("R9: leader epochs increase", what);
     }
     let log_start = view.log.0.0;
     // A replica that copies a compacted log does not know the epochs of removed batches.
@@ -26,10 +26,10 @@ pub(super) fn check(
         let epoch = after.checked_sub(1).map(|index| view.epochs[index].0.0);
         if epoch != Some(batch.epoch) {
             let what = format!(
-                "{} on {}: {batch:?}, the cache says {epoch:?}: {:?}",
+                "{} on {}: {batch:?}, the cache has {epoch:?}: {:?}",
                 changed.tp, changed.id, view.epochs
             );
-            return violated("R9: the epoch cache is what the batches say", what);
+            return violated("R9: the epoch cache matches the batches", what);
         }
     }
     Ok(())

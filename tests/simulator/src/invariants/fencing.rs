@@ -29,7 +29,7 @@ impl Fencing {
     pub(super) fn on_acknowledged(&self, commit: &Commit, complete: i32) -> CheckResult {
         if commit.generation < complete {
             let what = format!("{commit:?}, when {complete} was complete");
-            return violated("B2: no commit of a generation that is over", what);
+            return violated("B2: commits of an old generation are refused", what);
         }
         Ok(())
     }

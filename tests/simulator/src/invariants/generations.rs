@@ -35,7 +35,7 @@ impl Generations {
         }
         if known.leader != answer.leader || (!members.is_empty() && known.members != members) {
             let what = format!("{group}: {known:?}, then {answer:?}");
-            return violated("B3: a generation is given out once", what);
+            return violated("B3: each generation is assigned once", what);
         }
         Ok(())
     }
@@ -52,7 +52,7 @@ impl Generations {
             let owner = known.owners.entry(partition.to_owned()).or_insert(member.to_owned());
             if owner != member {
                 let what =
-                    format!("{group}, {generation}: {partition} is {owner}'s and {member}'s");
+                    format!("{group}, {generation}: {owner} and {member} both own {partition}");
                 return violated("B3: a partition has one owner", what);
             }
         }

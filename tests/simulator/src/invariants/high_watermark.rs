@@ -12,7 +12,7 @@ use super::membership::Newest;
 use super::replica_log::Replicas;
 use super::{CheckResult, Seen, violated};
 
-const NAME: &str = "R6: the high watermark is durable on all that are in sync";
+const NAME: &str = "R6: the high watermark is durable on all in-sync replicas";
 
 /// The run of the process and the log, the leader epoch, and the high watermark.
 type Known = ((u64, u64), LeaderEpoch, i64);
@@ -45,7 +45,7 @@ impl HighWatermarks {
             && newest.holds(tp, seen.id)
         {
             let what = format!("{tp} on {}: from {before} to {high_watermark}", seen.id);
-            return violated("R6: the high watermark never falls", what);
+            return violated("R6: the high watermark never decreases", what);
         }
         let (_, durable, end) = view.log;
         if positions.durable_end > durable
@@ -53,7 +53,7 @@ impl HighWatermarks {
             || positions.durable_end > end
         {
             let what = format!("{tp} on {}: {positions:?}, the log: {:?}", seen.id, view.log);
-            return violated("positions are those of the log", what);
+            return violated("the positions of a replica match its log", what);
         }
         let Some(isr) = &view.isr else { return Ok(()) };
         let has_risen = in_run.is_some_and(|(_, epoch, before)| {

@@ -34,7 +34,7 @@ impl LastStable {
             && now < before
         {
             let what = format!("{tp} on {}: from {before} to {now}", seen.id);
-            return violated("the last stable offset of a leader never goes back", what);
+            return violated("the last stable offset of a leader never decreases", what);
         }
         Ok(())
     }

@@ -30,7 +30,7 @@ impl Leaders {
         // it wrote but did not sync are lost (KIP-320).
         if known != own {
             let what = format!("{tp}, epoch {epoch}: {known:?} and {own:?}");
-            return violated("R7: one leader an epoch", what);
+            return violated("R7: there is one leader per epoch", what);
         }
         if !view.isr.as_ref().is_some_and(|isr| isr.members().contains(&seen.id)) {
             let what = format!("{tp}: {} leads with {:?}", seen.id, view.isr);

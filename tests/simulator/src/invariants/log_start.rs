@@ -48,13 +48,13 @@ impl LogStarts {
         let is_retained = run != seen.run && rules.has_retained(tp);
         if now < before && !is_retained && newest.holds(tp, seen.id) {
             let what = format!("{tp} on {}: from {before} to {now}", seen.id);
-            return violated("A18: a log's start never goes back", what);
+            return violated("A18: the log start never decreases", what);
         }
         let (deleted, epoch) = self.deleted.get(&tp).copied().unwrap_or_default();
         let leads = view.role.name == ReplicaRole::Leader && view.role.leader_epoch >= epoch;
         if leads && now < deleted {
-            let what = format!("{tp} on {}: begins at {now}, deleted up to {deleted}", seen.id);
-            return violated("A18: what is deleted stays deleted", what);
+            let what = format!("{tp} on {}: starts at {now}, deleted up to {deleted}", seen.id);
+            return violated("A18: deleted records do not reappear", what);
         }
         if leads && deleted > 0 && view.role.leader_epoch > epoch {
             coverage.hit(Branch::LedAfterDeletion);

@@ -97,7 +97,7 @@ fn check(
     coverage: &mut Coverage,
 ) -> CheckResult {
     if now.isr.is_empty() || now.isr.iter().any(|id| !now.replicas.contains(id)) {
-        return violated("the ISR is some of the replicas", format!("{tp}: {now:?}"));
+        return violated("the ISR is a subset of the replicas", format!("{tp}: {now:?}"));
     }
     if now.leader.is_some_and(|leader| !now.isr.contains(&leader)) {
         return violated("R3: the leader is in sync", format!("{tp}: {now:?}"));
@@ -113,12 +113,15 @@ fn check(
         || before.partition_epoch > now.partition_epoch
         || (has_changed && before.partition_epoch == now.partition_epoch)
     {
-        return violated("R8: changes have rising epochs", format!("{tp}: {before:?}, {now:?}"));
+        return violated(
+            "R8: each change increases the epoch",
+            format!("{tp}: {before:?}, {now:?}"),
+        );
     }
     if before.leader != now.leader {
         if before.leader_epoch == now.leader_epoch {
             let what = format!("{tp}: {before:?}, {now:?}");
-            return violated("R7: one leader an epoch", what);
+            return violated("R7: there is one leader per epoch", what);
         }
         coverage.hit(match now.leader {
             Some(_) => Branch::LeaderMoved,
@@ -144,8 +147,8 @@ fn check_restarts(
     for id in partition.isr.iter().filter(|_| partition.isr.len() > 1) {
         let (Some(before), Some(now)) = (old.broker(*id), new.broker(*id)) else { continue };
         if before.incarnation != now.incarnation {
-            let what = format!("{tp}: broker {id} was just registered anew; {partition:?}");
-            return violated("R10: who restarts is not in sync", what);
+            let what = format!("{tp}: broker {id} has just registered again; {partition:?}");
+            return violated("R10: a restarted broker is not in sync", what);
         }
     }
     Ok(())

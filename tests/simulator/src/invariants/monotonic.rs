@@ -42,7 +42,7 @@ impl Monotonic {
         let term = durable_log.hard_state.term;
         match self.votes.insert((id, term), vote) {
             Some(other) if other != vote => violated(
-                "one vote a term",
+                "a broker votes once per term",
                 format!("broker {id} voted for {other} and for {vote} in term {term}"),
             ),
             Some(_) => Ok(()),

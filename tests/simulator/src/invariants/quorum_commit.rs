@@ -59,7 +59,8 @@ impl QuorumCommit {
                 && committed != entry
                 && before.is_some_and(|before| before.entries.get(index) == Some(committed))
             {
-                let what = format!("broker {id} replaced the committed entry {index} by {entry:?}");
+                let what =
+                    format!("broker {id} replaced the committed entry {index} with {entry:?}");
                 return violated("committed immutable", what);
             }
         }
@@ -82,7 +83,8 @@ impl QuorumCommit {
                 if self.terms[index] < term && own.entries.get(index) != Some(entry) {
                     let found = own.entries.get(index);
                     let what = format!(
-                        "broker {} leads term {term} with {found:?} at {index}, committed is {entry:?}",
+                        "broker {} leads term {term} with {found:?} at {index}, but {entry:?} is \
+                         committed",
                         seen.id
                     );
                     return violated("leader completeness", what);
@@ -111,11 +113,11 @@ impl QuorumCommit {
             let holders = voters.iter().filter(holds).count();
             if holders * 2 <= voters.len() {
                 let what = format!(
-                    "broker {} takes entry {index} for committed, which {holders} of {} hold",
+                    "broker {} reports entry {index} as committed, but {holders} of {} have it",
                     seen.id,
                     voters.len()
                 );
-                return violated("committed on quorum", what);
+                return violated("committed entries are on a majority", what);
             }
             self.committed.insert(index, *entry);
             self.terms.insert(index, status.role.term);

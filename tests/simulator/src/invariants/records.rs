@@ -50,7 +50,7 @@ impl Records {
             Some(at) if *at == offset || offset < 0 => Ok(()),
             at => {
                 let what = format!("record {record} is reported at {offset}, but it is at {at:?}");
-                violated("A1, A5: a record is where its producer says", what)
+                violated("A1, A5: a record is at the offset that its producer reports", what)
             }
         }
     }
@@ -79,12 +79,12 @@ impl Records {
         }
         let name = (tp, batch.producer, batch.producer_epoch, batch.sequence, batch.crc);
         let Some(records) = self.sent.get(&name) else {
-            return violated("A3: what is committed was sent", format!("{tp}: {batch:?}"));
+            return violated("A3: every committed record was sent", format!("{tp}: {batch:?}"));
         };
         for (record, offset) in records.iter().zip(batch.base..) {
             if let Some(at) = self.committed.get(record).filter(|at| **at >= start) {
                 let what = format!("{tp}: record {record} at {at} and at {offset}");
-                return violated("A7: a record is there once", what);
+                return violated("A7: a record is in the log once", what);
             }
             if self.unwritten.contains(record) {
                 return aborted(*record, offset);

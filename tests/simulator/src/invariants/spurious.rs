@@ -20,7 +20,7 @@ pub(crate) fn check(
     let own = log.batches.iter().rev().filter(is_own);
     if let Some(batch) = own.take(WINDOW).find(|batch| batch.crc == crc) {
         let what = format!("{tp} on {id}: {batch:?} is refused as out of order");
-        return violated("C4: out of order is a gap only", what);
+        return violated("C4: only a sequence gap causes OUT_OF_ORDER_SEQUENCE_NUMBER", what);
     }
     Ok(())
 }

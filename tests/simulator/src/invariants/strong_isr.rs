@@ -31,13 +31,13 @@ pub(super) fn check(
                     log.map_or((0, 0), |log| (agreeing(known, log), log.durable));
                 if agreeing < known.len() || durable < end {
                     let what = format!(
-                        "{tp}: {id} is in sync ({:?}, epoch {}), agrees in {agreeing} of {} \
+                        "{tp}: {id} is in sync ({:?}, epoch {}), matches in {agreeing} of {} \
                          batches and has {durable} of {end} durable",
                         partition.isr,
                         partition.partition_epoch,
                         known.len()
                     );
-                    return violated("R1: who is in sync holds all that is committed", what);
+                    return violated("R1: in-sync replicas have all committed records", what);
                 }
             }
         }

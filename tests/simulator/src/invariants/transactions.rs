@@ -105,7 +105,7 @@ impl Transactions {
         ends: Vec<(TopicIdPartition, i64)>,
     ) -> CheckResult {
         if !self.identities.insert(identity) && is_new {
-            let what = format!("{identity:?} is given to another producer");
+            let what = format!("{identity:?} is assigned to another producer");
             return violated("T3: each producer has its own epoch", what);
         }
         self.fences.push(Fence { identity, ends });
@@ -249,7 +249,7 @@ impl Transactions {
                     batch.producer == id.0 && batch.producer_epoch < epoch.0 && !batch.is_marker
                 });
                 if let Some(batch) = fenced {
-                    let what = format!("{tp}: {batch:?}, when epoch {epoch} was given at {end}");
+                    let what = format!("{tp}: {batch:?}, when epoch {epoch} was assigned at {end}");
                     return violated("T3: a replaced producer writes nothing more", what);
                 }
             }

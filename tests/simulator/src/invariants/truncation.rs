@@ -30,7 +30,7 @@ pub(super) fn check(
             .is_ok_and(|at| known[at] == *batch)
         {
             let what = format!("{} on {}: {batch:?}", changed.tp, changed.id);
-            return violated("R5: nothing that is committed is cut off", what);
+            return violated("R5: committed records are never truncated", what);
         }
     }
     Ok(())

@@ -432,13 +432,14 @@ impl Producer {
             let value = format!("{number}/{record}/{padding}");
             let value = Some(value.as_bytes());
             let record = NewRecord { timestamp, value, ..NewRecord::default() };
-            builder.push(record).expect("a batch has room");
+            builder.push(record).expect("the record fits the batch");
         }
         let sequence = self.sequences.get(&partition).copied().unwrap_or(0);
         let (producer_id, producer_epoch) = self.identity;
         builder.set_producer(producer_id, producer_epoch, sequence).set_transactional(true);
         let bytes = builder.build().expect("a batch can be built");
-        let batch = validate_batch(bytes, &ValidationLimits::default()).expect("a batch is right");
+        let batch =
+            validate_batch(bytes, &ValidationLimits::default()).expect("the batch is valid");
         self.batch = Some(batch.clone());
         batch
     }

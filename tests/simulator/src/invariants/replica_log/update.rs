@@ -77,7 +77,7 @@ impl Replicas {
         }
         if log.end() != end.0 && start != end {
             let what = format!("{tp} on {}: ends at {end}, its batches at {}", seen.id, log.end());
-            return Err(Violation { invariant: "R11: a log has no holes", what });
+            return Err(Violation { invariant: "R11: a log has no gaps", what });
         }
         (log.start, log.size_bytes) = (start.0, view.size_bytes);
         log.durable = log.durable.max(durable.0.min(log.end()));
@@ -126,7 +126,7 @@ fn marks(records: Bytes) -> Result<Vec<BatchMark>, Violation> {
     let mut marks = Vec::new();
     for batch in Batches::new(records) {
         let batch = batch.map_err(|error| Violation {
-            invariant: "R11: a log reads back what was written",
+            invariant: "R11: a log returns the records that were written",
             what: error.to_string(),
         })?;
         marks.push(mark(batch.header()));
