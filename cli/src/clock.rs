@@ -1,5 +1,5 @@
 //! Reads the clocks. No other file of the command line does.
-#![expect(clippy::disallowed_methods, reason = "this is the file for it")]
+#![expect(clippy::disallowed_methods, reason = "only this file reads clocks")]
 
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 

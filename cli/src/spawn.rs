@@ -1,5 +1,5 @@
 //! Starts threads. No other file of the command line does.
-#![expect(clippy::disallowed_methods, reason = "this is the file for it")]
+#![expect(clippy::disallowed_methods, reason = "only this file starts tasks and threads")]
 
 use std::thread::JoinHandle;
 

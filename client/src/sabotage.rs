@@ -7,18 +7,18 @@
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sabotage {
-    /// Several batches travel before the broker has acknowledged any.
+    /// Several batches are in flight before the broker has acknowledged the first.
     FlyBeforeEstablished,
-    /// What may be written goes again under another epoch.
+    /// A batch that may be written is sent again with another epoch.
     RenumberWhatMayBeWritten,
-    /// A refusal that comes after an append counts as one that comes before: the numbers are given
+    /// An error that can follow an append counts as "not written", so the sequence numbers are used
     /// again.
     TakeRefusalsForUnwritten,
     /// After a connection breaks, the batches in flight on it do not count as possibly written.
     ForgetAttempts,
-    /// Offsets are committed of records that nobody has processed yet.
+    /// The consumer commits offsets of records that the application has not processed yet.
     CommitUnprocessed,
-    /// What was fetched in an earlier turn as the partition's owner is returned in the next.
+    /// The consumer returns records that it fetched during an earlier assignment of the partition.
     DeliverFromBefore,
 }
 

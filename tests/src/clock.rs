@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// The current time of the monotonic clock.
 pub fn now() -> Instant {
-    #[expect(clippy::disallowed_methods, reason = "this is the file for it")]
+    #[expect(clippy::disallowed_methods, reason = "only this file reads clocks")]
     Instant::now()
 }
 
@@ -13,7 +13,7 @@ pub fn now() -> Instant {
 /// # Panics
 /// If the clock is set to a time before 1970.
 pub fn wall_ms() -> i64 {
-    #[expect(clippy::disallowed_methods, reason = "this is the file for it")]
+    #[expect(clippy::disallowed_methods, reason = "only this file reads clocks")]
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     let millis = since.expect("the clock is set").as_millis();
     i64::try_from(millis).expect("milliseconds fit for ages")

@@ -10,5 +10,8 @@ pub fn thread<T: Send + 'static>(
     name: impl Into<String>,
     body: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
-    std::thread::Builder::new().name(name.into()).spawn(body).expect("the system gives threads")
+    std::thread::Builder::new()
+        .name(name.into())
+        .spawn(body)
+        .expect("the system can start a thread")
 }

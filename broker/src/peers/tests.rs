@@ -26,7 +26,7 @@ use crate::spawn;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A broker of which only the connections are real.
+/// A stub of a broker with real connections.
 #[derive(Debug)]
 struct Host {
     image: Mutex<Arc<MetadataImage>>,
@@ -51,7 +51,7 @@ impl Host {
         Arc::new(Host { image, log: Mutex::default(), seen: watch::Sender::default() })
     }
 
-    /// A cluster is made here.
+    /// Creates a cluster with this ID.
     fn found(&self, cluster_id: &str) {
         let mut image = MetadataImage::default();
         image.apply_all(&[ClusterIdRecord(cluster_id.to_owned()).into()]).unwrap();
@@ -93,7 +93,7 @@ fn identity(broker: i32) -> LocalIdentity {
     }
 }
 
-/// Nothing yet, of a cluster that two are to make.
+/// An empty metadata log of a new cluster with two voters.
 fn new_log() -> LogExtent {
     LogExtent { last: 0, commit: 0, first_voters: vec![BrokerId(1), BrokerId(2)] }
 }
@@ -263,7 +263,7 @@ fn a_hello_is_accepted_only_from_other_brokers_of_the_cluster() {
     check_hello(|hello| hello.lane = 9, "connection type 9");
 }
 
-/// Who joins a cluster that exists takes up its voters, whatever its own file says.
+/// A broker that joins an existing cluster adopts its voters, whatever its own file contains.
 #[test]
 fn a_newcomer_may_name_other_voters() {
     let host = Host::new("one");
@@ -273,7 +273,7 @@ fn a_newcomer_may_name_other_voters() {
     assert!(identity(2).check_hello(&host.image(), &log, &hello).is_ok());
 }
 
-/// A broker that was registered anew since is another run of its process, or a copy.
+/// If a broker has registered again, the old epoch belongs to an earlier process or a copy.
 #[test]
 fn a_stale_epoch_is_refused() {
     let mut image = MetadataImage::default();
@@ -296,7 +296,7 @@ fn a_stale_epoch_is_refused() {
     assert!(refused.to_string().contains("the stale broker epoch 4, the current one is 5"));
 }
 
-/// Writes requests by hand; whether the listener answered the last of them.
+/// Writes raw requests. Returns whether the listener answered the last one.
 async fn is_answered<R: Request>(hello: Option<PeerHelloRequest>, request: &R) -> bool {
     let host = Host::new("one");
     let (address, _listening) = listen(2, &host).await;
@@ -319,11 +319,11 @@ async fn requests_need_a_hello_and_the_senders_own_id() {
     assert!(!is_answered(Some(hello.clone()), &hello).await);
     let forged = QuorumMessagesRequest { from: 3, messages: Vec::new() };
     assert!(!is_answered(Some(hello.clone()), &forged).await);
-    // Of a broker that is not registered nothing is read.
+    // The listener reads no requests of a broker that is not registered.
     assert!(is_answered(Some(hello), &ReplicaFetchRequest::default()).await);
 }
 
-/// Clients' requests are not served to brokers, so that whoever finds the port finds nothing.
+/// The internal listener does not serve client requests, so its port exposes no data to clients.
 #[tokio::test]
 async fn clients_requests_are_refused() {
     let hello = identity(1).hello(&Host::new("one").image(), &new_log(), Lane::Control);

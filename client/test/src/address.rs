@@ -2,7 +2,7 @@
 
 use varve_protocol::vocabulary::BrokerId;
 
-/// Kafka's.
+/// Kafka's default port.
 pub(crate) const PORT: u16 = 9092;
 const PREFIX: &str = "broker-";
 

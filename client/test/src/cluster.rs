@@ -59,7 +59,7 @@ impl TestCluster {
         self.client_builder().build().await.expect("a broker of the test cluster answers")
     }
 
-    /// As [`client`](Self::client), where that may fail: when most brokers are down.
+    /// Like [`client`](Self::client), but returns an error, for example when most brokers are down.
     ///
     /// # Errors
     /// No broker answers.
@@ -115,7 +115,8 @@ impl TestCluster {
         self.at(broker, World::restart);
     }
 
-    /// Lets nothing through between the brokers of `one` and those of `other`, in both directions. Clients reach all.
+    /// Blocks all traffic between the brokers of `one` and those of `other`. Clients still reach
+    /// all brokers.
     pub fn partition(&self, one: &[BrokerId], other: &[BrokerId]) {
         let indexes = |brokers: &[BrokerId]| -> BTreeSet<usize> {
             brokers.iter().map(|broker| self.index(*broker)).collect()
@@ -124,12 +125,12 @@ impl TestCluster {
         self.shared.with(|world| world.partition(&one, &other));
     }
 
-    /// Lets nothing through to a broker or from it, neither from brokers nor from clients.
+    /// Blocks all traffic between a broker and the other brokers and clients.
     pub fn isolate(&self, broker: BrokerId) {
         self.at(broker, World::isolate);
     }
 
-    /// Lets nothing through between clients and brokers. Brokers reach each other.
+    /// Blocks all traffic between clients and brokers. Brokers still reach each other.
     pub fn isolate_clients(&self) {
         self.shared.with(World::isolate_clients);
     }

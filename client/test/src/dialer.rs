@@ -14,9 +14,9 @@ use crate::shared::Shared;
 use crate::spawn::spawn;
 use crate::world::{ConnectionEvent, LinkId, index_of};
 
-/// Bytes that lie between a client and its pump.
+/// The size of the buffer between a client and the task that forwards its frames.
 const BUFFER_BYTES: usize = 1 << 20;
-/// As a broker's `request_bytes_max`.
+/// The equivalent of a broker's `request_bytes_max`.
 const FRAME_BYTES_MAX: usize = 100 << 20;
 
 pub(crate) struct Dialer {
@@ -49,7 +49,7 @@ impl Dial for Dialer {
     }
 }
 
-/// A connection's end; dropped, it is closed.
+/// One end of a connection. Dropping it closes the connection.
 struct Link {
     shared: Arc<Shared>,
     id: LinkId,

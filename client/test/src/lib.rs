@@ -33,21 +33,24 @@
 //!
 //! with tokio's feature `test-util`, or call [`run`]. On a clock that is not paused the cluster works in real time.
 //!
-//! What is awaited and never comes lets time fly for ever: bound it with `tokio::time::timeout`, which costs nothing here.
+//! If a test awaits something that never happens, virtual time advances without end. Use
+//! `tokio::time::timeout`, which takes no real time here.
 //!
-//! # Chance
-//! One seed decides all that chance decides in the cluster and its clients. The same test with the same seed does the same
-//! again, to the last event: [`TestCluster::history`] shows it. What the test brings itself (`tokio::select!` without `biased`,
-//! tokio's `watch`, the iteration of a `HashMap`) is not decided by it. Run a test with many seeds to see many histories.
+//! # Randomness
+//! One seed determines all random choices of the cluster and its clients. The same test with the
+//! same seed produces the same events, as [`TestCluster::history`] shows. The seed does not control
+//! randomness in the test itself: `tokio::select!` without `biased`, tokio's `watch`, or the order
+//! of a `HashMap`. Run a test with many seeds to cover many histories.
 //!
 //! # What is real
 //! The brokers run the code of real brokers for the metadata quorum, the controller, logs, replication, consumer groups,
 //! transactions, registration and fencing. Their disks are simulated, and lose data that was not synced. The client is the
 //! real client. It speaks Kafka's protocol over streams in memory.
 //!
-//! What is not there: TLS and QUIC, authentication, quotas and throttles, fetch sessions, reads from followers, list and
-//! description of groups and transactions, metrics. A Produce request waits for all replicas in sync, whatever its `acks`.
-//! Requests that the cluster does not answer are not announced: the client says that the broker does not have them.
+//! Not supported: TLS and QUIC, authentication, quotas and throttles, fetch sessions, reads from
+//! followers, listing and describing groups and transactions, and metrics. A Produce request waits
+//! for all in-sync replicas, whatever its `acks`. The cluster does not announce unsupported
+//! requests, so the client reports them as unsupported.
 #![forbid(unsafe_code)]
 
 mod address;

@@ -2,8 +2,8 @@
 
 use std::future::Future;
 
-/// Runs a test to its end on a runtime of its own, in this thread, with a paused clock: what
-/// `#[tokio::test(start_paused = true)]` does.
+/// Runs a test on this thread, in a new runtime with a paused clock, like
+/// `#[tokio::test(start_paused = true)]`.
 ///
 /// # Panics
 /// Within another runtime.

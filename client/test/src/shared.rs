@@ -20,7 +20,7 @@ pub(crate) struct Shared {
     start: Instant,
     /// Notified after each action, because the next event may be an earlier one now.
     schedule_changed: Arc<Notify>,
-    /// A broker broke an assertion; nothing moves any more.
+    /// An assertion of a broker has failed, and the cluster has stopped.
     is_broken: Arc<AtomicBool>,
 }
 
@@ -31,7 +31,7 @@ struct State {
 }
 
 impl Shared {
-    /// Makes the cluster, and lets its time pass from now on.
+    /// Creates the cluster, and starts the task that advances its time.
     pub(crate) fn start(options: ClusterOptions) -> Arc<Self> {
         let state = State { world: World::new(options), event_senders: BTreeMap::new() };
         let shared = Arc::new(Self {
@@ -48,10 +48,10 @@ impl Shared {
         clock::now().duration_since(self.start)
     }
 
-    /// Does something with the cluster as it is now.
+    /// Calls a function with the current state of the cluster.
     ///
     /// # Panics
-    /// When a broker has broken one of its own assertions.
+    /// If an assertion of a broker has failed.
     pub(crate) fn with<T>(&self, act: impl FnOnce(&mut World) -> T) -> T {
         assert!(!self.is_broken(), "a simulated broker has failed: see its panic above");
         let mut state = self.state.lock();

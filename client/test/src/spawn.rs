@@ -2,8 +2,8 @@
 //!
 //! | task | started by | ends when |
 //! |---|---|---|
-//! | time of the cluster | `TestCluster` | the cluster and all who are connected to it are dropped |
-//! | what a client sends, what it receives | one connection each | the connection closes |
+//! | time of the cluster | `TestCluster` | the cluster and all its connections are dropped |
+//! | requests of a client, responses to it | each connection | the connection closes |
 
 use std::future::Future;
 

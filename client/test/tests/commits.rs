@@ -1,4 +1,4 @@
-//! What a group has committed is not delivered again, whoever joins and leaves.
+//! Records that a group has committed are not delivered again when members join and leave.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -86,7 +86,7 @@ async fn join_and_leave(seed: u64, policy: CommitPolicy, strategy: AssignmentStr
         let joins_after = Duration::from_secs(number);
         members.spawn(application.clone().run_member(joins_after, Duration::from_secs(6)));
     }
-    // A good 14 seconds, in which all members have left but the first.
+    // After about 14 seconds, all members except the first have left.
     for number in 0..RECORDS {
         let record = ProducerRecord::new("orders", number.to_string());
         let _delivery = producer.enqueue(record.partition(number % PARTITIONS)).await.unwrap();
@@ -99,7 +99,7 @@ async fn join_and_leave(seed: u64, policy: CommitPolicy, strategy: AssignmentStr
     application.check_processed_once();
 }
 
-/// An application that processes each batch of records, commits it, and goes on.
+/// An application that processes and commits one batch of records after the other.
 #[derive(Clone)]
 struct Application {
     cluster: TestCluster,

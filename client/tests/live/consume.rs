@@ -9,7 +9,7 @@ use varve_client::{
     TopicPartition,
 };
 
-/// Writes `count` records, dealt to the partitions in turn, with values 0, 1, 2 ….
+/// Writes `count` records round-robin to the partitions, with the values 0, 1, 2 ….
 async fn fill(client: &Client, topic: &str, partitions: i32, count: i32) {
     let producer = client.producer().compression(Compression::Lz4).build().await.unwrap();
     for index in 0..count {
@@ -48,7 +48,8 @@ async fn committed(client: &Client, group: &str, topic: &str) -> BTreeMap<i32, i
         .collect()
 }
 
-/// Lets each consumer receive until together they own `partitions` and each owns something; gives back what came.
+/// Polls the consumers until they own `partitions` together and each owns at least one. Returns the
+/// received records.
 async fn balance(consumers: &mut [&mut Consumer], partitions: usize) -> Vec<ConsumerRecord> {
     let mut records = Vec::new();
     let balancing = async {
@@ -170,7 +171,7 @@ async fn a_group_resumes_where_marks_ended() {
     for record in &rest {
         second.mark(record);
     }
-    // Without commit: closing does it.
+    // There is no explicit commit, because closing commits.
     second.close().await.unwrap();
     assert_eq!(committed(&client, &group, &name).await[&0], 100);
     let admin = client.admin();

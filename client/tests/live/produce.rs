@@ -1,4 +1,4 @@
-//! Producing to a real broker; what arrived is counted by its offsets.
+//! Producing to a real broker. The offsets show how many records arrived.
 
 use super::{PATIENCE, client, topic};
 use std::time::Duration;
@@ -151,7 +151,8 @@ async fn a_full_buffer_waits_and_then_returns_an_error() {
         .build()
         .await
         .unwrap();
-    // Far more than the buffer: whoever waits for room presses the sender, linger or not.
+    // Far more than the buffer holds. A call that waits for space makes the sender ignore the
+    // linger time.
     let mut last = None;
     for _ in 0..1_000 {
         last = Some(producer.enqueue(ProducerRecord::new(&name, vec![0; 500])).await.unwrap());

@@ -1,5 +1,5 @@
-//! Every message of the crate behind one shape, with the same message of the `kafka-protocol`
-//! crate beside it.
+//! One interface for all messages of this crate and their counterparts in the `kafka-protocol`
+//! crate.
 
 use std::fmt::Debug;
 
@@ -29,17 +29,17 @@ pub(crate) struct Codec {
     pub(crate) side: Side,
     /// Reads a body and writes it again.
     pub(crate) recode: fn(Bytes, i16) -> Result<Recoded, DecodeError>,
-    /// The same by the other implementation.
+    /// The same, with the other implementation.
     pub(crate) recode_by_oracle: fn(Bytes, i16) -> Result<Bytes, String>,
 }
 
-/// What came of a body.
+/// The result of decoding and encoding a body.
 pub(crate) struct Recoded {
     /// Written again.
     pub(crate) bytes: Bytes,
     /// Bytes after the last field.
     pub(crate) unread: usize,
-    /// The message, for people.
+    /// The message in readable form.
     pub(crate) shown: Box<dyn Debug>,
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde_json::Value;
 
-/// A request as it was recorded, and what answered it.
+/// A recorded request and its response.
 pub(crate) struct Pair {
     /// The client library.
     pub(crate) client: String,

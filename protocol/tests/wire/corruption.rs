@@ -1,4 +1,4 @@
-//! No bytes make the codec panic, and none that end early are taken for a message.
+//! No input makes the codec panic, and it rejects truncated messages.
 
 use std::collections::BTreeMap;
 
@@ -73,7 +73,7 @@ fn bytes_after_the_last_field_are_left_alone() {
     }
 }
 
-/// Each byte in turn becomes each of a few that mean something as a length, count or tag.
+/// Replaces each byte with some values that are special as a length, count or tag.
 #[test]
 fn a_corrupt_message_is_an_error_or_another_message() {
     for (codec, version, body) in samples(SMALL) {

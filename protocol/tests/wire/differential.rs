@@ -1,5 +1,5 @@
-//! The `kafka-protocol` crate as a second opinion: whatever we write, it reads, and writes the
-//! same bytes.
+//! Compares the codec with the `kafka-protocol` crate, which must decode our bytes and encode the
+//! same bytes again.
 
 use std::fmt::Debug;
 
@@ -9,7 +9,7 @@ use varve_protocol::wire::ApiKey;
 use crate::codec::{Codec, Side};
 use crate::corruption::{LARGE, SMALL, samples};
 
-/// Where the other implementation is known to stand apart; each with its reason.
+/// The known differences of the other implementation, each with its reason.
 pub(crate) fn is_known_difference(codec: &Codec, version: i16) -> bool {
     match codec.api {
         // It ends at an earlier version.
@@ -39,7 +39,7 @@ fn both_write_recorded_messages_alike() {
     }
 }
 
-/// Changed numbers, other lengths, other flags: what can still be read is a new message.
+/// Changes numbers, lengths and flags. Each result that can be decoded is a new test message.
 #[test]
 fn both_write_changed_messages_alike() {
     let mut compared = 0;

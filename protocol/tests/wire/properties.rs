@@ -1,4 +1,4 @@
-//! Messages made from random bytes: what can be read is written and read again as the same.
+//! Messages from random bytes: every decoded message survives a round trip.
 
 use bytes::Bytes;
 use proptest::collection::vec;

@@ -1,4 +1,4 @@
-//! Transactions in a log: which batches it accepts, and what it tells readers.
+//! Transactions in a log: which batches it accepts, and which records readers receive.
 
 use bytes::Bytes;
 use varve_protocol::records::ValidatedBatch;

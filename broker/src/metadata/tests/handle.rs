@@ -112,7 +112,7 @@ fn configs_reach_the_logs() {
             ["a", "b"].map(|name| logs[&of(name)].retention_ms).to_vec()
         };
         assert_eq!(retention(), [5_000, 604_800_000]);
-        // The cluster's default reaches the topics that do not say otherwise.
+        // The cluster's default applies to topics that do not override it.
         let mut of_cluster = change(ConfigResource::Cluster, "log.retention.ms");
         of_cluster.edits =
             ConfigEdits::Incremental(vec![ConfigEdit::set("log.retention.ms", "7000")]);
@@ -210,7 +210,7 @@ fn a_failed_log_takes_no_more_changes_and_publishes_nothing() {
         log.shared.lock().fails = true;
         let failed = handle.create_topics(vec![topic("a", 1)], false).await;
         assert!(matches!(failed, Err(ChangeError::StoreFailed(_))), "{failed:?}");
-        // The disk is well again, but what it holds is not known.
+        // The disk works again, but its content is unknown.
         log.shared.lock().fails = false;
         let still = handle.create_topics(vec![topic("b", 1)], false).await;
         assert!(matches!(still, Err(ChangeError::StoreFailed(_))), "{still:?}");
@@ -235,9 +235,9 @@ fn a_log_that_cannot_be_created_is_created_at_the_next_start() {
     });
 }
 
-/// A controller that refuses a change, since its disk is full or it is handing over, stays what it
-/// is. If it said for a moment that it is none, its own broker would take it for a new one, beat at
-/// once, be refused, and so on without end.
+/// A controller that refuses a change because of a full disk or a leadership transfer stays the
+/// controller. If it briefly reported otherwise, its own broker would detect a new controller and
+/// send a heartbeat at once. The refusal of this heartbeat would start an endless loop.
 #[test]
 fn a_rejected_change_does_not_depose_the_controller() {
     let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
@@ -272,8 +272,8 @@ fn changes_after_a_full_disk_are_planned_on_the_uncertain_ones() {
     });
 }
 
-/// A log that a full disk refused is tried again with every change: else a replica that is to move
-/// there would come into sync after the next start only, however much room there is.
+/// If a full disk prevents the creation of a log, every change retries it. Otherwise, a replica
+/// that moves to this broker could catch up only after the next start.
 #[test]
 fn a_log_that_cannot_be_created_is_created_with_the_next_change() {
     let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
@@ -290,7 +290,7 @@ fn a_log_that_cannot_be_created_is_created_with_the_next_change() {
     });
 }
 
-/// Else a replica on a disk that has room again would wait for somebody to change something.
+/// Otherwise, a replica on a disk that has space again would wait for the next metadata change.
 #[test]
 fn a_log_that_cannot_be_created_is_created_once_there_is_space() {
     let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));

@@ -1,5 +1,5 @@
-//! The image that results from the controller's records: the same records give the same image, and
-//! its own records give it back.
+//! The image that results from the controller's records. The same records produce the same image,
+//! and the records of its snapshot restore it.
 
 use proptest::prelude::*;
 use varve_protocol::vocabulary::{BrokerId, TopicId};
@@ -107,8 +107,8 @@ fn check_invariants(image: &MetadataImage) {
 }
 
 proptest! {
-    /// Invariant: equal logs give equal images; a snapshot's records give the image back; and a
-    /// delta contains exactly the differences.
+    /// Invariant: equal logs produce equal images, a snapshot restores the image, and a delta
+    /// contains exactly the differences.
     #[test]
     fn an_image_survives_its_snapshot(operations in operations(), at in any::<prop::sample::Index>()) {
         let mut image = image_with(1, &[]);

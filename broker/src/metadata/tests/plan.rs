@@ -425,7 +425,8 @@ mod wild {
     }
 
     proptest! {
-        /// No request of a client makes the controller panic; what it accepts fits the image.
+        /// No client request makes the controller panic, and the image can apply every accepted
+        /// change.
         #[test]
         fn arbitrary_requests_are_planned_or_rejected(
             name in prop_oneof!["\\PC{0,4}", "[a-z._]{1,4}"],
@@ -450,7 +451,7 @@ mod wild {
             }
         }
 
-        /// Whatever edits are accepted, the log can be configured by the result.
+        /// Every accepted edit results in a valid log configuration.
         #[test]
         fn edits_leave_values_that_make_sense(
             edits in prop::collection::vec((key(), 0..4i8, prop::option::of(value())), 0..12),

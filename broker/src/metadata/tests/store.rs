@@ -23,7 +23,7 @@ use crate::topic_config::{ConfigEdit, StaticConfig};
 /// Small, so that the workload passes several snapshots.
 const SNAPSHOT_BYTES: u64 = 2_000;
 
-/// What happens to the metadata in step `step` of a life, on top of `image`.
+/// The change of the metadata in step `step` of the workload, based on `image`.
 fn step_records(image: &MetadataImage, step: u128) -> Vec<MetadataRecord> {
     let settings = PlanSettings::default();
     let name = format!("topic-{}", step % 7);
@@ -52,7 +52,7 @@ fn step_records(image: &MetadataImage, step: u128) -> Vec<MetadataRecord> {
     }
 }
 
-/// The images of a life after each of its steps, the empty one first.
+/// The image after each step of the workload. The first one is empty.
 fn expected_images(steps: u128) -> Vec<MetadataImage> {
     let mut images = vec![MetadataImage::default()];
     for step in 0..steps {
@@ -64,7 +64,7 @@ fn expected_images(steps: u128) -> Vec<MetadataImage> {
     images
 }
 
-/// This broker, alone.
+/// A quorum of only this broker.
 fn owner() -> LogOwner {
     LogOwner { broker: BrokerId(1), directory: 7, voters: vec![BrokerId(1)] }
 }
@@ -123,8 +123,8 @@ impl Store {
     }
 }
 
-/// Lives the steps from where the disk is, until `end` or until the disk fails. Answers how many
-/// steps are acknowledged.
+/// Continues the workload from the state on the disk, until `end` or until the disk fails. Returns
+/// the number of acknowledged steps.
 fn live(disk: &SimDisk, end: u128, done: u128, images: &[MetadataImage]) -> u128 {
     let Ok((mut store, _)) = Store::open_with(disk.clone(), SNAPSHOT_BYTES) else {
         return done;
@@ -158,8 +158,8 @@ fn check_recovered(disk: &SimDisk, acknowledged: u128, images: &[MetadataImage])
 
 const STEPS: u128 = 60;
 
-/// Invariant (RELIABILITY of metadata): what was acknowledged survives a power cut at any sync, and
-/// nothing is there that was not written.
+/// Invariant: acknowledged entries survive a power cut at any sync, and the log contains only
+/// entries that were written.
 #[test]
 fn acknowledged_changes_survive_power_cuts() {
     let images = expected_images(STEPS);
@@ -174,7 +174,7 @@ fn acknowledged_changes_survive_power_cuts() {
             let acknowledged = live(&disk, STEPS, 0, &images);
             let disk = disk.after_power_cut(seed.wrapping_mul(31) + nth);
             let recovered = check_recovered(&disk, acknowledged, &images);
-            // And a second life on what is left, with a cut of its own.
+            // A second run continues on the same disk, with another power cut.
             disk.power_cut_at_sync(nth % 7);
             let acknowledged = live(&disk, STEPS, recovered, &images);
             check_recovered(&disk.after_power_cut(seed), acknowledged, &images);
@@ -254,7 +254,7 @@ fn a_corrupt_log_is_refused_and_not_touched() {
             match Store::open_with(disk.clone(), u64::MAX) {
                 Err(OpenError::Log(_)) => refused += 1,
                 Err(other) => panic!("{path} at {position}: {other}"),
-                // A bit in the zeros between records says nothing.
+                // A flipped bit in the padding between records has no effect.
                 Ok((_, image)) => assert_eq!(image.hash(), images.last().unwrap().hash()),
             }
         }

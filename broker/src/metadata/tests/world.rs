@@ -21,7 +21,7 @@ use crate::metadata::{
 use crate::shard::PartitionRole;
 use crate::topic_config::StaticConfig;
 
-/// A log in memory; `fails` makes every append fail from then on, `is_full` refuses what is new.
+/// A log in memory. `fails` makes all later appends fail, and `is_full` refuses new entries.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MemoryLog {
     pub(crate) shared: Arc<Mutex<MemoryLogState>>,
@@ -35,7 +35,7 @@ pub(crate) struct MemoryLogState {
     pub(crate) syncs: usize,
     pub(crate) fails: bool,
     pub(crate) is_full: bool,
-    /// So many writes fail for lack of space, although it was reserved.
+    /// This number of writes fail for lack of space, although it was reserved.
     pub(crate) full_writes: usize,
 }
 
@@ -85,12 +85,12 @@ impl QuorumLog for MemoryLog {
     }
 }
 
-/// A host that only remembers; `refuses` makes creation fail.
+/// A host that only records calls. `refuses` makes the creation of logs fail.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryHost {
     pub(crate) logs: Mutex<BTreeMap<TopicIdPartition, LogConfig>>,
     pub(crate) refuses: Mutex<bool>,
-    /// The logs that were given a role.
+    /// The logs that received a role.
     pub(crate) led: Mutex<BTreeSet<TopicIdPartition>>,
     /// The most logs that were created or deleted by one call.
     pub(crate) at_once_max: Mutex<usize>,
@@ -181,7 +181,7 @@ pub(crate) fn with_metadata<F: Future<Output = ()>>(
     with_metadata_of(log, host, StaticConfig::default(), script);
 }
 
-/// As [`with_metadata`], with what the broker's file sets.
+/// Like [`with_metadata`], with settings from the broker's configuration file.
 pub(crate) fn with_metadata_of<F: Future<Output = ()>>(
     log: &MemoryLog,
     host: &Arc<MemoryHost>,

@@ -26,7 +26,7 @@ fn append(accumulator: &mut Accumulator, partition: i32, value: &str, now: Insta
     accumulator.append(&record, value.len() + 20, 0, now).unwrap()
 }
 
-/// `broker: partition×records …; broker: …`, what a drain gives.
+/// Formats the result of a drain as `broker: partition×records …; broker: …`.
 #[track_caller]
 fn check_drain(
     accumulator: &mut Accumulator,
@@ -104,7 +104,7 @@ fn a_timed_out_record_reports_whether_it_may_be_written() {
     assert!(matches!(error, ProduceError::TimedOut { possibly_written: false, .. }), "{error}");
     let error = runtime.block_on(sent).unwrap_err();
     assert!(matches!(error, ProduceError::TimedOut { possibly_written: true, .. }), "{error}");
-    // Its answer gives the memory back, and nothing is counted twice.
+    // Its response releases the memory, and nothing is counted twice.
     let acknowledged = SendResult::Acknowledged { base_offset: 0, append_time_ms: None, size: 9 };
     let follow_up = accumulator.on_response(&due[0].reference, acknowledged, Jitter(0.5), late);
     assert!(follow_up.released_bytes > 0 && accumulator.is_empty());
@@ -238,8 +238,8 @@ fn established(now: Instant) -> Accumulator {
     accumulator
 }
 
-/// A batch that is still with the broker that led before may be written: were it passed by more than five others, the
-/// broker that leads now would call it out of order when it comes again.
+/// A batch in flight to the previous leader may be written. If more than five other batches
+/// overtook it, the new leader would reject its retry as out of order.
 #[test]
 fn new_batches_do_not_overtake_one_in_flight_to_the_previous_leader() {
     let now = clock::now();

@@ -98,7 +98,7 @@ fn read(
         let known = broker.epoch_end(&tp, LeaderEpoch(wanted.last_fetched_epoch));
         let (epoch, end) = known.unwrap_or((LeaderEpoch(-1), Offset(-1)));
         if epoch.0 < wanted.last_fetched_epoch || end < from {
-            // KIP-595: what was read last is not in this log.
+            // KIP-595: the last record that the client read is not in this log.
             data.diverging_epoch = EpochEndOffset { epoch: epoch.0, end_offset: end.0 };
             return Ok(data);
         }

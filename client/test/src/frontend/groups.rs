@@ -264,7 +264,7 @@ impl World {
                 let Kind::Commit(response) = &mut request.kind else { return };
                 let mut response = std::mem::take(response);
                 for partition in response.topics.iter_mut().flat_map(|it| &mut it.partitions) {
-                    // What was not refused shares one result.
+                    // All offsets that were not refused share one result.
                     if partition.error_code == ErrorCode::None.code() {
                         partition.error_code = error.code();
                     }
@@ -277,7 +277,8 @@ impl World {
     }
 }
 
-/// The committed offsets that are asked for, of topics that are still the same; all if none is named.
+/// The requested committed offsets, or all if the request names none. Offsets of deleted topics are
+/// left out.
 fn committed(
     image: &MetadataImage,
     offsets: &Offsets,

@@ -24,8 +24,8 @@ use requests::{Kind, Request};
 
 use crate::world::{LinkId, World};
 
-/// The requests that are answered. Each in the versions that the client of this workspace speaks, as far as they say the same
-/// in the same way: a client that does not know a topic's id names it.
+/// The supported requests. They have the versions that the client crate uses, as far as their
+/// format is equivalent. A client that lacks the ID of a topic sends its name.
 const SERVED: &[(ApiKey, i16, i16)] = &[
     (ApiKey::Produce, 3, 13),
     (ApiKey::Fetch, 4, 17),
@@ -166,7 +166,7 @@ impl World {
         }
     }
 
-    /// The request and the part of it that a broker was asked with this number, once.
+    /// Removes and returns the request and its part that belong to this number.
     fn take_part(&mut self, part: u64) -> Option<(u64, usize)> {
         self.frontend.parts.remove(&part)
     }

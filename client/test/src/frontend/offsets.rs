@@ -1,4 +1,5 @@
-//! ListOffsets and OffsetForLeaderEpoch: where logs begin and end, and where times and epochs lie in them.
+//! ListOffsets and OffsetForLeaderEpoch: the start and end of logs, and the offsets of timestamps
+//! and epochs.
 
 use varve_broker::simulation::SimulatedBroker;
 use varve_protocol::error_code::ErrorCode;
@@ -94,7 +95,7 @@ fn find(
         IsolationLevel::ReadCommitted => at.last_stable,
         IsolationLevel::ReadUncommitted => at.high_watermark,
     };
-    // What a new leader does not know to be committed may have been (KIP-207).
+    // The previous leader may have committed more than the new leader's high watermark (KIP-207).
     let is_current = at.high_watermark >= replica.role.epoch_start;
     match wanted.timestamp {
         EARLIEST | EARLIEST_LOCAL => Ok((at.log_start.0, -1, epoch)),

@@ -18,7 +18,7 @@ pub(crate) struct KafkaFrontend {
     /// The request and its part, by the number that the broker received.
     pub(super) parts: BTreeMap<u64, (u64, usize)>,
     last_number: u64,
-    /// What is lost of each EndTxn, as after a network failure.
+    /// The message of each EndTxn that is lost, as after a network failure.
     pub(crate) lost_end_txn: Option<LostMessage>,
     /// Connections that may have a response to send or a request to process.
     pub(crate) touched: VecDeque<LinkId>,

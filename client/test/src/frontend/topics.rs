@@ -1,4 +1,4 @@
-//! What requests find of topics and partitions.
+//! Looks up the topics and partitions of requests.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ pub(super) fn partition(topic: &TopicImage, index: i32) -> Result<TopicIdPartiti
     Ok(TopicIdPartition { topic_id: topic.id, partition })
 }
 
-/// What a group commits for a partition, if there is one.
+/// The offset that a group commits for a partition, if the partition exists.
 pub(super) fn offset_to_commit(
     topic: Result<&Arc<TopicImage>, ErrorCode>,
     index: i32,

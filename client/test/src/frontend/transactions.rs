@@ -184,7 +184,7 @@ impl World {
         let Kind::TransactionalCommit(response) = &mut request.kind else { return };
         let mut response = std::mem::take(response);
         for partition in response.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
-            // What was not refused shares one result.
+            // All offsets that were not refused share one result.
             if partition.error_code == ErrorCode::None.code() {
                 partition.error_code = error.code();
             }

@@ -37,7 +37,7 @@ impl World {
         self.resume(index);
     }
 
-    /// The process stands still. Its operating system still accepts connections and receives frames.
+    /// The process is paused. Its operating system still accepts connections and receives frames.
     pub(crate) fn stop(&mut self, index: usize) {
         if self.machines[index].broker.is_some() {
             self.stopped.entry(index).or_default();
@@ -64,7 +64,7 @@ impl World {
         self.after(delay_us, Event::Start(index));
     }
 
-    /// Nothing gets through between brokers of `one` and of `other`.
+    /// Blocks all traffic between the brokers of `one` and of `other`.
     pub(crate) fn partition(&mut self, one: &BTreeSet<usize>, other: &BTreeSet<usize>) {
         for from in one {
             for to in other.difference(one) {
@@ -74,19 +74,19 @@ impl World {
         }
     }
 
-    /// Nothing gets through to or from a broker, neither from brokers nor from clients.
+    /// Blocks all traffic between a broker and the other brokers and clients.
     pub(crate) fn isolate(&mut self, index: usize) {
         let others = (0..self.machines.len()).filter(|other| *other != index).collect();
         self.partition(&BTreeSet::from([index]), &others);
         self.unreachable.insert(index);
     }
 
-    /// Nothing gets through between clients and brokers.
+    /// Blocks all traffic between clients and brokers.
     pub(crate) fn isolate_clients(&mut self) {
         self.unreachable.extend(0..self.machines.len());
     }
 
-    /// Everything gets through again.
+    /// Unblocks all traffic.
     pub(crate) fn heal(&mut self) {
         self.frontend.lost_end_txn = None;
         self.unreachable.clear();

@@ -1,4 +1,4 @@
-//! The connection of a client to a broker, and what it carries.
+//! The connection of a client to a broker, and its frames.
 
 use std::collections::VecDeque;
 

@@ -13,7 +13,7 @@ pub(super) const WALL_MS: i64 = 1_780_000_000_000;
 /// A follower that is behind for so long leaves the in-sync set, as by default in a broker.
 const LAG_MS_MAX: i64 = 10_000;
 
-/// Where other brokers reach one.
+/// The address of a broker for other brokers.
 pub(super) fn internal_address(id: BrokerId) -> String {
     format!("{}:9093", address::host(id))
 }
@@ -27,11 +27,11 @@ pub(crate) struct Machine {
     pub(crate) run: u64,
     /// It has power.
     pub(super) is_on: bool,
-    /// When its broker is to be woken.
+    /// The time at which its broker runs next.
     pub(super) wake_us: Option<u64>,
     /// The versions of its shard and its metadata when its waiting requests were last checked.
     pub(super) checked_versions: (u64, u64),
-    /// Monotonic clocks begin anywhere.
+    /// The start value of its monotonic clock, which is arbitrary.
     monotonic_ms: i64,
 }
 
@@ -55,7 +55,7 @@ impl Machine {
         (self.monotonic_ms + now_ms, WALL_MS + now_ms)
     }
 
-    /// When its monotonic clock shows this.
+    /// The simulated time at which its monotonic clock has this value.
     pub(super) fn us_of(&self, monotonic_ms: i64) -> u64 {
         let at_ms = monotonic_ms.saturating_sub(self.monotonic_ms);
         u64::try_from(at_ms).unwrap_or(0).saturating_mul(1_000)
@@ -88,7 +88,7 @@ impl Machine {
             scrub_ms: None,
             has_disk_fault: false,
             space: SpaceLimits::default(),
-            // Small, since simulated disks lie in memory.
+            // Small, because simulated disks are in memory.
             shard: ShardOptions {
                 journal_file_bytes: 256 << 10,
                 journal_append_bytes_max: 8 << 10,

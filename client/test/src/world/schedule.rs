@@ -54,7 +54,7 @@ impl<E> PartialOrd for Scheduled<E> {
 }
 
 impl<E> Ord for Scheduled<E> {
-    /// The heap gives the greatest: the earliest.
+    /// The order is reversed, so that the max-heap returns the earliest event.
     fn cmp(&self, other: &Self) -> Ordering {
         (other.at_us, other.number).cmp(&(self.at_us, self.number))
     }

@@ -25,10 +25,10 @@ impl World {
         self.step(index, run, "start", |_| Ok(()));
     }
 
-    /// A broker does something; what it wants is set going.
+    /// Runs a step of a broker, and executes its effects.
     ///
     /// # Panics
-    /// If the broker breaks one of its own assertions, or cannot use its disk.
+    /// If an assertion of the broker fails, or if it cannot use its disk.
     pub(crate) fn step(
         &mut self,
         index: usize,

@@ -1,4 +1,5 @@
-//! A topic from which only DeleteRecords removes anything: what was deleted stays deleted, and nothing else disappears.
+//! A topic from which only DeleteRecords removes records. Deleted records do not reappear, and no
+//! others disappear.
 
 use rand::RngExt;
 use rand::rngs::StdRng;

@@ -104,7 +104,7 @@ fn older_and_newer_versions_are_read() {
     assert_eq!(read, Ok(Some(commit(Some(expected.clone())))));
     let v2 = [b"\0\x02", &v0[2..]].concat();
     assert_eq!(CoordinatorRecord::decode(COMMIT_KEY, Some(&v2)), Ok(Some(commit(Some(expected)))));
-    // A tag that nobody knows yet.
+    // An unknown tag.
     let v4 = b"\0\x04\0\0\0\0\0\0\0\x2a\0\0\0\x07\x05note\0\0\0\0\0\0\x03\xe8\x01\x09\x02zz";
     let read = CoordinatorRecord::decode(COMMIT_KEY, Some(v4));
     assert_eq!(read, Ok(Some(commit(Some(committed(None, 0))))));
@@ -135,13 +135,13 @@ fn unknown_records_are_skipped_and_corrupt_ones_reported() {
     assert_eq!(decode(b"\0\x63"), Err(RecordError::Version(99)));
     assert_eq!(decode(b"\0\x03\0"), Err(RecordError::Truncated(3)));
     assert!(CoordinatorRecord::decode(b"\0", None).is_err());
-    // A count that claims more than is there.
+    // A count that is larger than the remaining data.
     let claims = b"\0\x03\0\0\0\0\0\0\xff\xff\xff\xff\0\0\0\0\0\0\0\0\x7f\xff\xff\xff";
     assert!(CoordinatorRecord::decode(b"\0\x02\0\x01g", Some(claims)).is_err());
 }
 
-/// A record that named a member twice ended the task of its coordinator at every load, by an
-/// assertion. Such records are left out.
+/// Regression: a record that named a member twice failed an assertion whenever a coordinator loaded
+/// it. Such records are skipped.
 #[test]
 fn groups_that_varve_could_not_hold_are_refused() {
     let decode = |value: &[u8]| CoordinatorRecord::decode(b"\0\x02\0\x01g", Some(value));
@@ -158,7 +158,7 @@ fn groups_that_varve_could_not_hold_are_refused() {
     ] {
         assert_eq!(decode(&group(members)), Err(RecordError::RepeatedMember(name.to_owned())));
     }
-    // A protocol type of 32768 bytes, which only compact strings can say.
+    // A protocol type of 32768 bytes, which only a compact string can hold.
     let long = [&b"\0\x04\x81\x80\x02"[..], &vec![b'x'; 40_000]].concat();
     assert_eq!(decode(&long), Err(RecordError::TextLength(5)));
 }

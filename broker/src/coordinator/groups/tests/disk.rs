@@ -1,9 +1,9 @@
-//! The coordinator over a log shard over a simulated disk, whose power goes off at any sync.
+//! The coordinator with a log shard and a simulated disk that can lose its power at any sync.
 //!
-//! What was answered is there afterwards: committed offsets never go back (B1), deleted groups stay
-//! deleted, a generation whose assignment was given out is the group's generation or an earlier one
-//! of it. Offsets of an open transaction stay pending, and can be committed afterwards. What was under
-//! way may be there or not. Checkpoints, rolls and compaction run all the while.
+//! Acknowledged changes survive. Committed offsets never decrease (B1), and deleted groups stay
+//! deleted. A group's generation is at least the last one whose assignment a member received.
+//! Offsets of an open transaction stay pending, and can be committed afterwards. Changes in
+//! progress may or may not survive. Checkpoints, rolls and compaction run during the test.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Draw {
     }
 }
 
-/// What a register holds, and what it may hold after a power cut.
+/// The value of a register, and the values that it may have after a power cut.
 #[derive(Debug, Default)]
 struct Register {
     answered: Option<i64>,
@@ -71,7 +71,7 @@ struct World {
     asked: BTreeMap<Token, Asked>,
     queue: VecDeque<Operation>,
     in_flight: bool,
-    /// A broken broker: it takes an append for durable when it has been written.
+    /// A deliberate bug: an append counts as durable as soon as it is written.
     is_sabotaged: bool,
     coverage: Coverage,
     registers: BTreeMap<u64, Register>,
@@ -197,7 +197,7 @@ impl World {
         self.core.on_transactional_commit(self.now(), commit, token);
     }
 
-    /// A group of one member, which does its next step.
+    /// Runs the next step of a group with one member.
     fn member(&mut self, group: u64) {
         if let Some((member_id, generation)) = self.joined.remove(&group) {
             let token = self.ask(Asked::Sync(group, generation));
@@ -221,7 +221,7 @@ impl World {
             instance_id: Some("i".to_owned()),
             protocol_type: "connect".to_owned(),
             protocols: vec![Protocol {
-                // Another protocol each time, so that each return makes a generation.
+                // Each join uses another protocol, so that it starts a new generation.
                 name: token.0.to_string(),
                 metadata: bytes::Bytes::new(),
             }],
@@ -236,7 +236,7 @@ impl World {
         self.core.on_join(self.now(), join, token);
     }
 
-    /// Carries out what the core asks for, and lets the next append begin.
+    /// Executes the effects of the core, and starts the next append.
     fn pump(&mut self) {
         loop {
             while let Some(effect) = self.core.poll_effect() {
@@ -342,7 +342,7 @@ impl World {
         }
     }
 
-    /// An operation was answered: it, and nothing that came before it, is the state.
+    /// An operation was acknowledged, so earlier states are no longer valid.
     fn settle(&mut self, group: u64, value: Option<i64>) {
         let register = self.registers.get_mut(&group).unwrap();
         register.answered = value;
@@ -448,7 +448,7 @@ fn lead(shard: &mut ShardCore<SimDisk, Vec<AppendId>>, now_ms: i64) {
     shard.on_command(Command::SetRoles { roles, answer: Vec::new() }, at(now_ms));
 }
 
-/// What a run came across; a run that came across nothing proves nothing.
+/// The cases that a run has covered. A run that covers none proves nothing.
 #[derive(Debug, Default)]
 struct Coverage {
     commits: u64,

@@ -1,10 +1,10 @@
 //! Random interleavings of clients, time, slow and failing disks and crashes.
 //!
-//! Checked: every request is answered once; generations strictly increase, across crashes too, and
-//! each has one leader (B3); a commit with an old generation is refused once a newer one has been
-//! seen complete (B2); committed offsets are what the answered commits say, after crashes too (B1,
-//! B4); offsets of a transaction appear when it commits, all or none of them; and when the faults
-//! end, every group becomes stable with all its clients in it, and no offset stays pending.
+//! The test checks these properties. Every request is answered once. Generations strictly increase,
+//! also across crashes, and each has one leader (B3). A commit of an old generation is refused once
+//! a newer one is complete (B2). Committed offsets match the acknowledged commits, also after
+//! crashes (B1, B4). The offsets of a transaction appear together when it commits. After the faults
+//! end, every group becomes stable with all its clients, and no offset stays pending.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -31,9 +31,9 @@ const PRODUCERS: usize = 2;
 
 #[derive(Clone, Debug)]
 enum Op {
-    /// The client does what a well-behaved one does next.
+    /// The client takes the next step of the protocol.
     Behave(usize),
-    /// It joins again, whatever it was doing.
+    /// It rejoins, in any state.
     Join(usize, bool),
     /// It forgets its member id, as after a restart.
     Forget(usize),
@@ -80,7 +80,7 @@ fn op() -> impl Strategy<Value = Op> {
 struct Client {
     member_id: String,
     generation: i32,
-    /// What it waits for.
+    /// The request that it waits for.
     waiting: Option<Token>,
     is_leader: bool,
     others: Vec<String>,
@@ -188,8 +188,7 @@ impl World {
         self.forget_removed();
     }
 
-    /// A group that is gone, by deletion or because nothing was left of it, begins anew when
-    /// somebody joins it.
+    /// A group that was deleted or has expired starts again when a member joins it.
     fn forget_removed(&mut self) {
         for (index, group) in GROUPS.iter().enumerate() {
             if self.core.group(group).expect("the coordinator is active").is_none() {
@@ -456,7 +455,7 @@ impl World {
         }
     }
 
-    /// The faults end: everybody behaves, and all is well before long.
+    /// The faults end, all clients follow the protocol, and the groups must become stable.
     fn heal(&mut self) {
         for _ in 0..40 {
             for client in 0..CLIENTS {

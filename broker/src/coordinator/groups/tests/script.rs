@@ -19,15 +19,15 @@ use crate::coordinator::state_machine::{LogRecord, LogReplay, StateMachine};
 /// The wall clock runs ahead of the monotonic one by this much, so that no test confuses them.
 const WALL_OFFSET_MS: i64 = 1_000_000;
 
-/// A coordinator and the world around it.
+/// A coordinator and its simulated environment.
 pub(super) struct Script {
     settings: GroupSettings,
     core: Coordinator,
     now_ms: i64,
     requests: u64,
-    /// Appends that were asked for and are not durable.
+    /// Appends that were requested and are not durable yet.
     waiting: VecDeque<(AppendId, Vec<CoordinatorRecord>)>,
-    /// What the log holds.
+    /// The records in the log.
     log: Vec<(Bytes, Option<Bytes>)>,
     holds_appends: bool,
     out: String,
@@ -89,7 +89,7 @@ impl<'a> Words<'a> {
 }
 
 impl Script {
-    /// Runs a script and returns it with the trace that it gave.
+    /// Runs a script and returns it with its trace.
     pub(super) fn run(mut self, text: &str) -> String {
         let mut written = String::new();
         let mut in_trace = false;
@@ -345,7 +345,7 @@ impl Script {
         }
     }
 
-    /// Lets time pass, from deadline to deadline.
+    /// Advances the time from deadline to deadline.
     fn advance(&mut self, ms: i64) {
         let target = self.now_ms + ms;
         while let Some(next) = self.core.next_deadline().filter(|next| next.0 <= target) {
@@ -367,7 +367,7 @@ impl Script {
         self.core.on_appended(self.now(), id, Err(error));
     }
 
-    /// Carries out what the core asks for, until it asks for nothing.
+    /// Executes the effects of the core until none are left.
     fn drain(&mut self) {
         loop {
             while let Some(effect) = self.core.poll_effect() {
@@ -508,13 +508,13 @@ fn show(bytes: &[u8]) -> String {
     format!("{:?}", String::from_utf8_lossy(bytes))
 }
 
-/// A topic's id in scripts: made of its name, never zero.
+/// A topic's ID in scripts. It is derived from the name, and is never zero.
 fn topic_id(topic: &str) -> TopicId {
     TopicId(topic.bytes().fold(1, |id, byte| (id << 8) | u128::from(byte)))
 }
 
-/// `range:a+b` is a consumer's subscription to a and b under the protocol `range`; of other kinds
-/// of group the text is the metadata.
+/// `range:a+b` is a consumer's subscription to a and b with the protocol `range`. For other
+/// protocol types, the text is the metadata.
 fn protocol(text: &str, protocol_type: &str) -> Protocol {
     let (name, topics) = text.split_once(':').unwrap_or((text, ""));
     if protocol_type != "consumer" {

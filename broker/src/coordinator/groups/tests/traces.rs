@@ -1,7 +1,7 @@
-//! Each file under `testdata` is a script with the trace that it must give.
+//! Each file under `testdata` is a script with its expected trace.
 //!
-//! A block is a command, a line `----`, and what the coordinator did. With `UPDATE_TRACES=1` in the
-//! environment the files are written anew: read the difference before you accept it.
+//! A block is a command, a line `----`, and the effects of the coordinator. `UPDATE_TRACES=1` in
+//! the environment rewrites the files. Read the diff before you accept it.
 
 use super::script::Script;
 

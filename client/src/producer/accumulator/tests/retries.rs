@@ -53,7 +53,7 @@ impl Log {
     }
 }
 
-/// What the network and the broker do to one batch.
+/// The outcome of one attempt to send a batch.
 fn fate(log: &mut Log, bytes: Bytes, fate: u8) -> SendResult {
     let lost = |bytes: Bytes| SendResult::Failed {
         error: Arc::new(RequestError::Disconnected { address: "b".into(), reason: "cut".into() }),
@@ -61,7 +61,7 @@ fn fate(log: &mut Log, bytes: Bytes, fate: u8) -> SendResult {
     };
     let header = *RecordBatch::parse(&bytes).unwrap().header();
     let batch = (header.producer_epoch.0, header.base_sequence);
-    // A broker does not find too large what it has taken before.
+    // A broker does not reject a batch as too large if it has accepted it before.
     let is_known = log.recent.iter().any(|(epoch, first, _)| (*epoch, *first) == batch);
     match fate % 10 {
         0 => lost(bytes),
@@ -95,8 +95,9 @@ fn fate(log: &mut Log, bytes: Bytes, fate: u8) -> SendResult {
 }
 
 proptest! {
-    /// Whatever is lost, refused or too large, and whoever leads: each record is written once, in order, at the offset
-    /// that was reported. A previous leader answers late, and may or may not have written the batches it received.
+    /// Each record is written once, in order and at the reported offset, despite losses, errors,
+    /// oversized batches and leader changes. A previous leader responds late, and may or may not
+    /// have written the batches it received.
     #[test]
     fn retries_neither_duplicate_nor_reorder(
         fates in prop::collection::vec(any::<u8>(), 0..200),
