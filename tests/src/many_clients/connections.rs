@@ -11,17 +11,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
-use tokio::sync::Semaphore;
 use varve_protocol::messages::FetchResponse;
 use varve_protocol::wire::{
     ApiKey, Message, Reader, RequestHeader, ResponseHeader, encode_request,
 };
 
+use super::BROKERS;
 use super::client_thread::ClientThread;
 use super::cost::Cost;
 use super::measurement::Measurement;
 use super::producer::FixedRateProducer;
-use super::{BROKERS, CONNECTING_MAX};
 use crate::cluster::Cluster;
 use crate::connection::{FETCH_VERSION, fetch_request};
 use crate::many_partitions::{create_topic, leaders};
@@ -58,28 +57,17 @@ pub fn idle_connections(folder: &Path, count: u32, idle_time: Duration) -> Cost 
         .map(|(partition, leader)| IdleConsumer::new(partition, leader))
         .collect();
     let (cost, clients) = measurement.run(count, || {
-        let progress = Arc::new(Progress {
-            connecting: Semaphore::new(CONNECTING_MAX),
-            served: AtomicU32::new(0),
-        });
+        let served = Arc::new(AtomicU32::new(0));
         let consumers = consumers.iter().cycle().take(count as usize);
-        let running = consumers.map(|consumer| consumer.clone().run(Arc::clone(&progress)));
+        let running = consumers.map(|consumer| consumer.clone().run(Arc::clone(&served)));
         let clients = ClientThread::start(running.collect());
         clients.wait_until("all connections", CONNECT_LIMIT, || {
-            progress.served.load(Ordering::Relaxed) == count
+            served.load(Ordering::Relaxed) == count
         });
         clients
     });
     clients.stop();
     cost
-}
-
-/// The state that all consumers share while they connect.
-struct Progress {
-    /// A permit for each consumer that may connect at the same time.
-    connecting: Semaphore,
-    /// The number of consumers that received a response.
-    served: AtomicU32,
 }
 
 /// A consumer of one partition. Its requests are encoded only once.
@@ -98,19 +86,15 @@ impl IdleConsumer {
         Self { leader, first_fetch: fetch(0), fetch: fetch(FETCH_WAIT_MS) }
     }
 
-    /// Fetches until the task is aborted.
-    async fn run(self, progress: Arc<Progress>) {
-        let mut stream = {
-            let _permit = progress.connecting.acquire().await.expect("it is never closed");
-            let connecting = tokio::time::timeout(RESPONSE_LIMIT, TcpStream::connect(self.leader));
-            let stream = connecting.await.expect("connecting takes too long");
-            let stream = stream.expect("a broker accepts connections");
-            stream.set_nodelay(true).expect("the connection is open");
-            let mut stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
-            call(&mut stream, &self.first_fetch).await;
-            stream
-        };
-        progress.served.fetch_add(1, Ordering::Relaxed);
+    /// Fetches until the task is aborted. Adds 1 to `served` after the first response.
+    async fn run(self, served: Arc<AtomicU32>) {
+        let connecting = tokio::time::timeout(RESPONSE_LIMIT, TcpStream::connect(self.leader));
+        let stream = connecting.await.expect("connecting takes too long");
+        let stream = stream.expect("a broker accepts connections");
+        stream.set_nodelay(true).expect("the connection is open");
+        let mut stream = BufReader::with_capacity(READ_BUFFER_BYTES, stream);
+        call(&mut stream, &self.first_fetch).await;
+        served.fetch_add(1, Ordering::Relaxed);
         loop {
             call(&mut stream, &self.fetch).await;
         }

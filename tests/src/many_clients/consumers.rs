@@ -7,10 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 use varve_client::{Client, CommitPolicy, Consumer};
 
-use super::CONNECTING_MAX;
 use super::client_thread::ClientThread;
 use crate::cluster::Cluster;
 
@@ -31,8 +30,6 @@ pub(super) struct Consumers {
 struct Shared {
     bootstrap: String,
     topic: &'static str,
-    /// A permit for each client that may connect at the same time.
-    connecting: Semaphore,
     assignments: Mutex<Assignments>,
     /// The records that all consumers have received.
     received: AtomicU64,
@@ -46,7 +43,6 @@ impl Consumers {
         let shared = Arc::new(Shared {
             bootstrap: cluster.bootstrap(),
             topic,
-            connecting: Semaphore::new(CONNECTING_MAX),
             assignments: Mutex::default(),
             received: AtomicU64::new(0),
             closing: Notify::new(),
@@ -88,10 +84,7 @@ impl Consumers {
 
 /// Consumes until a notification closes this consumer.
 async fn consume(shared: Arc<Shared>, index: usize, group: String) {
-    let client = {
-        let _permit = shared.connecting.acquire().await.expect("it is never closed");
-        Client::connect(&shared.bootstrap).await.expect("a broker accepts the client")
-    };
+    let client = Client::connect(&shared.bootstrap).await.expect("a broker accepts the client");
     let consumer = client
         .consumer(group)
         .subscribe([shared.topic])

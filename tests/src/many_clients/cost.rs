@@ -78,12 +78,15 @@ impl Cost {
 
     /// The quantities that are compared, each with its total for all clients.
     fn totals(&self) -> [(&'static str, f64); 4] {
-        let idle_share = self.with_clients.cpu_share - self.without_clients.cpu_share;
+        let idle_share = (self.with_clients.cpu_share - self.without_clients.cpu_share).max(0.0);
+        // While the clients start, half of them on average already cause their usual traffic.
+        let traffic_cpu = self.started_in.mul_f64(idle_share / 2.0);
+        let start_cpu = self.start_cpu.saturating_sub(traffic_cpu);
         [
             ("time until served, µs", self.started_in.as_secs_f64() * 1e6),
-            ("processor time until served, µs", self.start_cpu.as_secs_f64() * 1e6),
+            ("processor time until served, µs", start_cpu.as_secs_f64() * 1e6),
             ("memory, KiB", self.memory_bytes as f64 / 1024.0),
-            ("processor time while idle, µs/s", idle_share.max(0.0) * 1e6),
+            ("processor time while idle, µs/s", idle_share * 1e6),
         ]
     }
 }

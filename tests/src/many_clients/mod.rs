@@ -20,9 +20,6 @@ pub use groups::{consumer_groups, group_members};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 const BROKERS: usize = 3;
-/// The maximum number of clients that connect at the same time. With more, the listen queue of a
-/// broker overflows, and connections wait for a retransmission.
-const CONNECTING_MAX: usize = 100;
 
 /// Raises the soft limit of open files to the hard limit. Brokers that start later inherit it.
 ///
