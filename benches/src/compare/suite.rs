@@ -23,7 +23,7 @@ const CACHED_RECORDS: u64 = 500_000;
 const CACHED_READS: usize = 6;
 
 /// The tests that do not need a warm-up, or have one of their own.
-const NOT_WARMED_UP: [&str; 4] = ["idle", "restart", "failover", TRANSACTIONS];
+const NOT_WARMED_UP: [&str; 5] = ["idle", "paced", "restart", "failover", TRANSACTIONS];
 
 /// Runs the chosen tests and adds their results, also when one of them fails.
 pub(crate) fn run<'a>(
@@ -252,6 +252,8 @@ impl Suite<'_> {
         self.create("paced", 6, &[])?;
         let mut work = self.work(&bootstrap, "paced");
         (work.rate, work.linger_ms, work.idempotent) = (Some(1000), 0, false);
+        // The JVM must warm up with the same kind of load.
+        load::produce(&Produce { seconds: self.arguments.warm_seconds, ..work.clone() })?;
         (work.unmeasured_seconds, work.seconds) = (5, 5 + 2 * self.arguments.seconds);
         let switches_before = self.broker.processes().thread_switches()?;
         let (outcome, cost) = self.measured(|| load::produce(&work))?;
