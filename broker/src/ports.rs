@@ -15,6 +15,9 @@ use crate::server::{Listener, ListenerKind, QuicError, Tls, TlsFiles};
 
 /// Attempts to find a port that is free for both TCP and UDP, if the configured port is 0.
 const ATTEMPTS_MAX: usize = 16;
+/// The connections that can wait to be accepted. Many clients connect at once after a failover.
+/// The kernel limits this to `net.core.somaxconn`.
+const LISTEN_BACKLOG: i32 = 4_096;
 
 /// The sockets for client connections, and their certificate.
 pub(crate) struct KafkaPorts {
@@ -156,5 +159,29 @@ fn bind_both(
 
 /// Binds a TCP port. `key` is its configuration key, for the error message.
 pub(crate) fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, StartError> {
-    TcpListener::bind(address).map_err(|source| StartError::Bind { key, address, source })
+    let bound = TcpListener::bind(address).and_then(|listener| {
+        rustix::net::listen(&listener, LISTEN_BACKLOG)?;
+        Ok(listener)
+    });
+    bound.map_err(|source| StartError::Bind { key, address, source })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpStream;
+    use std::time::Duration;
+
+    use super::*;
+
+    /// Regression: the queue had room for 128 connections. If more clients connected at once, they
+    /// waited a second for a retransmission.
+    #[test]
+    fn many_connections_can_wait_to_be_accepted() {
+        let listener = bind("test", ([127, 0, 0, 1], 0).into()).unwrap();
+        let address = listener.local_addr().unwrap();
+        for number in 0..300 {
+            let connected = TcpStream::connect_timeout(&address, Duration::from_secs(5));
+            assert!(connected.is_ok(), "connection {number}: {connected:?}");
+        }
+    }
 }
