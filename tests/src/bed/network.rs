@@ -122,7 +122,7 @@ impl Network {
             .map(|_| ())
     }
 
-    /// Undoes [`Self::slow_down`], [`Self::delay`] and [`Self::lose`].
+    /// Undoes [`Self::slow_down`], [`Self::delay`] and [`Self::set_packet_loss`].
     pub fn reset_traffic_control(&self, host: u8) {
         // Each command fails if there is nothing to undo.
         let _ = run_in_namespace(host, &["tc", "qdisc", "del", "dev", "eth0", "root"]);
