@@ -308,10 +308,8 @@ fn process(child: &Child) -> Pid {
 /// The first of `count` ports in a row that are free.
 fn free_range(count: usize) -> SocketAddr {
     wait_for("free ports in a row", BROKERS_MAX, || {
-        let first = free_addresses(1)[0];
-        let offsets = 1..u16::try_from(count).expect("brokers are few");
-        let mut others = offsets.map(|offset| (first.ip(), first.port() + offset));
-        others.all(|address| std::net::TcpListener::bind(address).is_ok()).then_some(first)
+        let free = free_addresses(count);
+        free.windows(2).all(|pair| pair[0].port() + 1 == pair[1].port()).then_some(free[0])
     })
 }
 
