@@ -64,9 +64,19 @@ impl SpaceGuard {
         }
     }
 
-    /// Releases a part of the reserve. Returns false if nothing is left of it.
-    pub(crate) fn release_part<D: Disk>(&self, disk: &D) -> bool {
+    /// The current size of the reserve.
+    pub(crate) fn reserve_bytes(&self) -> u64 {
+        self.lock_reserve().held_bytes
+    }
+
+    /// Releases a part of the reserve after a failed write. `held_before` is the size of the reserve
+    /// before that write. Returns whether to repeat the write: false if the reserve is used up.
+    pub(crate) fn release_part<D: Disk>(&self, disk: &D, held_before: u64) -> bool {
         let mut reserve = self.lock_reserve();
+        if reserve.held_bytes < held_before {
+            // Another thread has released a part in the meantime.
+            return true;
+        }
         if reserve.held_bytes == 0 {
             return false;
         }
@@ -102,9 +112,10 @@ pub(crate) fn with_reserve<D: Disk, T>(
     mut write: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
     loop {
+        let held_before = disk.space_guard().reserve_bytes();
         let written = write();
         let is_refused = written.as_ref().is_err_and(is_full) && !disk.latch().is_closed();
-        if !is_refused || !disk.space_guard().release_part(disk) {
+        if !is_refused || !disk.space_guard().release_part(disk, held_before) {
             return written;
         }
     }
@@ -202,6 +213,27 @@ mod tests {
             let name = format!("small-{number}");
             with_reserve(&disk, || disk.open(&name, OpenMode::Replace)?.allocate(512)).unwrap();
         }
+    }
+
+    /// Regression: recovery threads found the disk full at the same time, and each released a part.
+    /// The last one found the reserve empty, and the start failed although there was space.
+    #[test]
+    fn simultaneous_writes_share_a_part_of_the_reserve() {
+        /// Each thread fails first, and the next one runs before it handles the failure.
+        fn write_with(disk: &SimDisk, other_threads: u64) -> io::Result<()> {
+            let mut is_first = true;
+            with_reserve(disk, || {
+                let written = disk.open("small", OpenMode::Replace)?.allocate(512);
+                if std::mem::take(&mut is_first) && other_threads > 0 {
+                    write_with(disk, other_threads - 1)?;
+                }
+                written
+            })
+        }
+        let disk = open(LIMITS);
+        disk.set_capacity(Some(disk.bytes_used()));
+        write_with(&disk, RESERVE_PARTS).unwrap();
+        assert!(disk.space_guard().reserve_bytes() >= 9 * KIB);
     }
 
     #[test]

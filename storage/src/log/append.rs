@@ -369,9 +369,11 @@ impl<D: Disk> Log<D> {
     /// the new segment uses the reserve.
     pub(crate) fn roll_to_delete(&mut self, now_ms: i64) -> Result<(), AppendError> {
         loop {
+            let held_before = self.context.disk.space_guard().reserve_bytes();
             let rolled = self.roll(now_ms);
             let disk = &self.context.disk;
-            if rolled != Err(AppendError::DiskFull) || !disk.space_guard().release_part(disk) {
+            let is_full = rolled == Err(AppendError::DiskFull);
+            if !is_full || !disk.space_guard().release_part(disk, held_before) {
                 return rolled;
             }
         }
