@@ -29,7 +29,7 @@ use crate::scan::{ScanError, ScannedBatch};
 use crate::segment::Segment;
 use crate::slice::FileSlice;
 use ahead::read_ahead;
-use behind::release_behind;
+use behind::{release_behind, release_segment};
 use checked::{CheckedRange, RangeLimits, check_range, find_corruption};
 pub(crate) use shared::{CorruptFrom, LogShared};
 
@@ -255,6 +255,7 @@ impl<D: Disk> LogReader<D> {
         let segments = self.shared.segments();
         let mut number = segments.partition_point(|segment| segment.base_offset <= from.0);
         number = number.saturating_sub(1);
+        let mut received = segments[..number].iter().rev();
         while read.next_offset.0 < upper && number < segments.len() {
             let segment = &segments[number];
             if segment.base_offset >= upper {
@@ -276,6 +277,11 @@ impl<D: Disk> LogReader<D> {
                     read.slices.extend(slices);
                     if !is_segment_end {
                         break;
+                    }
+                    if segment.is_sealed()
+                        && let Some(earlier) = received.next()
+                    {
+                        release_segment(&self.shared, earlier);
                     }
                 }
                 Ok(SegmentRead::Nothing { is_segment_end: true }) => {}
@@ -336,7 +342,7 @@ impl<D: Disk> LogReader<D> {
             };
         }
         if !is_hot {
-            release_behind(&self.shared, segment, &file, begin..range.end);
+            release_behind(&self.shared, segment, begin..range.end);
         }
         let slice = |from: u64, to: u64| {
             let len = usize::try_from(to - from).expect("a segment fits into memory");

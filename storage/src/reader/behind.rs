@@ -2,9 +2,11 @@
 //!
 //! Such a consumer would otherwise fill the memory with data that is rarely read again. New pages
 //! cost more than reused ones, and they displace other data. As in [`super::ahead`], no state is
-//! necessary: each read releases a range of the same size a few megabytes before it.
+//! necessary: each read releases a range of the same size a few megabytes before it. The end of a
+//! segment is released when the consumer has finished the next one.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::LogShared;
 use crate::file::{Disk, DiskFile};
@@ -17,31 +19,38 @@ const DISTANCE_BYTES: u64 = 8 << 20;
 /// the kernel drops only as a whole.
 const STEP_BYTES: u64 = 2 << 20;
 
-/// Releases the range of a segment that begins [`DISTANCE_BYTES`] before `read`. Recent data and
-/// small logs stay in the page cache.
+/// Releases the range of a segment that begins [`DISTANCE_BYTES`] before `read`.
 pub(super) fn release_behind<D: Disk>(
     shared: &LogShared<D>,
-    segment: &Segment<D>,
-    file: &D::File,
+    segment: &Arc<Segment<D>>,
     read: Range<u64>,
 ) {
-    let Some(cached_bytes_max) = shared.cached_log_bytes_max else { return };
-    let Range { start, end } = choose_release(read, segment.old_end());
-    if start < end && shared.size_bytes() > cached_bytes_max {
+    release(shared, segment, choose_release(read, segment.old_end()));
+}
+
+/// Releases the rest of a segment that the consumer has received completely.
+pub(super) fn release_segment<D: Disk>(shared: &LogShared<D>, segment: &Arc<Segment<D>>) {
+    release(shared, segment, 0..segment.old_end());
+}
+
+/// Small logs stay in the page cache, because many consumers may read them from the start.
+fn release<D: Disk>(shared: &LogShared<D>, segment: &Arc<Segment<D>>, range: Range<u64>) {
+    let is_large = |bytes_max| shared.size_bytes() > bytes_max;
+    if !range.is_empty() && shared.cached_log_bytes_max.is_some_and(is_large) {
         // After an error, the data stays in the page cache.
-        let _ = file.uncache(start, end);
+        let _ = segment.file().and_then(|file| file.uncache(range.start, range.end));
     }
 }
 
 /// The range to release, which may be empty. It ends at or before `old_end`.
 fn choose_release(read: Range<u64>, old_end: u64) -> Range<u64> {
-    // The data of this read is not sent yet. After a longer read, the rest is left to the kernel.
-    let end = read.end.min(read.start + DISTANCE_BYTES);
+    // The range must end before this read, whose data is not sent yet.
+    let distance = DISTANCE_BYTES.max(read.end - read.start);
     let behind = |position: u64| {
-        let position = position.saturating_sub(DISTANCE_BYTES).min(old_end);
+        let position = position.saturating_sub(distance).min(old_end);
         position - position % STEP_BYTES
     };
-    behind(read.start)..behind(end)
+    behind(read.start)..behind(read.end)
 }
 
 #[cfg(test)]
@@ -60,7 +69,7 @@ mod tests {
         check(0..1, 100, 0..0);
         check(20..21, 100, 12..12);
         check(21..22, 100, 12..14);
-        check(20..70, 100, 12..20);
+        check(60..110, 200, 10..60);
         check(20..28, 15, 12..14);
         check(40..48, 15, 14..14);
     }

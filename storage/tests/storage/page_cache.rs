@@ -46,10 +46,11 @@ fn a_consumer_that_catches_up_reads_ahead() {
 
 /// Reads a log of 12 MB in order after a restart. Returns whether its start is in the page cache
 /// afterwards.
-fn is_cached_after_catching_up(page_cache_bytes_max: u64) -> bool {
+fn is_cached_after_catching_up(page_cache_bytes_max: u64, segment_bytes: u32) -> bool {
     let disk = SimDisk::new(1);
     let mut shard = open(&disk, ShardOptions::default());
-    let _ = shard.create_log(partition(0), LogConfig::default()).unwrap();
+    let config = LogConfig { segment_bytes, ..LogConfig::default() };
+    let _ = shard.create_log(partition(0), config).unwrap();
     for _ in 0..12 {
         append(&mut shard, 0, 1_000_000);
     }
@@ -66,9 +67,11 @@ fn is_cached_after_catching_up(page_cache_bytes_max: u64) -> bool {
 
 #[test]
 fn a_consumer_that_catches_up_releases_what_it_has_read_of_a_large_log() {
-    assert!(!is_cached_after_catching_up(16 << 20));
-    assert!(is_cached_after_catching_up(64 << 20), "the log is small");
-    assert!(is_cached_after_catching_up(0), "the kernel decides");
+    for segment_bytes in [1 << 30, 4 << 20] {
+        assert!(!is_cached_after_catching_up(16 << 20, segment_bytes));
+        assert!(is_cached_after_catching_up(64 << 20, segment_bytes), "the log is small");
+        assert!(is_cached_after_catching_up(0, segment_bytes), "the kernel decides");
+    }
 }
 
 /// Regression: maintenance allocated space for eight more seconds of appends. On tmpfs, this is
