@@ -174,7 +174,8 @@ impl SteppedConsumer {
         self.state.lock().assigned().iter().map(|at| at.partition).collect()
     }
 
-    /// Stops returning records. Processed ones can still be committed before [`Self::lose`].
+    /// Stops returning records. Processed ones can still be committed before
+    /// [`Self::on_partitions_lost`].
     pub fn mark_pending_revocation(&mut self) {
         let state = self.state.get_mut();
         let share = state.assigned();
