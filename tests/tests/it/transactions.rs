@@ -48,6 +48,13 @@ async fn begin_with(producer: &Producer, value: &'static str) -> Transaction {
     transaction
 }
 
+/// A commit returns before its markers are written. The transactional ID is in use until then.
+async fn wait_until_committed(client: &Client, id: &str) {
+    while client.admin().describe_transaction(id).await.unwrap().state != "CompleteCommit" {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
 /// A consumer without a group that starts at the first record.
 async fn reader(
     client: &Client,
@@ -135,9 +142,11 @@ fn unused_transactional_ids_make_room_for_new_ones() {
         let build = async |id: &str| client.producer().transactional_id(id).build().await;
         let first = build("first").await.unwrap();
         begin_with(&first, "a").await.commit().await.unwrap();
+        wait_until_committed(&client, "first").await;
         for id in ["b", "c", "d", "e", "f"] {
             let producer = build(id).await.unwrap();
             begin_with(&producer, "b").await.commit().await.unwrap();
+            wait_until_committed(&client, id).await;
         }
         // The first ID was removed, so its producer has to repeat a transaction.
         let transaction = first.begin().await.unwrap();
