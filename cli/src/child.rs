@@ -35,9 +35,9 @@ pub(crate) struct BrokerChild {
 }
 
 impl BrokerChild {
-    /// Creates a process for a broker with the configuration file `config`. The broker's log is
-    /// appended to the file `log`.
-    pub(crate) fn spawn(config: &Path, log: &Path) -> Result<Self, CliError> {
+    /// Creates a process for a broker with the configuration file `config`, and the settings
+    /// `sets` (`KEY=VALUE`) that override it. The broker's log is appended to the file `log`.
+    pub(crate) fn spawn(config: &Path, sets: &[String], log: &Path) -> Result<Self, CliError> {
         let program = std::env::current_exe().map_err(|error| {
             CliError::failed(format!("failed to find the path of this program: {error}"))
         })?;
@@ -50,6 +50,7 @@ impl BrokerChild {
         command
             .args(["broker", "--supervised", "-c"])
             .arg(config)
+            .args(sets.iter().map(|set| format!("--set={set}")))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(log_file);

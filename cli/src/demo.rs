@@ -334,7 +334,7 @@ fn write_config(folder: &Path, port: u16) -> Result<(), CliError> {
 }
 
 fn spawn(folder: &Path) -> Result<BrokerChild, CliError> {
-    BrokerChild::spawn(&folder.join("broker.toml"), &folder.join("broker.log"))
+    BrokerChild::spawn(&folder.join("broker.toml"), &[], &folder.join("broker.log"))
 }
 
 /// The partition and the offset of each acknowledged record, by record number.

@@ -402,6 +402,16 @@ fn corruption_on_the_disk_is_reported_and_not_changed() {
 }
 
 #[test]
+fn dev_passes_settings_to_its_brokers() {
+    let dev = Dev::start(&["--set", "num_partitions=7"]);
+    dev.says(&["topic", "create", "orders"], "");
+    let listed = dev.says(&["topic", "list", "--format", "json"], "");
+    assert!(listed.contains("\"partitions\": 7"), "{listed}");
+    let misspelled = ["dev", "--nodes", "1", "--any-port", "--set", "num_partition=7"];
+    check(&misspelled, 78, "", "num_partitions");
+}
+
+#[test]
 fn dev_removes_what_it_made() {
     let mut dev = Dev::start(&[]);
     let profile = dev.home.path().join(".config/varve/profile.toml");

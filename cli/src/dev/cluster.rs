@@ -27,6 +27,8 @@ const HTTP_PORT: u16 = 9644;
 struct Member {
     id: u16,
     config: PathBuf,
+    /// Settings that override the configuration file, as `KEY=VALUE`.
+    sets: Vec<String>,
     log: PathBuf,
     child: Option<BrokerChild>,
     /// Whether the broker serves clients.
@@ -72,6 +74,7 @@ impl DevCluster {
         nodes: u16,
         port: u16,
         transport: InternalTransport,
+        sets: &[String],
     ) -> Result<(Self, mpsc::Receiver<Started>), CliError> {
         let voters = voters(nodes)?;
         if transport != InternalTransport::Tcp {
@@ -86,7 +89,8 @@ impl DevCluster {
                 .map_err(|error| CliError::failed(format!("{}: {error}", config.display())))?;
             let log = folder.join(format!("broker-{id}.log"));
             let ports = Ports { kafka, http: None };
-            members.push(Member { id, config, log, child: None, is_serving: false, ports });
+            let sets = sets.to_vec();
+            members.push(Member { id, config, sets, log, child: None, is_serving: false, ports });
         }
         let (started, receiver) = mpsc::channel(usize::from(nodes));
         Ok((Self { folder: folder.to_owned(), members, started }, receiver))
@@ -95,7 +99,7 @@ impl DevCluster {
     /// Starts all brokers without waiting until they serve clients.
     pub(super) fn start(&mut self) -> Result<(), CliError> {
         for member in &mut self.members {
-            member.child = Some(BrokerChild::spawn(&member.config, &member.log)?);
+            member.child = Some(BrokerChild::spawn(&member.config, &member.sets, &member.log)?);
         }
         // Writes `brokers.json` first, because scripts may look up the process IDs as soon as the
         // ports are open.
@@ -143,7 +147,7 @@ impl DevCluster {
         if member.child.as_mut().is_some_and(BrokerChild::is_running) {
             return Err(CliError::failed(format!("broker {id} is already running")));
         }
-        member.child = Some(BrokerChild::spawn(&member.config, &member.log)?);
+        member.child = Some(BrokerChild::spawn(&member.config, &member.sets, &member.log)?);
         self.write_down()?;
         self.member(id)?.begin(started);
         Ok(())

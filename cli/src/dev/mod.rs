@@ -46,6 +46,9 @@ pub(crate) struct DevArgs {
     /// Transport between the brokers
     #[arg(long, value_enum, default_value_t, value_name = "TRANSPORT")]
     internal_transport: InternalTransport,
+    /// Set a configuration key of all brokers, such as --set memory.page_cache_bytes_max=256MiB
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    sets: Vec<String>,
     /// Do not write the profile, which other commands use to find these brokers
     #[arg(long)]
     no_profile: bool,
@@ -76,8 +79,13 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
     let folder = Folder::open(arguments.persist.as_deref())?;
     let nodes = node_count(arguments.nodes, &folder)?;
     let port = if arguments.any_port { 0 } else { arguments.port };
-    let (mut cluster, started) =
-        DevCluster::prepare(folder.path(), nodes, port, arguments.internal_transport)?;
+    let (mut cluster, started) = DevCluster::prepare(
+        folder.path(),
+        nodes,
+        port,
+        arguments.internal_transport,
+        &arguments.sets,
+    )?;
     // Installs the signal handlers before the brokers start, so that an early signal stops them
     // cleanly.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
