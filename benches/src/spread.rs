@@ -7,7 +7,7 @@ use std::fmt;
 /// It is displayed as `12.00 (9.50 to 15.20)`, or as `12.00` if all values are the same.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Spread {
-    /// The value in the middle.
+    /// The value in the middle, or the mean of the two values there.
     pub median: f64,
     /// The lowest value.
     pub lowest: f64,
@@ -20,7 +20,8 @@ impl Spread {
     pub fn of(mut values: Vec<f64>) -> Option<Spread> {
         values.sort_by(f64::total_cmp);
         let (lowest, highest) = (*values.first()?, *values.last()?);
-        Some(Spread { median: values[values.len() / 2], lowest, highest })
+        let median = values[(values.len() - 1) / 2].midpoint(values[values.len() / 2]);
+        Some(Spread { median, lowest, highest })
     }
 
     /// The median divided by that of `reference`. `None` if the reference is not positive.
@@ -53,6 +54,7 @@ mod tests {
         let spread = Spread::of(vec![300.4, 9.5, 12.0]).expect("there are values");
         assert_eq!(spread.to_string(), "12.00 (9.50 to 300)");
         assert_eq!(Spread::of(vec![2.0]).map(|one| one.to_string()).as_deref(), Some("2.00"));
+        assert_eq!(Spread::of(vec![4.0, 2.0]).map(|two| two.median), Some(3.0));
         assert_eq!(Spread::of(Vec::new()), None);
     }
 
