@@ -1,4 +1,4 @@
-//! Measures a consumer that starts far behind, while a producer continues at a fixed rate.
+//! Measures a consumer that starts far behind, while a producer continues at half load.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -16,14 +16,11 @@ use crate::report::Figure;
 const BACKLOG_RECORDS: u64 = 3_000_000;
 /// The maximum time for producing the backlog.
 const BACKLOG_SECONDS: u64 = 600;
-/// Records per second while the consumer reads. Both systems can handle at least twice as much on
-/// two cores.
-const RATE: u64 = 20_000;
 /// The consumer starts this long before the latencies are measured.
 const CONSUMER_HEAD_START: Duration = Duration::from_secs(2);
 
 /// Stores records, removes them from the page cache, and measures the producer with and without a
-/// consumer that reads them.
+/// consumer that reads them. The producer has half of the rate at which the records were stored.
 pub(crate) fn measure(
     brokers: &dyn Brokers,
     backlog: &Produce<'_>,
@@ -31,8 +28,9 @@ pub(crate) fn measure(
     let (records_max, seconds) = (BACKLOG_RECORDS, BACKLOG_SECONDS);
     let stored = load::produce(&Produce { records_max, seconds, ..backlog.clone() })?;
     evict(brokers.folder())?;
+    let rate = (stored.records as f64 / stored.seconds / 2.0) as u64;
     let at_a_rate = Produce {
-        rate: Some(RATE),
+        rate: Some(rate),
         idempotent: false,
         unmeasured_seconds: 5,
         seconds: 5 + backlog.seconds,
@@ -56,9 +54,10 @@ pub(crate) fn measure(
     let speed = consumed.megabytes_per_second();
     eprintln!("  {speed:.0} MB/s consumed, p99 {beside:.1} ms, {alone:.1} ms without the consumer");
     Ok(vec![
-        Figure::higher("catching up at 20 MB/s of new records: consume", "MB/s", speed),
-        Figure::lower("20 MB/s of new records: p99", "ms", alone),
-        Figure::lower("20 MB/s of new records and a consumer that catches up: p99", "ms", beside),
+        Figure::higher("half load: produce", "MB/s", stored.megabytes_per_second() / 2.0),
+        Figure::lower("half load: p99", "ms", alone),
+        Figure::higher("half load and a consumer that catches up: consume", "MB/s", speed),
+        Figure::lower("half load and a consumer that catches up: p99", "ms", beside),
     ])
 }
 
