@@ -12,6 +12,7 @@ pub struct Varve {
     binary: PathBuf,
     folder: PathBuf,
     nodes: u16,
+    settings: Vec<String>,
     port: u16,
     bootstrap: String,
     child: Option<Child>,
@@ -34,7 +35,24 @@ impl Varve {
         std::fs::create_dir_all(&folder)?;
         let binary = binary.canonicalize()?;
         let bootstrap = addresses(port, nodes);
-        Ok(Varve { binary, folder, nodes, port, bootstrap, child: None, memory_limit: None })
+        let settings = Vec::new();
+        Ok(Varve {
+            binary,
+            folder,
+            nodes,
+            settings,
+            port,
+            bootstrap,
+            child: None,
+            memory_limit: None,
+        })
+    }
+
+    /// Changes the configuration of all brokers. Each setting is `KEY=VALUE`.
+    #[must_use]
+    pub fn with_settings(mut self, settings: &[String]) -> Varve {
+        self.settings = settings.to_vec();
+        self
     }
 
     /// The ids of the broker processes. Their parent process, `varve dev`, writes them to a file.
@@ -98,14 +116,14 @@ impl Brokers for Varve {
         }
         let log = std::fs::File::create(self.folder.join("output.txt"))?;
         let mut command = child_command(&self.binary);
+        command.args(["dev", "--nodes", &self.nodes.to_string(), "--no-profile", "--persist"]);
+        command.arg(&self.folder);
         if let Some(limit) = &self.memory_limit {
             // The brokers start without the limit, so they cannot choose this value themselves.
-            let page_cache = (limit.bytes() / 4).to_string();
-            command.env("VARVE_MEMORY__PAGE_CACHE_BYTES_MAX", page_cache);
+            command.arg(format!("--set=memory.page_cache_bytes_max={}", limit.bytes() / 4));
         }
         let child = command
-            .args(["dev", "--nodes", &self.nodes.to_string(), "--no-profile", "--persist"])
-            .arg(&self.folder)
+            .args(self.settings.iter().map(|setting| format!("--set={setting}")))
             .args(["--port", &self.port.to_string()])
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)

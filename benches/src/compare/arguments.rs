@@ -42,6 +42,7 @@ const USAGE: &str = "options:
   --kills N              how often the leader is killed in each round (3)
   --restart-gigabytes N  what is stored before the restart (5)
   --memory-limit-mib N   the memory of each broker in the test limited (1024)
+  --set KEY=VALUE        a setting of varve's brokers; may be repeated
   --no-kafka             only varve
   --folder DIR           the data folder of the brokers (target/compare)
   --page FILE            the HTML page (target/compare.html)
@@ -52,6 +53,8 @@ const USAGE: &str = "options:
 pub(crate) struct Arguments {
     /// The `varve` binary, as a release build.
     pub(crate) varve: PathBuf,
+    /// Settings of varve's brokers, as `KEY=VALUE`.
+    pub(crate) settings: Vec<String>,
     /// The duration of each measurement, in seconds.
     pub(crate) seconds: u64,
     /// The duration of full load before the first measurement, in seconds. It warms up the JVM.
@@ -86,6 +89,7 @@ impl Arguments {
         let tests: &[&str] = if is_short { &SHORT_TESTS } else { &TESTS };
         let mut arguments = Arguments {
             varve: PathBuf::from("target/release/varve"),
+            settings: Vec::new(),
             seconds: if is_short { 3 } else { 10 },
             warm_seconds: if is_short { 5 } else { 20 },
             only: tests.iter().map(ToString::to_string).collect(),
@@ -108,6 +112,7 @@ impl Arguments {
             let value = words.next().ok_or_else(invalid)?;
             match word.as_str() {
                 "--varve" => arguments.varve = PathBuf::from(value),
+                "--set" => arguments.settings.push(value.clone()),
                 "--seconds" => arguments.seconds = value.parse()?,
                 "--warm" => arguments.warm_seconds = value.parse()?,
                 "--folder" => arguments.folder = PathBuf::from(value),

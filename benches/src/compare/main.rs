@@ -88,7 +88,9 @@ fn alternate(
     let (binary, folder) = (&arguments.varve, &arguments.folder);
     for round in 1..=arguments.rounds {
         eprintln!("round {round} of {}", arguments.rounds);
-        measure(arguments, varve, |nodes| Ok(Box::new(Varve::new(binary, folder, nodes)?)))?;
+        measure(arguments, varve, |nodes| {
+            Ok(Box::new(Varve::new(binary, folder, nodes)?.with_settings(&arguments.settings)))
+        })?;
         if arguments.with_kafka {
             measure(arguments, kafka, |nodes| Ok(Box::new(Kafka::new(folder, nodes)?)))?;
         }
