@@ -175,6 +175,7 @@ impl<D: Disk> LogReader<D> {
         upper: Offset,
         at_least_one: bool,
     ) -> Result<ReadSlices<D>, ReadError> {
+        self.shared.unread_bytes.store(0, Ordering::Relaxed);
         self.read_with_retries(
             from,
             ReadRequest { max_bytes, upper, at_least_one, trusts_fresh: false },
@@ -230,14 +231,16 @@ impl<D: Disk> LogReader<D> {
     pub fn scrub(
         &self,
         from: Offset,
-        bytes_max: usize,
+        max_bytes: usize,
     ) -> Result<Option<(Offset, usize)>, ReadError> {
         let log_end = self.log_end();
         let from = from.max(self.log_start());
         if from >= log_end {
             return Ok(None);
         }
-        let read = self.read(from, bytes_max, log_end, true)?;
+        let ask =
+            ReadRequest { max_bytes, upper: log_end, at_least_one: true, trusts_fresh: false };
+        let read = self.read_with_retries(from, ask)?;
         for slice in &read.slices {
             let partition = self.shared.tp;
             slice.drop_from_cache().map_err(|source| ReadError::Io { partition, source })?;

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::AtomicI64;
+use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use parking_lot::RwLock;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
@@ -96,6 +96,7 @@ impl<D: Disk> Log<D> {
             tp: parts.tp,
             hot_bytes: context.hot_bytes,
             cached_log_bytes_max: context.cached_log_bytes_max,
+            unread_bytes: AtomicU64::new(u64::MAX),
             log_start: AtomicI64::new(parts.log_start),
             durable_end: AtomicI64::new(parts.log_end),
             log_end: AtomicI64::new(parts.log_end),

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::{ActiveSegment, AppendedRange, Log, PreparationStep, PreparedSegment, RolledSegment};
 use crate::compaction::Rewritten;
@@ -32,6 +33,14 @@ impl<D: Disk> Log<D> {
             self.report_active();
         }
         std::mem::take(&mut self.appended_ranges)
+    }
+
+    /// Counts appended data. Returns how much was appended since a consumer last read the log.
+    pub(crate) fn add_unread(&self, bytes: u64) -> u64 {
+        // A read at the same moment may be missed. This only releases some page cache earlier.
+        let unread = self.shared.unread_bytes.load(Ordering::Relaxed).saturating_add(bytes);
+        self.shared.unread_bytes.store(unread, Ordering::Relaxed);
+        unread
     }
 
     /// Adds the rest of the active segment. Must be called before there is another one.

@@ -1,7 +1,7 @@
 //! What a log shares with its readers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use varve_protocol::vocabulary::TopicIdPartition;
@@ -18,6 +18,8 @@ pub(crate) struct LogShared<D: Disk> {
     pub(crate) hot_bytes: u32,
     /// If the log is larger, readers release its old data from the page cache. `None`: never.
     pub(crate) cached_log_bytes_max: Option<u64>,
+    /// How much was appended since a consumer last read the log. Saturates, and starts saturated.
+    pub(crate) unread_bytes: AtomicU64,
     pub(crate) log_start: AtomicI64,
     /// Invariant: `log_start <= durable_end <= log_end`.
     pub(crate) durable_end: AtomicI64,

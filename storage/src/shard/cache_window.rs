@@ -5,6 +5,9 @@
 //! other programs. So the shard releases data in the order in which it was appended, whatever log
 //! it belongs to. One limit for all logs works for any number of partitions.
 //!
+//! With three replicas, two thirds of the data belong to followers, and usually nobody reads it.
+//! Such data gets only a small part of the limit.
+//!
 //! Only synced data is released. Readers treat it like all old data: they read it on a thread that
 //! may block, and check it.
 
@@ -17,6 +20,7 @@ use crate::file::Disk;
 use crate::log::{AppendedRange, Log};
 use crate::segment::Segment;
 use crate::segment_header::HEADER_PAGE_BYTES;
+use crate::space::AppendOrigin;
 use crate::write_back::PAGE_BYTES;
 
 /// One release drops at least this much, because the kernel may interrupt every processor for it.
@@ -28,41 +32,44 @@ const REPEATED_BYTES: u64 = 2 << 20;
 const RANGE_BYTES_MIN: u64 = 16 << 10;
 /// The number of ranges that one call looks at.
 const RANGES_MAX: usize = 4_096;
+/// Unread data of followers gets the limit divided by this.
+const UNREAD_DIVISOR: u64 = 8;
 
 /// The appended data that is in the page cache.
 #[derive(Debug)]
 pub(super) struct CacheWindow<D: Disk> {
     /// 0: no limit.
     bytes_max: u64,
-    /// Oldest first.
-    ranges: VecDeque<AppendedRange<D>>,
-    /// The total size of `ranges`.
-    bytes: u64,
-    /// The next release starts above this size.
-    allowed_bytes: u64,
+    /// The data of leaders, and of followers that consumers read (KIP-392).
+    main: RangeQueue<D>,
+    /// The data of all other followers. After a failover, its newest part is needed.
+    unread: RangeQueue<D>,
     is_in_flight: bool,
 }
 
 impl<D: Disk> CacheWindow<D> {
     pub(super) fn new(bytes_max: u64) -> Self {
+        let unread_bytes_max = bytes_max / UNREAD_DIVISOR;
         Self {
             bytes_max,
-            ranges: VecDeque::new(),
-            bytes: 0,
-            allowed_bytes: bytes_max,
+            main: RangeQueue::new(bytes_max - unread_bytes_max),
+            unread: RangeQueue::new(unread_bytes_max),
             is_in_flight: false,
         }
     }
 
     /// Adds what was appended to a log.
-    pub(super) fn add(&mut self, log: &mut Log<D>) {
-        let appended = log.take_appended_ranges(self.range_bytes_min());
-        if self.bytes_max == 0 {
-            return;
-        }
-        for range in appended {
-            self.bytes += self.size_of(&range.positions);
-            self.ranges.push_back(range);
+    pub(super) fn add(&mut self, log: &mut Log<D>, origin: AppendOrigin) {
+        for range in log.take_appended_ranges(self.main.range_bytes_min()) {
+            if self.bytes_max == 0 {
+                continue;
+            }
+            let unread_bytes = log.add_unread(range.positions.end - range.positions.start);
+            if origin == AppendOrigin::Follower && unread_bytes > self.unread.bytes_max {
+                self.unread.push(range);
+            } else {
+                self.main.push(range);
+            }
         }
     }
 
@@ -73,13 +80,11 @@ impl<D: Disk> CacheWindow<D> {
 
     /// Releases the oldest data if there is too much.
     pub(super) fn take_due(&mut self) -> Option<Work<D>> {
-        if self.is_in_flight || self.bytes <= self.allowed_bytes {
+        if self.is_in_flight {
             return None;
         }
-        let step = RELEASE_BYTES_MIN.min(self.bytes_max / 8);
-        let released = self.take_oldest(self.bytes_max - step);
-        // If much of the data is not synced yet, the next attempt waits for more appends.
-        self.allowed_bytes = self.bytes_max.max(self.bytes + step);
+        let mut released = self.main.take_due();
+        released.extend(self.unread.take_due());
         self.is_in_flight = !released.is_empty();
         self.is_in_flight.then_some(Work::Release(released))
     }
@@ -87,8 +92,45 @@ impl<D: Disk> CacheWindow<D> {
     /// Like [`Self::take_due`], even if the last attempt has found too little synced data. Call it
     /// about once a second.
     pub(super) fn take_rest(&mut self) -> Option<Work<D>> {
-        self.allowed_bytes = self.bytes_max;
+        for queue in [&mut self.main, &mut self.unread] {
+            queue.allowed_bytes = queue.bytes_max;
+        }
         self.take_due()
+    }
+}
+
+/// Appended data with one limit for its size.
+#[derive(Debug)]
+struct RangeQueue<D: Disk> {
+    bytes_max: u64,
+    /// Oldest first.
+    ranges: VecDeque<AppendedRange<D>>,
+    /// The total size of `ranges`.
+    bytes: u64,
+    /// The next release starts above this size.
+    allowed_bytes: u64,
+}
+
+impl<D: Disk> RangeQueue<D> {
+    fn new(bytes_max: u64) -> Self {
+        Self { bytes_max, ranges: VecDeque::new(), bytes: 0, allowed_bytes: bytes_max }
+    }
+
+    fn push(&mut self, range: AppendedRange<D>) {
+        self.bytes += self.size_of(&range.positions);
+        self.ranges.push_back(range);
+    }
+
+    /// Removes the oldest data if there is too much. Returns the ranges to release.
+    fn take_due(&mut self) -> Vec<(Arc<Segment<D>>, Range<u64>)> {
+        if self.bytes <= self.allowed_bytes {
+            return Vec::new();
+        }
+        let step = RELEASE_BYTES_MIN.min(self.bytes_max / 8);
+        let released = self.take_oldest(self.bytes_max - step);
+        // If much of the data is not synced yet, the next attempt waits for more appends.
+        self.allowed_bytes = self.bytes_max.max(self.bytes + step);
+        released
     }
 
     /// Removes synced ranges that are older than the newest `bytes_left`. Returns one range for

@@ -3,7 +3,8 @@
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{
-    AppendOrigin, Disk, DiskFault, DiskFile, LogShard, OpenMode, ReadError, RealDisk, SimDisk,
+    AppendOrigin, Disk, DiskFault, DiskFile, LogReader, LogShard, OpenMode, ReadError, RealDisk,
+    SimDisk,
 };
 
 use crate::world::{batch, partition};
@@ -177,6 +178,56 @@ fn the_page_cache_contains_the_newest_data_of_all_logs() {
             assert!(matches!(read, Err(ReadError::Corrupt(_))), "{read:?}");
         }
     }
+}
+
+/// Appends one batch of 16 KiB to log 0 as its leader, and 32 to log 1 as its follower. The limit
+/// is 256 KiB. Returns how many batches of each log are in the page cache afterwards.
+fn cached_batches_after_following(after_append: impl Fn(&LogReader<SimDisk>)) -> [usize; 2] {
+    let disk = SimDisk::new(1);
+    let options = ShardOptions {
+        page_cache_bytes_max: 256 << 10,
+        journal_append_bytes_max: 0,
+        ..ShardOptions::default()
+    };
+    let mut shard = open(&disk, options);
+    let mut source = open(&SimDisk::new(2), ShardOptions::default());
+    let _ = source.create_log(partition(1), LogConfig::default()).unwrap();
+    let leader = source.log(&partition(1)).unwrap().reader();
+    let readers = [0, 1].map(|number| {
+        let _ = shard.create_log(partition(number), LogConfig::default()).unwrap();
+        shard.log(&partition(number)).unwrap().reader()
+    });
+    append(&mut shard, 0, 16 << 10);
+    for offset in 0..32 {
+        append(&mut source, 1, 16 << 10);
+        let fetched = leader.read(Offset(offset), 1, leader.log_end(), true).unwrap();
+        let records = fetched.slices[0].bytes().unwrap();
+        let _ = shard.append_batches(&partition(1), &records, NOW).unwrap();
+        let done = shard.take_commit().unwrap().run();
+        let _ = shard.finish_commit(done).unwrap();
+        run_prompt_jobs(&mut shard);
+        after_append(&readers[1]);
+    }
+    readers.map(|log| (0..log.log_end().0).filter(|offset| log.is_hot(Offset(*offset))).count())
+}
+
+#[test]
+fn followers_do_not_displace_the_data_of_leaders_unless_consumers_read_them() {
+    assert_eq!(cached_batches_after_following(|_| {}), [1, 1]);
+    let scrub = |log: &LogReader<SimDisk>| assert!(log.scrub(Offset(0), 1).is_ok());
+    assert_eq!(cached_batches_after_following(scrub), [1, 1]);
+    let consume = |log: &LogReader<SimDisk>, from: i64| {
+        assert!(log.read(Offset(from), 1, log.log_end(), true).is_ok());
+    };
+    let [leader, follower] =
+        cached_batches_after_following(|log| consume(log, log.log_end().0 - 1));
+    assert!(leader == 0 && follower >= 12, "{leader} and {follower} batches");
+    let consume_once = |log: &LogReader<SimDisk>| {
+        if log.log_end() == Offset(1) {
+            consume(log, 0);
+        }
+    };
+    assert_eq!(cached_batches_after_following(consume_once), [1, 1]);
 }
 
 #[test]
