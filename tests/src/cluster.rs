@@ -4,6 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use varve_protocol::messages::describe_quorum::{DescribeQuorumRequest, PartitionData, TopicData};
+
 use crate::certificates::Certificates;
 use crate::clock::wait_for;
 use crate::connection::{Connection, PartitionState};
@@ -234,6 +236,22 @@ impl Cluster {
     #[track_caller]
     pub fn leader(&self, topic: &str, partition: i32) -> i32 {
         self.wait_for_state((topic, partition), None, "a leader", |state| state.leader >= 0).leader
+    }
+
+    /// The active controller.
+    ///
+    /// # Panics
+    /// If there is none in time.
+    #[must_use]
+    pub fn controller(&self) -> i32 {
+        let topic_name = "__cluster_metadata".to_owned();
+        let partitions = vec![PartitionData { partition_index: 0 }];
+        let request = DescribeQuorumRequest { topics: vec![TopicData { topic_name, partitions }] };
+        wait_for("a controller", PATIENCE, || {
+            let response = self.connect_except(None).call(2, &request).ok()?;
+            let log = response.topics.into_iter().next()?.partitions.into_iter().next()?;
+            (log.error_code == 0).then_some(log.leader_id)
+        })
     }
 
     /// Waits until a partition has `count` in-sync replicas.

@@ -117,10 +117,12 @@ fn a_second_signal_ends_a_broker_at_once() {
     let mut cluster = Cluster::start(folder.path(), 3, &[]);
     cluster.connect_except(None).create_replicated_topic("topic", 3, 3, &[]).unwrap();
     cluster.wait_for_isr("topic", 0, 3);
-    // No other broker can take over the partitions of the first one.
-    cluster.broker(2).kill();
-    cluster.broker(3).kill();
-    let broker = cluster.broker(1);
+    // The last broker waits for a controller. If it were the controller, it would end at once.
+    let controller = cluster.controller();
+    let next = |id: i32| id % 3 + 1;
+    cluster.broker(next(controller)).kill();
+    cluster.broker(controller).kill();
+    let broker = cluster.broker(next(next(controller)));
     broker.signal_terminate();
     wait_for("the end to begin", END_MAX, || {
         broker.log_tail().contains("shutting down").then_some(())

@@ -5,14 +5,12 @@
 use std::time::Duration;
 
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::messages::describe_quorum::{PartitionData, TopicData};
 use varve_protocol::messages::offset_commit::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use varve_protocol::messages::offset_fetch::OffsetFetchRequestTopic;
 use varve_protocol::messages::{
-    DescribeQuorumRequest, FetchRequest, ListOffsetsRequest, OffsetCommitRequest,
-    OffsetFetchRequest, OffsetFetchResponse,
+    FetchRequest, ListOffsetsRequest, OffsetCommitRequest, OffsetFetchRequest, OffsetFetchResponse,
 };
 use varve_tests::clock::{now, pause, wait_for};
 use varve_tests::cluster::{Cluster, PATIENCE};
@@ -92,7 +90,7 @@ fn a_paused_controller_returns_no_false_out_of_range() {
 
 /// The controller, and a topic that it leads.
 fn topic_of_controller(cluster: &Cluster) -> (i32, String) {
-    let controller = controller(cluster);
+    let controller = cluster.controller();
     let leads = |topic: &String| {
         create(cluster, topic, 3, &[("min.insync.replicas", "2")]);
         cluster.leader(topic, 0) == controller
@@ -116,7 +114,7 @@ fn a_coordinator_without_a_controller_returns_committed_offsets() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(folder.path(), 3, &[]);
     create(&cluster, TOPIC, 3, &[]);
-    let controller = controller(&cluster);
+    let controller = cluster.controller();
     let groups = (0..20).map(|number| format!("still-{number}"));
     let coordinated = groups.map(|group| (coordinator(&cluster, &group, None), group));
     let (coordinator, group) = coordinated
@@ -227,15 +225,4 @@ fn found(response: &OffsetFetchResponse) -> (i16, i64) {
     let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
     let offset = partitions.map(|partition| partition.committed_offset).next();
     (response.error_code, offset.unwrap_or(-1))
-}
-
-fn controller(cluster: &Cluster) -> i32 {
-    let topic_name = "__cluster_metadata".to_owned();
-    let partitions = vec![PartitionData { partition_index: 0 }];
-    let request = DescribeQuorumRequest { topics: vec![TopicData { topic_name, partitions }] };
-    wait_for("a controller", PATIENCE, || {
-        let response = cluster.connect_except(None).call(2, &request).ok()?;
-        let log = response.topics.into_iter().next()?.partitions.into_iter().next()?;
-        (log.error_code == 0).then_some(log.leader_id)
-    })
 }
