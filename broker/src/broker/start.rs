@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 use varve_protocol::vocabulary::{BrokerId, TopicId};
 use varve_storage::config::{CompactionMemory, ShardOptions};
-use varve_storage::{DataDir, Disk, RESERVE_BYTES, SpaceLimits};
+use varve_storage::{DataDir, DataDirError, Disk, RESERVE_BYTES, SpaceLimits};
 
 use super::observer::BrokerMonitor;
 use super::serving::Serving;
@@ -52,7 +53,7 @@ pub fn start(config: Arc<BrokerConfig>) -> Result<RunningBroker, StartError> {
     let memory = Memory::new(&config.memory);
     let health = Arc::new(Health::default());
     let began = clock::monotonic_ms();
-    let data_dir = DataDir::lock(&config.data_dir, u32::from(shard_count(&config)))?;
+    let data_dir = lock_data_dir(&config)?;
     open_space_guard(&config, &data_dir);
     let descriptors = DescriptorPlan::make(config.limits.connections_max, data_dir.shard_count());
     let kafka = KafkaPorts::bind(&config)?;
@@ -322,6 +323,22 @@ fn start_coordinators(
     (groups, transactions, writer)
 }
 
+/// Locks the data directory. A broker that was just killed keeps its lock until the system has
+/// ended all its threads, so this tries again for a short time.
+fn lock_data_dir(config: &BrokerConfig) -> Result<DataDir, DataDirError> {
+    const PAUSE: Duration = Duration::from_millis(20);
+    const WAIT_MAX: Duration = Duration::from_secs(2);
+    let began = clock::now();
+    loop {
+        match DataDir::lock(&config.data_dir, u32::from(shard_count(config))) {
+            Err(DataDirError::Locked { .. }) if began.elapsed() < WAIT_MAX => {
+                std::thread::sleep(PAUSE);
+            }
+            locked => return locked,
+        }
+    }
+}
+
 fn start_http(
     config: &BrokerConfig,
     observer: &Arc<BrokerMonitor>,
@@ -342,6 +359,20 @@ fn start_http(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_broker_waits_briefly_for_the_lock_of_its_predecessor() {
+        let folder = tempfile::tempdir().unwrap();
+        let config = BrokerConfig { data_dir: folder.path().to_owned(), ..BrokerConfig::default() };
+        let predecessor = lock_data_dir(&config).unwrap();
+        assert!(matches!(lock_data_dir(&config), Err(DataDirError::Locked { .. })));
+        let ending = spawn::thread("predecessor", move || {
+            std::thread::sleep(Duration::from_millis(100));
+            drop(predecessor);
+        });
+        lock_data_dir(&config).unwrap();
+        ending.unwrap().join().unwrap();
+    }
 
     #[test]
     fn there_are_at_least_two_network_workers_by_default() {
