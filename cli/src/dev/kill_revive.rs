@@ -60,15 +60,14 @@ pub(super) fn kill(arguments: &BrokerSelector) -> Result<(), CliError> {
 pub(super) fn revive(arguments: &BrokerSelector) -> Result<(), CliError> {
     let (folder, id) = (&arguments.folder()?, arguments.id);
     let before = entry(folder, id)?;
-    if TcpStream::connect(&before.kafka).is_ok() {
+    let is_listening = || TcpStream::connect(&before.kafka).is_ok();
+    // A killed broker closes its port before it exits. `varve dev` cannot restart it in between.
+    let has_exited = || process(before.pid).is_none_or(|pid| test_kill_process(pid).is_err());
+    let supervisor = running_supervisor(folder)?;
+    wait("the broker to exit", || has_exited() || is_listening())?;
+    if is_listening() {
         return Err(CliError::failed(format!("broker {id} is already running")));
     }
-    let supervisor = read_supervisor(folder).and_then(process);
-    let supervisor = supervisor.filter(|supervisor| test_kill_process(*supervisor).is_ok());
-    let supervisor = supervisor.ok_or_else(|| {
-        CliError::failed(format!("no `varve dev` is running with {}", folder.display()))
-            .help(format!("start one: varve dev --persist {}", folder.display()))
-    })?;
     request_restart(folder, id)?;
     kill_process(supervisor, Signal::USR1).map_err(|error| {
         CliError::failed(format!("failed to signal the process of `varve dev`: {error}"))
@@ -80,6 +79,14 @@ pub(super) fn revive(arguments: &BrokerSelector) -> Result<(), CliError> {
     wait("the broker to serve", serves)?;
     println!("broker {id} is ready again");
     Ok(())
+}
+
+fn running_supervisor(folder: &Path) -> Result<Pid, CliError> {
+    let supervisor = read_supervisor(folder).and_then(process);
+    supervisor.filter(|supervisor| test_kill_process(*supervisor).is_ok()).ok_or_else(|| {
+        CliError::failed(format!("no `varve dev` is running with {}", folder.display()))
+            .help(format!("start one: varve dev --persist {}", folder.display()))
+    })
 }
 
 fn entry(folder: &Path, id: u16) -> Result<BrokerEntry, CliError> {
