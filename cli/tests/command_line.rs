@@ -78,6 +78,8 @@ fn wrong_arguments_end_with_2() {
     check(&["topic", "create"], 2, "", "<TOPIC>");
     check(&["dev", "--nodes", "4"], 2, "", "must be 1, 3 or 5");
     check(&["dev", "kill", "1", "--persist", "/nowhere"], 1, "", "/nowhere/brokers.json");
+    check(&["dev", "--set", "node.id=7"], 2, "", "for each of its 3 brokers");
+    check(&["dev", "--set", "http.bind=127.0.0.1:1"], 2, "", "--nodes 1");
     check(&["dev", "kill", "1"], 2, "", "--persist DIR");
     check(&["-X", "brokrs=x", "topic", "list"], 2, "", "unknown property `brokrs`");
     check(&["-X", "request.timeout.ms=soon", "topic", "list"], 2, "", "request.timeout.ms");

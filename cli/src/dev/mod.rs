@@ -46,7 +46,8 @@ pub(crate) struct DevArgs {
     /// Transport between the brokers
     #[arg(long, value_enum, default_value_t, value_name = "TRANSPORT")]
     internal_transport: InternalTransport,
-    /// Set a configuration key of all brokers, such as --set memory.page_cache_bytes_max=256MiB
+    /// Set a configuration key of all brokers, such as --set memory.page_cache_bytes_max=256MiB;
+    /// repeat it at each start
     #[arg(long = "set", value_name = "KEY=VALUE")]
     sets: Vec<String>,
     /// Do not write the profile, which other commands use to find these brokers
@@ -78,6 +79,7 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
     }
     let folder = Folder::open(arguments.persist.as_deref())?;
     let nodes = node_count(arguments.nodes, &folder)?;
+    check_sets(&arguments.sets, nodes)?;
     let port = if arguments.any_port { 0 } else { arguments.port };
     let (mut cluster, started) = DevCluster::prepare(
         folder.path(),
@@ -102,6 +104,22 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
         Profile::remove_if_written_by(std::process::id());
     }
     outcome.and(ended)
+}
+
+/// Rejects settings that cannot have the same value on several brokers.
+fn check_sets(sets: &[String], nodes: u16) -> Result<(), CliError> {
+    let mut keys = sets.iter().filter_map(|set| set.split_once('=')).map(|(key, _)| key.trim());
+    let is_individual = |key: &&str| {
+        matches!(*key, "node.id" | "data_dir" | "rack" | "cluster.voters")
+            || matches!(key.rsplit('.').next(), Some("bind" | "advertised"))
+    };
+    match keys.find(is_individual) {
+        Some(key) if nodes > 1 => Err(CliError::usage(format!(
+            "--set {key}: `varve dev` chooses this value for each of its {nodes} brokers"
+        ))
+        .help("use --nodes 1, or start each broker with `varve broker`")),
+        _ => Ok(()),
+    }
 }
 
 /// The requested number of brokers. If the directory already has a cluster, the number must match.
