@@ -164,11 +164,12 @@ fn a_cluster_has_one_three_or_five_voters() {
 
 #[test]
 fn voters_can_be_one_word() {
-    let sets = ["cluster.voters=1@a:1, 2@b:1,3@c:1".to_owned()];
-    let loaded = Sources::builder().sets(sets).build().load().expect("a list");
-    assert_eq!(loaded.config.cluster.voters.len(), 3);
-    let none = Sources::builder().sets(["cluster.voters=".to_owned()]).build().load();
-    assert_eq!(none.expect("an empty list").config.cluster.voters, []);
+    for (list, count) in
+        [("1@a:1, 2@b:1,3@c:1", 3), (r#"["1@a:1", "2@b:1", "3@[::1]:1"]"#, 3), ("", 0), ("[]", 0)]
+    {
+        let loaded = Sources::builder().sets([format!("cluster.voters={list}")]).build().load();
+        assert_eq!(loaded.expect(list).config.cluster.voters.len(), count);
+    }
 }
 
 /// A cluster of one broker has no internal listener, so its configuration is not checked.

@@ -65,8 +65,13 @@ impl ConfigValue for Vec<Voter> {
                     _ => None,
                 })
                 .collect(),
-            Raw::Text(text) | Raw::Word(text) if text.trim().is_empty() => Some(Vec::new()),
-            Raw::Word(text) => text.split(',').map(Voter::parse).collect(),
+            Raw::Text(text) if text.trim().is_empty() => Some(Vec::new()),
+            // Options and environment variables may omit the brackets and quotes.
+            Raw::Word(text) => {
+                let list = text.trim().trim_start_matches('[').trim_end_matches(']').trim();
+                let items = list.split_terminator(',');
+                items.map(|item| Voter::parse(item.trim().trim_matches('"'))).collect()
+            }
             _ => None,
         }
     }
