@@ -222,9 +222,10 @@ impl<D: Disk> LogReader<D> {
         }
     }
 
-    /// Reads about `bytes_max` of batches, starting with the one that contains `from`, only to
-    /// detect corruption. Data of closed segments does not stay in the page cache. Returns the next
-    /// offset and the number of bytes read; none at the end. Waits for the disk.
+    /// Reads about `max_bytes` of batches, starting with the one that contains `from`, only to
+    /// detect corruption. Data of closed segments does not stay in the page cache, nor does other old
+    /// data if the page cache has a limit. Returns the next offset and the number of bytes read; none
+    /// at the end. Waits for the disk.
     ///
     /// # Errors
     /// As for [`Self::read`].
@@ -241,9 +242,12 @@ impl<D: Disk> LogReader<D> {
         let ask =
             ReadRequest { max_bytes, upper: log_end, at_least_one: true, trusts_fresh: false };
         let read = self.read_with_retries(from, ask)?;
+        let has_limit = self.shared.cached_log_bytes_max.is_some();
         for slice in &read.slices {
             let partition = self.shared.tp;
-            slice.drop_from_cache().map_err(|source| ReadError::Io { partition, source })?;
+            slice
+                .drop_from_cache(has_limit)
+                .map_err(|source| ReadError::Io { partition, source })?;
         }
         Ok((read.len > 0).then_some((read.next_offset, read.len)))
     }

@@ -9,6 +9,7 @@ use varve_protocol::wire::RecordSource;
 
 use crate::file::{Disk, DiskFile};
 use crate::segment::Segment;
+use crate::write_back::{LARGE_PAGE_BYTES, PAGE_BYTES};
 
 /// A range of complete batches in one file. While it exists, the file stays open and is not
 /// removed.
@@ -87,12 +88,20 @@ impl<D: Disk> FileSlice<D> {
         Self { position: self.position + from as u64, len: count, content, ..self.clone() }
     }
 
-    /// Drops the page cache of the range, if its segment is closed.
-    pub(crate) fn drop_from_cache(&self) -> io::Result<()> {
+    /// Drops the page cache of the range, if its segment is closed. With `includes_old`, also of an
+    /// active segment, except for the data that the shard keeps in the page cache.
+    pub(crate) fn drop_from_cache(&self, includes_old: bool) -> io::Result<()> {
+        let mut end = self.position + self.len as u64;
         if !self.segment.is_sealed() {
-            return Ok(());
+            // The next append needs the last page.
+            end = end.min(self.segment.old_end());
+            end -= end % PAGE_BYTES;
+            if !includes_old || end <= self.position {
+                return Ok(());
+            }
+            self.segment.note_released(end);
         }
-        self.file.uncache(self.position, self.position + self.len as u64)
+        self.file.uncache(self.position.saturating_sub(LARGE_PAGE_BYTES), end)
     }
 
     /// The bytes of the range. Recent data is mapped. Other data is read from the file, because a

@@ -14,6 +14,8 @@ use crate::file::DiskFile;
 pub(crate) const WRITE_BACK_BYTES: u64 = 256 << 10;
 /// The size of a page in the page cache.
 pub(crate) const PAGE_BYTES: u64 = 4096;
+/// The size of the largest pages. The kernel drops a page only if all of it is in the range.
+pub(crate) const LARGE_PAGE_BYTES: u64 = 2 << 20;
 
 /// The range of a growing file whose write-back should start. The file is written up to `written`,
 /// and the write-back of everything below `started` has already started.

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use super::LogShared;
 use crate::file::{Disk, DiskFile};
 use crate::segment::Segment;
+use crate::write_back::LARGE_PAGE_BYTES;
 
 /// The distance between a read and the data that it releases. Consumers that are closer to each
 /// other than this share their reads from the disk.
 const DISTANCE_BYTES: u64 = 8 << 20;
-/// Released ranges begin and end at multiples of this. It is the size of the largest pages, which
-/// the kernel drops only as a whole.
-const STEP_BYTES: u64 = 2 << 20;
+/// Released ranges begin and end at multiples of this.
+const STEP_BYTES: u64 = LARGE_PAGE_BYTES;
 
 /// Releases the range of a segment that begins [`DISTANCE_BYTES`] before `read`.
 pub(super) fn release_behind<D: Disk>(

@@ -21,13 +21,13 @@ use crate::log::{AppendedRange, Log};
 use crate::segment::Segment;
 use crate::segment_header::HEADER_PAGE_BYTES;
 use crate::space::AppendOrigin;
-use crate::write_back::PAGE_BYTES;
+use crate::write_back::{LARGE_PAGE_BYTES, PAGE_BYTES};
 
 /// One release drops at least this much, because the kernel may interrupt every processor for it.
 const RELEASE_BYTES_MIN: u64 = 8 << 20;
 /// The kernel skips pages that a socket still uses, and large pages that are only partly in the
 /// range. So each release also includes this much before its range.
-const REPEATED_BYTES: u64 = 2 << 20;
+const REPEATED_BYTES: u64 = LARGE_PAGE_BYTES;
 /// The size of the smallest range. It limits the number of ranges.
 const RANGE_BYTES_MIN: u64 = 16 << 10;
 /// The number of ranges that one call looks at.

@@ -75,6 +75,27 @@ fn a_consumer_that_catches_up_releases_what_it_has_read_of_a_large_log() {
     }
 }
 
+/// Regression: after a start, the active segments of all logs stayed in the page cache.
+#[test]
+fn scrubbing_releases_data_from_before_the_start() {
+    for (page_cache_bytes_max, is_released) in [(64 << 20, true), (0, false)] {
+        let disk = SimDisk::new(1);
+        let options = ShardOptions { page_cache_bytes_max, ..ShardOptions::default() };
+        let mut shard = open(&disk, options.clone());
+        let _ = shard.create_log(partition(0), LogConfig::default()).unwrap();
+        append(&mut shard, 0, 500_000);
+        shard.close().unwrap();
+        let mut shard = open(&disk, options);
+        shard.log_mut(&partition(0)).unwrap().set_config(LogConfig::default());
+        append(&mut shard, 0, 300_000);
+        lose_synced_data(&disk);
+        let reader = shard.log(&partition(0)).unwrap().reader();
+        assert!(reader.scrub(Offset(0), 1 << 20).unwrap().is_some());
+        assert_eq!(cached_bytes(&disk) / 100_000, if is_released { 3 } else { 8 });
+        assert_eq!([0, 1].map(|offset| reader.is_hot(Offset(offset))), [!is_released, true]);
+    }
+}
+
 /// Regression: maintenance allocated space for eight more seconds of appends. On tmpfs, this is
 /// memory.
 #[test]
