@@ -42,6 +42,7 @@ const USAGE: &str = "options:
   --kills N              how often the leader is killed in each round (3)
   --restart-gigabytes N  what is stored before the restart (5)
   --memory-limit-mib N   the memory of each broker in the test limited (1024)
+  --catch-up-rate N      records per second in the test catch-up (half of what each side reaches)
   --set KEY=VALUE        a setting of varve's brokers; may be repeated
   --no-kafka             only varve
   --folder DIR           the data folder of the brokers (target/compare)
@@ -69,6 +70,9 @@ pub(crate) struct Arguments {
     pub(crate) kills: usize,
     /// The memory of each broker in the test [`LIMITED`], in MiB.
     pub(crate) memory_limit_mib: u64,
+    /// The records per second of the producer in the test `catch-up`. `None`: half of what each
+    /// side reaches.
+    pub(crate) catch_up_rate: Option<u64>,
     /// Whether to include Apache Kafka.
     pub(crate) with_kafka: bool,
     /// The number of gigabytes that are stored before the restart.
@@ -97,6 +101,7 @@ impl Arguments {
             nodes: 1,
             kills: if is_short { 1 } else { 3 },
             memory_limit_mib: 1024,
+            catch_up_rate: None,
             with_kafka: true,
             restart_gigabytes: if is_short { 1 } else { 5 },
             rounds: 3,
@@ -118,6 +123,7 @@ impl Arguments {
                 "--folder" => arguments.folder = PathBuf::from(value),
                 "--restart-gigabytes" => arguments.restart_gigabytes = value.parse()?,
                 "--memory-limit-mib" => arguments.memory_limit_mib = value.parse()?,
+                "--catch-up-rate" => arguments.catch_up_rate = Some(value.parse()?),
                 "--nodes" => arguments.nodes = value.parse()?,
                 "--kills" => arguments.kills = value.parse()?,
                 "--rounds" => arguments.rounds = value.parse()?,

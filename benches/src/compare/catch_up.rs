@@ -20,15 +20,18 @@ const BACKLOG_SECONDS: u64 = 600;
 const CONSUMER_HEAD_START: Duration = Duration::from_secs(2);
 
 /// Stores records, removes them from the page cache, and measures the producer with and without a
-/// consumer that reads them. The producer has half of the rate at which the records were stored.
+/// consumer that reads them. The producer sends `rate` records per second. The default is half of
+/// the rate at which the records were stored.
 pub(crate) fn measure(
     brokers: &dyn Brokers,
     backlog: &Produce<'_>,
+    rate: Option<u64>,
 ) -> Result<Vec<Figure>, Failure> {
     let (records_max, seconds) = (BACKLOG_RECORDS, BACKLOG_SECONDS);
     let stored = load::produce(&Produce { records_max, seconds, ..backlog.clone() })?;
     evict(brokers.folder())?;
-    let rate = (stored.records as f64 / stored.seconds / 2.0) as u64;
+    let rate = rate.unwrap_or((stored.records as f64 / stored.seconds / 2.0) as u64);
+    let load = (rate * backlog.record_bytes as u64) as f64 / 1e6;
     let at_a_rate = Produce {
         rate: Some(rate),
         idempotent: false,
@@ -54,7 +57,7 @@ pub(crate) fn measure(
     let speed = consumed.megabytes_per_second();
     eprintln!("  {speed:.0} MB/s consumed, p99 {beside:.1} ms, {alone:.1} ms without the consumer");
     Ok(vec![
-        Figure::higher("half load: produce", "MB/s", stored.megabytes_per_second() / 2.0),
+        Figure::higher("half load: produce", "MB/s", load),
         Figure::lower("half load: p99", "ms", alone),
         Figure::higher("half load and a consumer that catches up: consume", "MB/s", speed),
         Figure::lower("half load and a consumer that catches up: p99", "ms", beside),

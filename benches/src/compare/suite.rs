@@ -314,7 +314,8 @@ impl Suite<'_> {
     fn catch_up(&mut self) -> Result<(), Failure> {
         let bootstrap = self.broker.bootstrap().to_owned();
         self.create("catch-up", 6, &[])?;
-        let figures = catch_up::measure(self.broker, &self.work(&bootstrap, "catch-up"))?;
+        let backlog = self.work(&bootstrap, "catch-up");
+        let figures = catch_up::measure(self.broker, &backlog, self.arguments.catch_up_rate)?;
         self.results.figures.extend(figures);
         Ok(())
     }
