@@ -39,6 +39,7 @@ const USAGE: &str = "options:
   --rounds N             how often each test runs on each side (3)
   --seconds N            the duration of each measurement (10)
   --warm N               the duration of full load before the first measurement (20)
+  --pause N              the seconds without load before each test, in which the disk recovers (10)
   --kills N              how often the leader is killed in each round (3)
   --restart-gigabytes N  what is stored before the restart (5)
   --memory-limit-mib N   the memory of each broker in the test limited (1024)
@@ -60,6 +61,8 @@ pub(crate) struct Arguments {
     pub(crate) seconds: u64,
     /// The duration of full load before the first measurement, in seconds. It warms up the JVM.
     pub(crate) warm_seconds: u64,
+    /// The time without load before each test, in seconds.
+    pub(crate) pause_seconds: u64,
     /// The names of the tests to run, from [`TESTS`].
     pub(crate) only: Vec<String>,
     /// The data folder of the brokers. It must be on the disk to measure.
@@ -96,6 +99,7 @@ impl Arguments {
             settings: Vec::new(),
             seconds: if is_short { 3 } else { 10 },
             warm_seconds: if is_short { 5 } else { 20 },
+            pause_seconds: if is_short { 0 } else { 10 },
             only: tests.iter().map(ToString::to_string).collect(),
             folder: PathBuf::from("target/compare"),
             nodes: 1,
@@ -120,6 +124,7 @@ impl Arguments {
                 "--set" => arguments.settings.push(value.clone()),
                 "--seconds" => arguments.seconds = value.parse()?,
                 "--warm" => arguments.warm_seconds = value.parse()?,
+                "--pause" => arguments.pause_seconds = value.parse()?,
                 "--folder" => arguments.folder = PathBuf::from(value),
                 "--restart-gigabytes" => arguments.restart_gigabytes = value.parse()?,
                 "--memory-limit-mib" => arguments.memory_limit_mib = value.parse()?,

@@ -58,6 +58,7 @@ pub(crate) fn run<'a>(
                 suite.warm_up("warm", None)?;
                 is_warm = true;
             }
+            suite.pause();
             test(&mut suite)?;
             suite.delete_topics();
         }
@@ -109,6 +110,12 @@ impl Suite<'_> {
         {
             eprintln!("  {topics:?} stay until the end: {error}");
         }
+    }
+
+    /// Lets the disk complete the writes of earlier tests, so that they do not slow down the next.
+    fn pause(&self) {
+        rustix::fs::sync();
+        std::thread::sleep(Duration::from_secs(self.arguments.pause_seconds));
     }
 
     /// Runs `work`. Returns its result, and the processor time of the brokers per gigabyte.
@@ -290,18 +297,21 @@ impl Suite<'_> {
         Ok(())
     }
 
-    /// Compares 1,000 partitions with six. Both run within a minute, so that changes in disk speed
-    /// affect both.
+    /// Compares 1,000 partitions with six. Many disks become slow after some gigabytes, so six
+    /// partitions run half of their time before, and half of it after the others.
     fn many(&mut self) -> Result<(), Failure> {
         let bootstrap = self.broker.bootstrap().to_owned();
         self.create("few", 6, &[])?;
         self.create("many", 1000, &[])?;
         let mut few_work = self.work(&bootstrap, "few");
-        few_work.linger_ms = 50;
+        (few_work.linger_ms, few_work.seconds) = (50, self.arguments.seconds.div_ceil(2));
         let mut many_work = self.work(&bootstrap, "many");
         many_work.linger_ms = 50;
-        let (few, _) = self.measured(|| load::produce(&few_work))?;
+        let (before, _) = self.measured(|| load::produce(&few_work))?;
         let (many, cost) = self.measured(|| load::produce(&many_work))?;
+        let (after, _) = self.measured(|| load::produce(&few_work))?;
+        let (bytes, seconds) = (before.bytes + after.bytes, before.seconds + after.seconds);
+        let few = Outcome { bytes, seconds, ..Outcome::default() };
         let share = many.megabytes_per_second() / few.megabytes_per_second();
         self.results.figures.extend([
             Figure::higher("1,000 partitions", "MB/s", many.megabytes_per_second()),
