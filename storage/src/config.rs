@@ -158,8 +158,8 @@ pub struct ShardOptions {
     pub hot_bytes: u32,
     /// How much appended data stays in the page cache. Older data is released once it is synced. 0
     /// leaves the page cache to the kernel. Readers also release the old data that they have read,
-    /// if its log is larger than a quarter of this. An eighth of it is for followers that no
-    /// consumer reads.
+    /// if its log is larger than a quarter of this. The logs that nobody reads share an eighth of
+    /// it.
     pub page_cache_bytes_max: u64,
     /// The maximum step in which an append extends a segment.
     pub allocation_step_bytes_max: u32,

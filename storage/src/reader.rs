@@ -175,11 +175,9 @@ impl<D: Disk> LogReader<D> {
         upper: Offset,
         at_least_one: bool,
     ) -> Result<ReadSlices<D>, ReadError> {
-        self.shared.unread_bytes.store(0, Ordering::Relaxed);
-        self.read_with_retries(
-            from,
-            ReadRequest { max_bytes, upper, at_least_one, trusts_fresh: false },
-        )
+        self.shared.note_read();
+        let ask = ReadRequest { max_bytes, upper, at_least_one, trusts_fresh: false };
+        self.read_with_retries(from, ask)
     }
 
     /// Like [`Self::read`], for a follower, which checks what it appends. Batches that this process
@@ -194,10 +192,12 @@ impl<D: Disk> LogReader<D> {
         upper: Offset,
         at_least_one: bool,
     ) -> Result<ReadSlices<D>, ReadError> {
-        self.read_with_retries(
-            from,
-            ReadRequest { max_bytes, upper, at_least_one, trusts_fresh: true },
-        )
+        let ask = ReadRequest { max_bytes, upper, at_least_one, trusts_fresh: true };
+        let read = self.read_with_retries(from, ask)?;
+        if read.slices.first().is_some_and(FileSlice::is_released) {
+            self.shared.note_read();
+        }
+        Ok(read)
     }
 
     fn read_with_retries(

@@ -315,7 +315,7 @@ impl<D: Disk> LogShard<D> {
             self.dirty.push(*tp);
         }
         if !appended.duplicate {
-            self.cache_window.add(log, origin);
+            self.cache_window.add(log);
             self.checkpoints.note_appended(batch.bytes.len());
         }
         Ok(appended)
@@ -343,7 +343,7 @@ impl<D: Disk> LogShard<D> {
         if !had_pending && log.has_pending() {
             self.dirty.push(*tp);
         }
-        self.cache_window.add(log, AppendOrigin::Follower);
+        self.cache_window.add(log);
         if appended.is_ok() {
             self.checkpoints.note_appended(records.len());
         }

@@ -73,7 +73,12 @@ impl<D: Disk> FileSlice<D> {
     /// content was replaced.
     #[must_use]
     pub fn is_hot(&self) -> bool {
-        self.content.is_some() || (self.is_hot && !self.segment.is_released(self.position))
+        self.content.is_some() || (self.is_hot && !self.is_released())
+    }
+
+    /// Whether the shard has released the page cache at the start of the range.
+    pub(crate) fn is_released(&self) -> bool {
+        self.segment.is_released(self.position)
     }
 
     /// Returns `count` bytes of the range, starting at `from` bytes after its start. For transports

@@ -284,9 +284,9 @@ settings! {
         /// any size.
         shard_queue_bytes_max: ByteSize = ByteSize::mib(64);
         /// How much appended data stays in the page cache, for consumers and followers. Older data
-        /// is read from the disk. The log shards get equal parts. An eighth is reserved for
-        /// followers that consumers do not read. Journals do not count. If the broker's cgroup has a
-        /// memory limit, the value is at most a quarter of that limit. 0: the kernel decides.
+        /// is read from the disk. The log shards get equal parts. Replicas without consumers share
+        /// an eighth. Journals do not count. If the broker's cgroup has a memory limit, the value is at
+        /// most a quarter of that limit. 0: the kernel decides.
         page_cache_bytes_max: ByteSize = ByteSize::mib(1024);
     }
 

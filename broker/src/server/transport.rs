@@ -288,8 +288,10 @@ mod tests {
         let (mut shard, _) = LogShard::open(disk, ShardId(0), options, TimestampMs(1_000)).unwrap();
         let tp = TopicIdPartition::default();
         let _ = shard.create_log(tp, LogConfig::default()).unwrap();
-        append(&mut shard, &tp);
         let reader = shard.log(&tp).unwrap().reader();
+        // A log without consumers would keep less than this record in the page cache.
+        assert_eq!(reader.read(Offset(0), 1, reader.log_end(), true).unwrap().len, 0);
+        append(&mut shard, &tp);
         let mut read = reader.read(Offset(0), 1 << 20, reader.log_end(), true).unwrap();
         let piece = FramePiece::Source(Arc::new(read.slices.remove(0)));
         let mut rest = Pieces::new(&piece);

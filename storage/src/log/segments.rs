@@ -35,7 +35,7 @@ impl<D: Disk> Log<D> {
         std::mem::take(&mut self.appended_ranges)
     }
 
-    /// Counts appended data. Returns how much was appended since a consumer last read the log.
+    /// Counts appended data. Returns how much was appended since the log was last read.
     pub(crate) fn add_unread(&self, bytes: u64) -> u64 {
         // A read at the same moment may be missed. This only releases some page cache earlier.
         let unread = self.shared.unread_bytes.load(Ordering::Relaxed).saturating_add(bytes);

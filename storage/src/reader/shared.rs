@@ -18,7 +18,8 @@ pub(crate) struct LogShared<D: Disk> {
     pub(crate) hot_bytes: u32,
     /// If the log is larger, readers release its old data from the page cache. `None`: never.
     pub(crate) cached_log_bytes_max: Option<u64>,
-    /// How much was appended since a consumer last read the log. Saturates, and starts saturated.
+    /// How much was appended since the last read of a consumer, or of a follower that is behind.
+    /// Saturates, and starts saturated.
     pub(crate) unread_bytes: AtomicU64,
     pub(crate) log_start: AtomicI64,
     /// Invariant: `log_start <= durable_end <= log_end`.
@@ -34,6 +35,11 @@ pub(crate) struct LogShared<D: Disk> {
 impl<D: Disk> LogShared<D> {
     pub(crate) fn segments(&self) -> Arc<[Arc<Segment<D>>]> {
         Arc::clone(&self.segments.read())
+    }
+
+    /// Keeps the next appends in the page cache for longer.
+    pub(crate) fn note_read(&self) {
+        self.unread_bytes.store(0, Ordering::Relaxed);
     }
 
     pub(crate) fn size_bytes(&self) -> u64 {

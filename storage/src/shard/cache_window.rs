@@ -5,8 +5,8 @@
 //! other programs. So the shard releases data in the order in which it was appended, whatever log
 //! it belongs to. One limit for all logs works for any number of partitions.
 //!
-//! With three replicas, two thirds of the data belong to followers, and usually nobody reads it.
-//! Such data gets only a small part of the limit.
+//! Many logs have no consumer, above all those of followers. Their data gets only a small part of
+//! the limit.
 //!
 //! Only synced data is released. Readers treat it like all old data: they read it on a thread that
 //! may block, and check it.
@@ -20,7 +20,6 @@ use crate::file::Disk;
 use crate::log::{AppendedRange, Log};
 use crate::segment::Segment;
 use crate::segment_header::HEADER_PAGE_BYTES;
-use crate::space::AppendOrigin;
 use crate::write_back::{LARGE_PAGE_BYTES, PAGE_BYTES};
 
 /// One release drops at least this much, because the kernel may interrupt every processor for it.
@@ -32,7 +31,7 @@ const REPEATED_BYTES: u64 = LARGE_PAGE_BYTES;
 const RANGE_BYTES_MIN: u64 = 16 << 10;
 /// The number of ranges that one call looks at.
 const RANGES_MAX: usize = 4_096;
-/// Unread data of followers gets the limit divided by this.
+/// The logs that nobody reads get the limit divided by this.
 const UNREAD_DIVISOR: u64 = 8;
 
 /// The appended data that is in the page cache.
@@ -40,9 +39,9 @@ const UNREAD_DIVISOR: u64 = 8;
 pub(super) struct CacheWindow<D: Disk> {
     /// 0: no limit.
     bytes_max: u64,
-    /// The data of leaders, and of followers that consumers read (KIP-392).
+    /// The data of logs that are being read: by consumers, or by followers that are behind.
     main: RangeQueue<D>,
-    /// The data of all other followers. After a failover, its newest part is needed.
+    /// The data of all other logs. Its newest part is needed for replication, and after a failover.
     unread: RangeQueue<D>,
     is_in_flight: bool,
 }
@@ -59,13 +58,14 @@ impl<D: Disk> CacheWindow<D> {
     }
 
     /// Adds what was appended to a log.
-    pub(super) fn add(&mut self, log: &mut Log<D>, origin: AppendOrigin) {
+    pub(super) fn add(&mut self, log: &mut Log<D>) {
         for range in log.take_appended_ranges(self.main.range_bytes_min()) {
             if self.bytes_max == 0 {
                 continue;
             }
             let unread_bytes = log.add_unread(range.positions.end - range.positions.start);
-            if origin == AppendOrigin::Follower && unread_bytes > self.unread.bytes_max {
+            // A reader that is this far behind reads from the disk in any case.
+            if unread_bytes > self.main.bytes_max {
                 self.unread.push(range);
             } else {
                 self.main.push(range);

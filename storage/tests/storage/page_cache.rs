@@ -1,5 +1,7 @@
 //! What the page cache contains: the newest data, and data that a consumer is about to read.
 
+use std::cell::Cell;
+
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{
@@ -10,6 +12,11 @@ use varve_storage::{
 use crate::world::{batch, partition};
 
 const NOW: TimestampMs = TimestampMs(1_000_000);
+
+/// The limit with which logs without consumers keep this much in the page cache.
+const fn limit_for(unread_bytes: u64) -> u64 {
+    8 * unread_bytes
+}
 
 fn open(disk: &SimDisk, options: ShardOptions) -> LogShard<SimDisk> {
     let options = ShardOptions { journal_file_bytes: 1 << 20, ..options };
@@ -43,6 +50,34 @@ fn a_consumer_that_catches_up_reads_ahead() {
     assert_eq!(read(0, 10_000), 0, "a short read");
     assert!(read(9, 1 << 20) <= 1 << 20, "nothing after the end of the segment");
     assert_eq!(read(11, 1 << 20), 0, "recent data is in the page cache");
+}
+
+/// The bytes that this thread has read from disks. 0 if the kernel does not count them.
+fn bytes_read_from_disks() -> u64 {
+    let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+    let count = counts.lines().find_map(|line| line.strip_prefix("read_bytes: "));
+    count.map_or(0, |count| count.parse().unwrap())
+}
+
+#[test]
+fn the_real_disk_reads_ahead_what_is_not_in_the_page_cache() {
+    const LEN: u64 = 4 << 20;
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let file = RealDisk::open(dir.path()).unwrap().open("a", OpenMode::CreateNew).unwrap();
+    let mut content = vec![7; 4 << 20];
+    file.write_at(0, &[&content]).unwrap();
+    file.sync().unwrap();
+    let loaded_by = |read: &mut dyn FnMut()| {
+        file.uncache(0, LEN).unwrap();
+        let before = bytes_read_from_disks();
+        read();
+        bytes_read_from_disks() - before
+    };
+    if loaded_by(&mut || file.read_at(0, &mut content).unwrap()) < LEN {
+        return eprintln!("skipped: this file system does not count reads from the disk");
+    }
+    // The kernel reads at least 128 KiB of each step.
+    assert!(loaded_by(&mut || file.read_ahead(0, LEN)) >= LEN / 4);
 }
 
 /// Reads a log of 12 MB in order after a restart. Returns whether its start is in the page cache
@@ -183,7 +218,7 @@ fn the_page_cache_contains_the_newest_data_of_all_logs() {
     const WINDOW: usize = 64 << 10;
     for segment_bytes in [1 << 30, 10 << 10] {
         let disk = SimDisk::new(1);
-        let shard = fill(&disk, WINDOW as u64, segment_bytes);
+        let shard = fill(&disk, limit_for(WINDOW as u64), segment_bytes);
         // The header and the last page of a segment are not released. The newest few kilobytes of
         // each log are not counted yet.
         let extra = segments(&disk).len() * (5 << 10) + (32 << 10);
@@ -201,54 +236,65 @@ fn the_page_cache_contains_the_newest_data_of_all_logs() {
     }
 }
 
-/// Appends one batch of 16 KiB to log 0 as its leader, and 32 to log 1 as its follower. The limit
-/// is 256 KiB. Returns how many batches of each log are in the page cache afterwards.
-fn cached_batches_after_following(after_append: impl Fn(&LogReader<SimDisk>)) -> [usize; 2] {
-    let disk = SimDisk::new(1);
+/// Appends one batch of 16 KiB to log 0, which has a consumer, and then 40 to log 1. The limit is
+/// 256 KiB. Returns how many batches of each log are in the page cache afterwards.
+fn cached_batches(after_append: impl Fn(&LogReader<SimDisk>)) -> [usize; 2] {
     let options = ShardOptions {
         page_cache_bytes_max: 256 << 10,
         journal_append_bytes_max: 0,
         ..ShardOptions::default()
     };
-    let mut shard = open(&disk, options);
-    let mut source = open(&SimDisk::new(2), ShardOptions::default());
-    let _ = source.create_log(partition(1), LogConfig::default()).unwrap();
-    let leader = source.log(&partition(1)).unwrap().reader();
+    let mut shard = open(&SimDisk::new(1), options);
     let readers = [0, 1].map(|number| {
         let _ = shard.create_log(partition(number), LogConfig::default()).unwrap();
         shard.log(&partition(number)).unwrap().reader()
     });
+    consume(&readers[0], 0);
     append(&mut shard, 0, 16 << 10);
-    for offset in 0..32 {
-        append(&mut source, 1, 16 << 10);
-        let fetched = leader.read(Offset(offset), 1, leader.log_end(), true).unwrap();
-        let records = fetched.slices[0].bytes().unwrap();
-        let _ = shard.append_batches(&partition(1), &records, NOW).unwrap();
-        let done = shard.take_commit().unwrap().run();
-        let _ = shard.finish_commit(done).unwrap();
+    for _ in 0..40 {
+        append(&mut shard, 1, 16 << 10);
         run_prompt_jobs(&mut shard);
         after_append(&readers[1]);
     }
     readers.map(|log| (0..log.log_end().0).filter(|offset| log.is_hot(Offset(*offset))).count())
 }
 
+fn consume(log: &LogReader<SimDisk>, from: i64) {
+    assert!(log.read(Offset(from), 1, log.log_end(), true).is_ok());
+}
+
+fn follow(log: &LogReader<SimDisk>, from: i64) {
+    assert!(log.read_for_follower(Offset(from.max(0)), 1, log.log_end(), true).is_ok());
+}
+
 #[test]
-fn followers_do_not_displace_the_data_of_leaders_unless_consumers_read_them() {
-    assert_eq!(cached_batches_after_following(|_| {}), [1, 1]);
-    let scrub = |log: &LogReader<SimDisk>| assert!(log.scrub(Offset(0), 1).is_ok());
-    assert_eq!(cached_batches_after_following(scrub), [1, 1]);
-    let consume = |log: &LogReader<SimDisk>, from: i64| {
-        assert!(log.read(Offset(from), 1, log.log_end(), true).is_ok());
-    };
-    let [leader, follower] =
-        cached_batches_after_following(|log| consume(log, log.log_end().0 - 1));
-    assert!(leader == 0 && follower >= 12, "{leader} and {follower} batches");
+fn a_log_without_consumers_does_not_displace_other_data() {
+    assert_eq!(cached_batches(|_| {}), [1, 1]);
+    assert_eq!(cached_batches(|log| assert!(log.scrub(Offset(0), 1).is_ok())), [1, 1]);
+    assert_eq!(cached_batches(|log| follow(log, log.log_end().0 - 1)), [1, 1]);
+}
+
+#[test]
+fn consumers_and_followers_that_are_behind_keep_data_in_the_page_cache() {
+    let [other, read] = cached_batches(|log| consume(log, log.log_end().0 - 1));
+    assert!(other == 0 && read >= 12, "{other} and {read} batches");
+    let behind = Cell::new(0);
+    cached_batches(|log| {
+        let from = log.log_end().0 - 6;
+        behind.set(behind.get() + usize::from(from >= 0 && !log.is_hot(Offset(from))));
+        follow(log, from);
+    });
+    assert!((1..20).contains(&behind.get()), "{} of 35 reads from the disk", behind.get());
+}
+
+#[test]
+fn a_log_stops_displacing_other_data_after_its_consumer_has_left() {
     let consume_once = |log: &LogReader<SimDisk>| {
         if log.log_end() == Offset(1) {
             consume(log, 0);
         }
     };
-    assert_eq!(cached_batches_after_following(consume_once), [1, 1]);
+    assert_eq!(cached_batches(consume_once)[1], 1);
 }
 
 #[test]
@@ -265,7 +311,7 @@ fn without_a_limit_nothing_is_released() {
 fn unsynced_data_does_not_displace_newer_data() {
     let disk = SimDisk::new(1);
     let options = ShardOptions {
-        page_cache_bytes_max: 64 << 10,
+        page_cache_bytes_max: limit_for(64 << 10),
         journal_append_bytes_max: 8 << 10,
         ..ShardOptions::default()
     };
@@ -290,8 +336,10 @@ fn unsynced_data_does_not_displace_newer_data() {
 #[test]
 fn journalled_data_is_released_after_the_checkpoint() {
     let disk = SimDisk::new(1);
-    let mut shard =
-        open(&disk, ShardOptions { page_cache_bytes_max: 32 << 10, ..ShardOptions::default() });
+    let mut shard = open(
+        &disk,
+        ShardOptions { page_cache_bytes_max: limit_for(32 << 10), ..ShardOptions::default() },
+    );
     let _ = shard.create_log(partition(0), LogConfig::default()).unwrap();
     let reader = shard.log(&partition(0)).unwrap().reader();
     for _ in 0..64 {
