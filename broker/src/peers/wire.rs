@@ -57,6 +57,13 @@ impl Incoming for PeerIncoming {
             PeerIncoming::Quic { stream, .. } => stream.receive(buffer).await,
         }
     }
+
+    fn set_low_watermark(&mut self, bytes: usize) -> io::Result<()> {
+        match self {
+            PeerIncoming::Tcp(stream) => (&**stream).set_low_watermark(bytes),
+            PeerIncoming::Tls(_) | PeerIncoming::Quic { .. } => Ok(()),
+        }
+    }
 }
 
 /// The sending half of a connection to another broker.

@@ -19,6 +19,7 @@ use thiserror::Error;
 use tokio::time::{Instant, Sleep};
 
 use super::ServerLimits;
+use super::low_watermark::{self, EVERY_BYTE};
 use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress};
 use super::transport::Incoming;
 use crate::clock;
@@ -94,6 +95,9 @@ pub(crate) struct FrameReader<'a, R> {
     waits_since_ms: Option<i64>,
     /// The timer of the next progress check. Set while a frame is arriving.
     check_timer: Option<Pin<Box<Sleep>>>,
+    /// How many bytes must arrive before the transport wakes the reader. Never more than the rest
+    /// of the frame, and [`EVERY_BYTE`] between frames.
+    low_watermark: usize,
     has_had_frame: bool,
 }
 
@@ -114,6 +118,7 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
             transfer_progress: TransferProgress::begin(0),
             waits_since_ms: None,
             check_timer: None,
+            low_watermark: EVERY_BYTE,
             has_had_frame: false,
         }
     }
@@ -144,6 +149,7 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
             let size = self.parse_size()?;
             let wanted = size.map_or(SIZE_BYTES, |size| SIZE_BYTES + size);
             if size.is_some() && self.buffer.len() >= wanted {
+                self.set_low_watermark(EVERY_BYTE)?;
                 let permit = self.take_whole(wanted, is_only).await;
                 return Ok(self.split(wanted, permit));
             }
@@ -248,6 +254,11 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
             check_timer.as_mut().reset(now + CHECK_INTERVAL);
         }
         loop {
+            // The checks of a slow peer must see every byte.
+            let room = wanted.min(self.buffer.capacity()) - self.buffer.len();
+            let is_slow = self.transfer_progress.is_long();
+            self.set_low_watermark(if is_slow { EVERY_BYTE } else { low_watermark::choose(room) })?;
+            let check_timer = self.check_timer.as_mut().expect("it was set above");
             tokio::select! {
                 biased;
                 received = self.incoming.receive(&mut self.buffer) => return Ok(received?),
@@ -274,6 +285,14 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
         }
     }
 
+    fn set_low_watermark(&mut self, bytes: usize) -> io::Result<()> {
+        if bytes != self.low_watermark {
+            self.incoming.set_low_watermark(bytes)?;
+            self.low_watermark = bytes;
+        }
+        Ok(())
+    }
+
     fn split(&mut self, wanted: usize, mut permit: MemoryPermit) -> Frame {
         self.has_had_frame = true;
         self.check_timer = None;
@@ -295,6 +314,9 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::{TcpListener, TcpStream};
+
     use super::*;
 
     /// Frames that have arrived already.
@@ -306,6 +328,61 @@ mod tests {
             buffer.extend_from_slice(&self.0.split_to(count));
             Ok(count)
         }
+    }
+
+    /// Sends the first `count` bytes of a frame with 100,000 bytes.
+    async fn start_large_frame(count: usize) -> (TcpStream, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut sender = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        sender.set_nodelay(true).unwrap();
+        sender.write_u32(100_000).await.unwrap();
+        sender.write_all(&vec![1; count]).await.unwrap();
+        (sender, listener.accept().await.unwrap().0)
+    }
+
+    /// Reads until the reader has `count` bytes of the current frame.
+    async fn read_until(reader: &mut FrameReader<'_, &TcpStream>, count: usize) {
+        for _ in 0..5_000 {
+            let next = tokio::time::timeout(Duration::from_millis(1), reader.next()).await;
+            assert!(next.is_err(), "the frame is incomplete");
+            if reader.buffer.len() == SIZE_BYTES + count {
+                return;
+            }
+        }
+        panic!("{} of {count} bytes were read", reader.buffer.len());
+    }
+
+    #[tokio::test]
+    async fn a_small_frame_after_a_large_one_wakes_the_reader() {
+        let (mut sender, stream) = start_large_frame(20_000).await;
+        let (budget, received) = (MemoryBudget::new(64 << 20), Counter::default());
+        let limits = ServerLimits::BETWEEN_BROKERS;
+        let mut reader = FrameReader::new(&stream, &budget, &limits, &received);
+        read_until(&mut reader, 20_000).await;
+        let rest = vec![1; 80_000];
+        let (sent, frame) = tokio::join!(sender.write_all(&rest), reader.next());
+        assert!(sent.is_ok() && frame.unwrap().bytes.len() == 100_000);
+        // A connection that moves to another thread gets a new reader.
+        let mut reader = FrameReader::new(&stream, &budget, &limits, &received);
+        let send = async {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            sender.write_all(b"\0\0\0\x08abcdefgh").await.unwrap();
+        };
+        let next = tokio::time::timeout(Duration::from_secs(10), reader.next());
+        let ((), frame) = tokio::join!(send, next);
+        assert_eq!(frame.expect("the reader was woken").unwrap().bytes, "abcdefgh");
+    }
+
+    #[tokio::test]
+    async fn every_byte_of_a_slow_frame_is_read() {
+        let (mut sender, stream) = start_large_frame(20_000).await;
+        let (budget, received) = (MemoryBudget::new(64 << 20), Counter::default());
+        let limits = ServerLimits::BETWEEN_BROKERS;
+        let mut reader = FrameReader::new(&stream, &budget, &limits, &received);
+        read_until(&mut reader, 20_000).await;
+        assert!(reader.low_watermark == 80_000 || reader.transfer_progress.is_long());
+        sender.write_all(&[1]).await.unwrap();
+        read_until(&mut reader, 20_001).await;
     }
 
     #[tokio::test]

@@ -23,6 +23,7 @@ mod connection;
 mod descriptors;
 mod frame_reader;
 mod listener;
+mod low_watermark;
 mod open_connection;
 mod quic;
 mod response_writer;

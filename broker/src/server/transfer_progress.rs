@@ -40,6 +40,11 @@ impl TransferProgress {
         self.moved_ms += waited_ms;
     }
 
+    /// Whether a check has found the transfer begun but incomplete.
+    pub(super) fn is_long(&self) -> bool {
+        self.done > 0
+    }
+
     /// Whether no byte was transferred since the last check interval.
     pub(super) fn is_silent(&self, now_ms: i64) -> bool {
         now_ms - self.moved_ms >= CHECK_INTERVAL.as_millis().try_into().unwrap_or(i64::MAX)

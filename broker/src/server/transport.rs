@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use varve_protocol::wire::{EncodedFrame, FramePiece, RecordSource};
 use varve_storage::{FileSlice, RealDisk};
 
-use super::response_writer;
+use super::{low_watermark, response_writer};
 use crate::memory::bytes_in_memory;
 use crate::metrics::Counter;
 use crate::spawn;
@@ -57,6 +57,11 @@ pub(crate) trait Incoming: Send {
     /// Waits for bytes and appends as many as the buffer has room for. Returns 0 at the end of the
     /// stream. Cancel-safe: if it is dropped at an await, no bytes are lost.
     fn receive(&mut self, buffer: &mut BytesMut) -> impl Future<Output = io::Result<usize>> + Send;
+
+    /// Allows [`Self::receive`] to wait until this many bytes have arrived. Only plain TCP does so.
+    fn set_low_watermark(&mut self, _bytes: usize) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// The sending half of a connection.
@@ -85,6 +90,10 @@ impl<T: Incoming> Incoming for &mut T {
     async fn receive(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
         T::receive(self, buffer).await
     }
+
+    fn set_low_watermark(&mut self, bytes: usize) -> io::Result<()> {
+        T::set_low_watermark(self, bytes)
+    }
 }
 
 impl Incoming for &TcpStream {
@@ -96,6 +105,10 @@ impl Incoming for &TcpStream {
                 received => return received,
             }
         }
+    }
+
+    fn set_low_watermark(&mut self, bytes: usize) -> io::Result<()> {
+        low_watermark::set(self, bytes)
     }
 }
 
