@@ -21,6 +21,8 @@ use crate::spawn::Tasks;
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// The interval at which a task on the network workers records that they are running.
 const RUNTIME_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a shutdown waits for the metadata publisher before it closes the logs.
+const PUBLISHER_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The serving part of a broker. It runs as one task.
 pub(super) struct Serving {
@@ -28,6 +30,8 @@ pub(super) struct Serving {
     pub(super) broker: Arc<Broker>,
     pub(super) shards: Shards,
     pub(super) tasks: Tasks,
+    /// Closes when the metadata publisher has ended.
+    pub(super) publisher_ended: oneshot::Receiver<()>,
     pub(super) health: Arc<Health>,
     /// `None` in a cluster of one broker.
     pub(super) membership: Option<Membership>,
@@ -88,6 +92,9 @@ impl Serving {
             membership.stop();
         }
         self.broker.metadata.shutdown().await;
+        // The publisher needs the logs for its last changes. After a timeout, these changes fail,
+        // and the next start applies them.
+        let _ = tokio::time::timeout(PUBLISHER_WAIT_MAX, self.publisher_ended).await;
         self.shards.close().await;
         drop(self.data_dir);
         // An error means that the owner is dropped already.

@@ -86,7 +86,12 @@ pub fn start(config: Arc<BrokerConfig>) -> Result<RunningBroker, StartError> {
     let mut tasks = Tasks::new();
     let (host_ready, ready) = oneshot::channel();
     let entered = runtime.enter();
-    tasks.spawn_critical("metadata publisher", publisher.run_from_start(metadata.clone(), ready));
+    let publishing = publisher.run_from_start(metadata.clone(), ready);
+    let (publisher_ending, publisher_ended) = oneshot::channel();
+    tasks.spawn_critical("metadata publisher", async move {
+        publishing.await;
+        drop(publisher_ending);
+    });
     let membership = internal.map(|port| {
         let counted = (&metrics, &memory);
         Membership::start(&config, port, (identity, addresses), &metadata, &transport, counted)
@@ -156,6 +161,7 @@ pub fn start(config: Arc<BrokerConfig>) -> Result<RunningBroker, StartError> {
         broker: Arc::clone(&broker),
         shards,
         tasks,
+        publisher_ended,
         health,
         membership,
         data_dir,
