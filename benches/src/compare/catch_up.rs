@@ -26,10 +26,13 @@ pub(crate) fn measure(
     brokers: &dyn Brokers,
     backlog: &Produce<'_>,
     rate: Option<u64>,
+    pause: Duration,
 ) -> Result<Vec<Figure>, Failure> {
     let (records_max, seconds) = (BACKLOG_RECORDS, BACKLOG_SECONDS);
     let stored = load::produce(&Produce { records_max, seconds, ..backlog.clone() })?;
     evict(brokers.folder())?;
+    // The disk may still be busy with these records.
+    thread::sleep(pause);
     let rate = rate.unwrap_or((stored.records as f64 / stored.seconds / 2.0) as u64);
     let load = (rate * backlog.record_bytes as u64) as f64 / 1e6;
     let at_a_rate = Produce {

@@ -325,7 +325,9 @@ impl Suite<'_> {
         let bootstrap = self.broker.bootstrap().to_owned();
         self.create("catch-up", 6, &[])?;
         let backlog = self.work(&bootstrap, "catch-up");
-        let figures = catch_up::measure(self.broker, &backlog, self.arguments.catch_up_rate)?;
+        let pause = Duration::from_secs(self.arguments.pause_seconds);
+        let figures =
+            catch_up::measure(self.broker, &backlog, self.arguments.catch_up_rate, pause)?;
         self.results.figures.extend(figures);
         Ok(())
     }
