@@ -58,9 +58,9 @@ impl Incoming for PeerIncoming {
         }
     }
 
-    fn set_low_watermark(&mut self, bytes: usize) -> io::Result<()> {
+    fn set_wake_threshold(&mut self, bytes: usize) -> io::Result<()> {
         match self {
-            PeerIncoming::Tcp(stream) => (&**stream).set_low_watermark(bytes),
+            PeerIncoming::Tcp(stream) => (&**stream).set_wake_threshold(bytes),
             PeerIncoming::Tls(_) | PeerIncoming::Quic { .. } => Ok(()),
         }
     }

@@ -19,9 +19,9 @@ use thiserror::Error;
 use tokio::time::{Instant, Sleep};
 
 use super::ServerLimits;
-use super::low_watermark::{self, EVERY_BYTE};
 use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress};
 use super::transport::Incoming;
+use super::wake_threshold::{self, EVERY_BYTE};
 use crate::clock;
 use crate::memory::{MemoryBudget, MemoryPermit, RequestReservation, buffer_capacity};
 use crate::metrics::Counter;
@@ -97,7 +97,7 @@ pub(crate) struct FrameReader<'a, R> {
     check_timer: Option<Pin<Box<Sleep>>>,
     /// How many bytes must arrive before the transport wakes the reader. Never more than the rest
     /// of the frame, and [`EVERY_BYTE`] between frames.
-    low_watermark: usize,
+    wake_threshold: usize,
     has_had_frame: bool,
 }
 
@@ -118,7 +118,7 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
             transfer_progress: TransferProgress::begin(0),
             waits_since_ms: None,
             check_timer: None,
-            low_watermark: EVERY_BYTE,
+            wake_threshold: EVERY_BYTE,
             has_had_frame: false,
         }
     }
@@ -149,7 +149,7 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
             let size = self.parse_size()?;
             let wanted = size.map_or(SIZE_BYTES, |size| SIZE_BYTES + size);
             if size.is_some() && self.buffer.len() >= wanted {
-                self.set_low_watermark(EVERY_BYTE)?;
+                self.set_wake_threshold(EVERY_BYTE)?;
                 let permit = self.take_whole(wanted, is_only).await;
                 return Ok(self.split(wanted, permit));
             }
@@ -256,8 +256,12 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
         loop {
             // The checks of a slow peer must see every byte.
             let room = wanted.min(self.buffer.capacity()) - self.buffer.len();
-            let is_slow = self.transfer_progress.is_long();
-            self.set_low_watermark(if is_slow { EVERY_BYTE } else { low_watermark::choose(room) })?;
+            let is_slow = self.transfer_progress.is_slow();
+            self.set_wake_threshold(if is_slow {
+                EVERY_BYTE
+            } else {
+                wake_threshold::choose(room)
+            })?;
             let check_timer = self.check_timer.as_mut().expect("it was set above");
             tokio::select! {
                 biased;
@@ -285,10 +289,10 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
         }
     }
 
-    fn set_low_watermark(&mut self, bytes: usize) -> io::Result<()> {
-        if bytes != self.low_watermark {
-            self.incoming.set_low_watermark(bytes)?;
-            self.low_watermark = bytes;
+    fn set_wake_threshold(&mut self, bytes: usize) -> io::Result<()> {
+        if bytes != self.wake_threshold {
+            self.incoming.set_wake_threshold(bytes)?;
+            self.wake_threshold = bytes;
         }
         Ok(())
     }
@@ -380,7 +384,7 @@ mod tests {
         let limits = ServerLimits::BETWEEN_BROKERS;
         let mut reader = FrameReader::new(&stream, &budget, &limits, &received);
         read_until(&mut reader, 20_000).await;
-        assert!(reader.low_watermark == 80_000 || reader.transfer_progress.is_long());
+        assert!(reader.wake_threshold == 80_000 || reader.transfer_progress.is_slow());
         sender.write_all(&[1]).await.unwrap();
         read_until(&mut reader, 20_001).await;
     }

@@ -23,7 +23,6 @@ mod connection;
 mod descriptors;
 mod frame_reader;
 mod listener;
-mod low_watermark;
 mod open_connection;
 mod quic;
 mod response_writer;
@@ -32,6 +31,7 @@ mod tls;
 mod transfer_progress;
 mod transport;
 pub(crate) mod transport_kind;
+mod wake_threshold;
 
 #[cfg(test)]
 mod tests;

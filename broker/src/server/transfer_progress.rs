@@ -40,8 +40,8 @@ impl TransferProgress {
         self.moved_ms += waited_ms;
     }
 
-    /// Whether a check has found the transfer begun but incomplete.
-    pub(super) fn is_long(&self) -> bool {
+    /// Whether the transfer was still in progress at a check.
+    pub(super) fn is_slow(&self) -> bool {
         self.done > 0
     }
 

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use varve_protocol::wire::{EncodedFrame, FramePiece, RecordSource};
 use varve_storage::{FileSlice, RealDisk};
 
-use super::{low_watermark, response_writer};
+use super::{response_writer, wake_threshold};
 use crate::memory::bytes_in_memory;
 use crate::metrics::Counter;
 use crate::spawn;
@@ -59,7 +59,7 @@ pub(crate) trait Incoming: Send {
     fn receive(&mut self, buffer: &mut BytesMut) -> impl Future<Output = io::Result<usize>> + Send;
 
     /// Allows [`Self::receive`] to wait until this many bytes have arrived. Only plain TCP does so.
-    fn set_low_watermark(&mut self, _bytes: usize) -> io::Result<()> {
+    fn set_wake_threshold(&mut self, _bytes: usize) -> io::Result<()> {
         Ok(())
     }
 }
@@ -91,8 +91,8 @@ impl<T: Incoming> Incoming for &mut T {
         T::receive(self, buffer).await
     }
 
-    fn set_low_watermark(&mut self, bytes: usize) -> io::Result<()> {
-        T::set_low_watermark(self, bytes)
+    fn set_wake_threshold(&mut self, bytes: usize) -> io::Result<()> {
+        T::set_wake_threshold(self, bytes)
     }
 }
 
@@ -107,8 +107,8 @@ impl Incoming for &TcpStream {
         }
     }
 
-    fn set_low_watermark(&mut self, bytes: usize) -> io::Result<()> {
-        low_watermark::set(self, bytes)
+    fn set_wake_threshold(&mut self, bytes: usize) -> io::Result<()> {
+        wake_threshold::set(self, bytes)
     }
 }
 

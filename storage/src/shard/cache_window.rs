@@ -5,8 +5,8 @@
 //! other programs. So the shard releases data in the order in which it was appended, whatever log
 //! it belongs to. One limit for all logs works for any number of partitions.
 //!
-//! Many logs have no consumer, above all those of followers. Their data gets only a small part of
-//! the limit.
+//! Most followers and some leaders have no consumers. Their data gets only a small part of the
+//! limit.
 //!
 //! Only synced data is released. Readers treat it like all old data: they read it on a thread that
 //! may block, and check it.

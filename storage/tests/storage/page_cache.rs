@@ -275,7 +275,7 @@ fn a_log_without_consumers_does_not_displace_other_data() {
 }
 
 #[test]
-fn consumers_and_followers_that_are_behind_keep_data_in_the_page_cache() {
+fn consumers_and_lagging_followers_keep_data_in_the_page_cache() {
     let [other, read] = cached_batches(|log| consume(log, log.log_end().0 - 1));
     assert!(other == 0 && read >= 12, "{other} and {read} batches");
     let behind = Cell::new(0);

@@ -18,7 +18,7 @@ mod option {
 
     sockopt_impl!(
         /// `SO_RCVLOWAT`.
-        ReceiveLowWatermark,
+        RcvLowat,
         SetOnly,
         libc::SOL_SOCKET,
         libc::SO_RCVLOWAT,
@@ -37,5 +37,5 @@ pub(super) fn choose(expected: usize) -> usize {
 /// # Errors
 /// The error of the socket.
 pub(super) fn set(stream: &TcpStream, bytes: usize) -> std::io::Result<()> {
-    Ok(setsockopt(stream, option::ReceiveLowWatermark, &bytes)?)
+    Ok(setsockopt(stream, option::RcvLowat, &bytes)?)
 }
