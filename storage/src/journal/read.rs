@@ -135,6 +135,15 @@ impl Chain {
     fn last_sequence(&self) -> Option<u64> {
         self.entries.last().map(|entry| entry.sequence)
     }
+
+    /// The valid entries after the gap that ends the chain, of any lap.
+    fn entries_after_end(&self) -> impl Iterator<Item = FoundEntry> {
+        const MAGIC: [u8; 4] = ENTRY_MAGIC.to_be_bytes();
+        memchr::memmem::find_iter(&self.content, &MAGIC)
+            .map(|position| position as u64)
+            .filter(|position| *position > self.end && position.is_multiple_of(ALIGNMENT))
+            .filter_map(|position| read_entry(&self.content, position))
+    }
 }
 
 fn read_chain<D: Disk>(disk: &D, shard: ShardId, number: usize) -> io::Result<Chain> {
@@ -246,20 +255,13 @@ fn find_corruption(chains: &[Chain], newest: usize, checkpoint: u64) -> Option<J
         if is_other_complete {
             continue;
         }
-        let mut position = chain.end + ALIGNMENT;
-        let magic = ENTRY_MAGIC.to_be_bytes();
-        while let Ok(start) = usize::try_from(position)
-            && let Some(word) = chain.content.get(start..start + 4)
-        {
-            if word == magic
-                && let Some(found) = read_entry(&chain.content, position)
-                && found.entry.sequence > expected_after
+        let was_synced = |found: FoundEntry| {
+            found.entry.sequence > expected_after
                 && found.synced_position > chain.end
                 && chain.lap.is_none_or(|lap| lap == found.lap)
-            {
-                return Some(JournalCorruption { path: chain.path.clone(), position: chain.end });
-            }
-            position += ALIGNMENT;
+        };
+        if chain.entries_after_end().any(was_synced) {
+            return Some(JournalCorruption { path: chain.path.clone(), position: chain.end });
         }
     }
     None
