@@ -16,6 +16,7 @@ use varve_protocol::messages::metadata::{MetadataRequestTopic, MetadataResponseP
 use crate::clock::{now, pause, wait_for};
 use crate::cluster::Cluster;
 use crate::connection::Connection;
+use crate::process::DEFAULT_JOURNAL;
 use crate::runtime::block_on;
 use crate::spawn;
 
@@ -58,7 +59,7 @@ pub struct Figures {
 /// # Panics
 /// If a step takes longer than two minutes, or if a record is not acknowledged.
 pub fn run(folder: &Path, partitions: i32, mut progress: impl FnMut(&str)) -> Figures {
-    let mut cluster = Cluster::start(folder, 3, &[]);
+    let mut cluster = Cluster::start(folder, 3, &[DEFAULT_JOURNAL]);
     let created_in = create_topic(&cluster, TOPIC, partitions);
     let mut figures = Figures { created_in, ..Figures::default() };
     progress(&format!("created in {:?}", figures.created_in));
@@ -117,7 +118,7 @@ async fn produce(bootstrap: &str, partitions: i32, is_over: &AtomicBool) -> u64 
 /// # Panics
 /// If the partitions cannot be created.
 pub fn idle_cost(folder: &Path, partitions: i32, time: Duration) -> Vec<f64> {
-    let cluster = Cluster::start(folder, 3, &[]);
+    let cluster = Cluster::start(folder, 3, &[DEFAULT_JOURNAL]);
     create_topic(&cluster, TOPIC, partitions);
     pause(FIRST_CHECKPOINT);
     let cpu = || cluster.brokers().iter().map(|broker| broker.figures().cpu);

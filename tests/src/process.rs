@@ -23,6 +23,12 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 /// How long a broker may take to end after SIGTERM.
 const END_LIMIT: Duration = Duration::from_secs(30);
 
+/// The journal of a broker in a test. A first start fills the journal with zeros. With the default
+/// size, the integration tests wrote 14 GB, and slow disks stalled for seconds.
+const SMALL_JOURNAL: &str = "\"4MiB\"";
+/// The setting for measurements: the journal has the size that users get.
+pub const DEFAULT_JOURNAL: (&str, &str) = ("storage.journal_bytes", "");
+
 /// The addresses of a broker.
 #[derive(Clone, Copy, Debug, Deserialize)]
 struct Ports {
@@ -50,7 +56,8 @@ pub struct BrokerProcess {
 
 impl BrokerProcess {
     /// Starts a broker in `folder` on free ports, with these additional settings. It keeps its
-    /// ports after a restart. A key such as `ulimit -n` limits the process instead.
+    /// ports after a restart. A key such as `ulimit -n` limits the process instead. An empty value
+    /// stands for the broker's default.
     ///
     /// # Panics
     /// If a broker does not start.
@@ -389,6 +396,7 @@ fn spawn_broker(folder: &Path, settings: &[(String, String)], ports: Ports) -> S
         ("data_dir", format!("{:?}", folder.join("data").display().to_string())),
         ("listeners.kafka.bind", format!("\"{}\"", ports.kafka)),
         ("groups.initial_rebalance_delay_ms", "0".to_owned()),
+        ("storage.journal_bytes", SMALL_JOURNAL.to_owned()),
     ];
     own.extend(ports.http.map(|http| ("http.bind", format!("\"{http}\""))));
     // The settings of a test take precedence.
@@ -399,7 +407,7 @@ fn spawn_broker(folder: &Path, settings: &[(String, String)], ports: Ports) -> S
     }
     // Keys with this prefix are limits of the process, not settings of the broker.
     let is_limit = |key: &str| key.starts_with("ulimit ");
-    for (key, value) in settings.iter().filter(|(key, _)| !is_limit(key)) {
+    for (key, value) in settings.iter().filter(|(key, value)| !is_limit(key) && !value.is_empty()) {
         text.push_str(&format!("{key} = {value}\n"));
     }
     let limits = settings.iter().filter(|(key, _)| is_limit(key));

@@ -20,7 +20,7 @@ use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::TimestampMs;
 use varve_tests::clock::{now, pause, wall_ms};
 use varve_tests::connection::{Connection, PRODUCE_VERSION, only_partition, produce_request};
-use varve_tests::process::BrokerProcess;
+use varve_tests::process::{BrokerProcess, DEFAULT_JOURNAL};
 use varve_tests::spawn;
 
 const TOPIC: &str = "restart";
@@ -54,7 +54,7 @@ fn main() -> ExitCode {
     }
     let temporary = tempfile::Builder::new().prefix("varve-restart-").tempdir().expect("a folder");
     let folder = folder.unwrap_or_else(|| temporary.path().to_owned());
-    let mut broker = BrokerProcess::start(&folder, &[]);
+    let mut broker = BrokerProcess::start(&folder, &[DEFAULT_JOURNAL]);
     let begun = now();
     broker.connect().create_topic(TOPIC, partitions, &[]).expect("the topic is created");
     println!("{partitions} partitions created in {:.1?}", now() - begun);

@@ -18,7 +18,7 @@ use varve_client::{Client, NewTopic, OffsetReset, ProducerRecord, Topic};
 use varve_tests::certificates::Certificates;
 use varve_tests::clock::now;
 use varve_tests::lossy_link;
-use varve_tests::process::{BrokerProcess, Figures, binary};
+use varve_tests::process::{BrokerProcess, DEFAULT_JOURNAL, Figures, binary};
 
 const PARTITIONS: i32 = 8;
 const RECORD_BYTES: usize = 1_024;
@@ -111,8 +111,11 @@ fn row(scheme: &str, limit: Duration, folder: &Path) -> String {
     let certificates = Certificates::make(&folder.join("certs"));
     let mut settings = certificates.settings();
     settings.push(("listeners.kafka.tls.plaintext".to_owned(), "true".to_owned()));
-    let settings: Vec<(&str, &str)> =
-        settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
+    let settings: Vec<(&str, &str)> = settings
+        .iter()
+        .map(|(key, value)| (key.as_str(), value.as_str()))
+        .chain([DEFAULT_JOURNAL])
+        .collect();
     let broker = BrokerProcess::start(folder, &settings);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

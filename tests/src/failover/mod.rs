@@ -16,6 +16,7 @@ use crate::clients::{ClientKind, Observations, Place, parse_text_id};
 use crate::clock::{now, pause, wait_for};
 use crate::cluster::{Cluster, PATIENCE};
 use crate::history::{FinalLog, Violation, check};
+use crate::process::DEFAULT_JOURNAL;
 use crate::replicas::{Compared, compare, read_logs};
 use crate::workload::read_partition_as;
 pub use leader_fault::LeaderFault;
@@ -111,6 +112,7 @@ pub fn start_cluster(
         // Only the client crate uses TLS or QUIC. The other clients use plain TCP.
         all.push(("listeners.kafka.tls.plaintext", "true"));
     }
+    all.push(DEFAULT_JOURNAL);
     all.extend_from_slice(settings);
     (Cluster::start(folder, BROKERS, &all), certificates.map(|certificates| certificates.ca()))
 }

@@ -24,6 +24,7 @@ use super::producer::FixedRateProducer;
 use crate::cluster::Cluster;
 use crate::connection::{FETCH_VERSION, fetch_request};
 use crate::many_partitions::{create_topic, leaders};
+use crate::process::DEFAULT_JOURNAL;
 
 /// The topic that the consumers read. It stays empty.
 const IDLE_TOPIC: &str = "idle";
@@ -47,7 +48,7 @@ const READ_BUFFER_BYTES: usize = 256;
 /// # Panics
 /// If a broker fails, or a step takes too long.
 pub fn idle_connections(folder: &Path, count: u32, idle_time: Duration) -> Cost {
-    let cluster = Cluster::start(folder, BROKERS, &[]);
+    let cluster = Cluster::start(folder, BROKERS, &[DEFAULT_JOURNAL]);
     create_topic(&cluster, IDLE_TOPIC, IDLE_PARTITIONS);
     create_topic(&cluster, PRODUCED_TOPIC, 1);
     let producer = FixedRateProducer::new(&cluster, PRODUCED_TOPIC, 1, PRODUCE_INTERVAL);

@@ -13,6 +13,7 @@ use super::producer::FixedRateProducer;
 use crate::clock::{now, wait_for};
 use crate::cluster::Cluster;
 use crate::many_partitions::{create_topic, wait_for_replicas};
+use crate::process::DEFAULT_JOURNAL;
 
 const TOPIC: &str = "consumed";
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -34,7 +35,7 @@ const COORDINATOR_LIMIT: Duration = Duration::from_secs(60);
 /// # Panics
 /// If a broker or a consumer fails, or a step takes too long.
 pub fn consumer_groups(folder: &Path, count: u32, idle_time: Duration) -> Cost {
-    let cluster = Cluster::start(folder, BROKERS, &[]);
+    let cluster = Cluster::start(folder, BROKERS, &[DEFAULT_JOURNAL]);
     create_topic(&cluster, TOPIC, GROUPS_PARTITIONS);
     create_offsets_topic(&cluster);
     let producer = FixedRateProducer::new(&cluster, TOPIC, BATCH_RECORDS, PRODUCE_INTERVAL);
@@ -63,7 +64,8 @@ pub fn consumer_groups(folder: &Path, count: u32, idle_time: Duration) -> Cost {
 /// If a broker or a consumer fails, or a step takes too long.
 pub fn group_members(folder: &Path, count: u32, idle_time: Duration) -> Cost {
     let partitions = i32::try_from(count).expect("the count is far below 2^31");
-    let cluster = Cluster::start(folder, BROKERS, &MEMBERS_SETTINGS);
+    let cluster =
+        Cluster::start(folder, BROKERS, &[&MEMBERS_SETTINGS[..], &[DEFAULT_JOURNAL]].concat());
     create_topic(&cluster, TOPIC, partitions);
     create_offsets_topic(&cluster);
     let measurement = Measurement { cluster: &cluster, idle_time, producer: None };

@@ -47,11 +47,7 @@ fn a_full_ext4_can_be_recovered_in_three_ways() {
 }
 
 fn recover_in_all_ways(test: &str, place: &Path) {
-    let settings = [
-        ("shards", "1"),
-        ("storage.journal_bytes", "\"4MiB\""),
-        ("storage.free_bytes_min", "\"12MiB\""),
-    ];
+    let settings = [("shards", "1"), ("storage.free_bytes_min", "\"12MiB\"")];
     let mut broker = BrokerProcess::start(&place.join("broker"), &settings);
     broker.connect().create_topic("live", 1, &[]).unwrap();
     for remedy in [Remedy::DeleteTopic, Remedy::DeleteRecords, Remedy::LowerRetention] {

@@ -28,7 +28,6 @@ pub(super) type Settings = &'static [(&'static str, &'static str)];
 pub(super) const COMMON: Settings = &[
     ("shards", "1"),
     ("workers", "2"),
-    ("storage.journal_bytes", "\"4MiB\""),
     ("groups.offsets_partitions", "2"),
     ("transactions.state_partitions", "2"),
 ];
