@@ -11,7 +11,7 @@ use varve_client::{
 };
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::TimestampMs;
-use varve_tests::clock::{now, wait_for};
+use varve_tests::clock::{now, wait_for, wall_ms};
 use varve_tests::cluster::{Cluster, PATIENCE};
 use varve_tests::http;
 use varve_tests::peers::{kafka_tools, run, run_ok};
@@ -281,7 +281,7 @@ fn acknowledgements_use_the_current_racks() {
     world.cluster.broker(2).restart();
     world.wait("two in one rack", |one| one.isr.len() == 2 && one.leader == Some(1));
     let mut builder = BatchBuilder::new(Compression::None);
-    let (timestamp, value) = (TimestampMs(1_000), Some(&b"once"[..]));
+    let (timestamp, value) = (TimestampMs(wall_ms()), Some(&b"once"[..]));
     builder.push(NewRecord { timestamp, value, ..NewRecord::default() }).unwrap();
     let refused =
         world.cluster.broker(1).connect().produce(TOPIC, 0, builder.build().unwrap()).unwrap();

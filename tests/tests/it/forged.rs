@@ -30,7 +30,7 @@ use varve_protocol::messages::{
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::{TimestampMs, TopicId};
 use varve_protocol::wire::{ApiKey, Request, RequestHeader, encode_request};
-use varve_tests::clock::wait_for;
+use varve_tests::clock::{wait_for, wall_ms};
 use varve_tests::cluster::{Cluster, PATIENCE};
 use varve_tests::connection::{Connection, PRODUCE_VERSION, PartitionState, produce_request};
 
@@ -62,7 +62,7 @@ const UNKNOWN: [(&str, i16, i16); 14] = [
 
 fn batch() -> Bytes {
     let mut builder = BatchBuilder::new(Compression::None);
-    let (timestamp, value) = (TimestampMs(1_000), Some(&b"not acknowledged"[..]));
+    let (timestamp, value) = (TimestampMs(wall_ms()), Some(&b"not acknowledged"[..]));
     builder.push(NewRecord { timestamp, value, ..NewRecord::default() }).unwrap();
     builder.build().unwrap()
 }

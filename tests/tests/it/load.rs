@@ -15,7 +15,7 @@ use varve_protocol::ErrorCode;
 use varve_protocol::messages::ApiVersionsRequest;
 use varve_protocol::records::{BatchBuilder, Batches, Compression, NewRecord};
 use varve_protocol::vocabulary::TimestampMs;
-use varve_tests::clock::{now, pause, wait_for};
+use varve_tests::clock::{now, pause, wait_for, wall_ms};
 use varve_tests::connection::Connection;
 use varve_tests::peers::skip;
 use varve_tests::process::BrokerProcess;
@@ -28,7 +28,7 @@ pub(crate) fn batch(random: &mut StdRng, records: usize, value_bytes: usize) -> 
         let value: Vec<u8> = (0..value_bytes).map(|_| random.random()).collect();
         builder
             .push(NewRecord {
-                timestamp: TimestampMs(1_700_000_000_000),
+                timestamp: TimestampMs(wall_ms()),
                 key: Some(b"key"),
                 value: Some(&value),
                 headers: &[],

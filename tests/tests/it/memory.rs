@@ -13,7 +13,7 @@ use varve_protocol::messages::{FetchRequest, MetadataRequest, ProduceRequest};
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::TimestampMs;
 use varve_protocol::wire::{Request, RequestHeader, encode_request};
-use varve_tests::clock::{now, wait_for};
+use varve_tests::clock::{now, wait_for, wall_ms};
 use varve_tests::connection::{
     Connection, FETCH_VERSION, PRODUCE_VERSION, fetch_request, only_partition, produce_request,
 };
@@ -70,7 +70,7 @@ fn check(broker: &mut BrokerProcess, attack: impl FnOnce(&BrokerProcess) -> Vec<
 fn batch(bytes: usize) -> bytes::Bytes {
     let mut builder = BatchBuilder::new(Compression::None);
     let value = vec![b'x'; bytes];
-    let timestamp = TimestampMs(1_000);
+    let timestamp = TimestampMs(wall_ms());
     builder.push(NewRecord { timestamp, value: Some(&value), ..NewRecord::default() }).unwrap();
     builder.build().unwrap()
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use varve_client::{Client, NewTopic, OffsetReset, ProducerRecord};
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::TimestampMs;
-use varve_tests::clock::{now, wait_for};
+use varve_tests::clock::{now, wait_for, wall_ms};
 use varve_tests::cluster::{Cluster, PATIENCE};
 use varve_tests::http;
 
@@ -155,7 +155,7 @@ fn sum(text: &str, name: &str, labels: &[&str]) -> f64 {
 /// A batch with a wrong CRC.
 fn corrupt_batch() -> bytes::Bytes {
     let mut builder = BatchBuilder::new(Compression::None);
-    let (timestamp, value) = (TimestampMs(1_000), Some(&b"corrupt"[..]));
+    let (timestamp, value) = (TimestampMs(wall_ms()), Some(&b"corrupt"[..]));
     builder.push(NewRecord { timestamp, value, ..NewRecord::default() }).unwrap();
     let mut bytes = builder.build().unwrap().to_vec();
     *bytes.last_mut().unwrap() ^= 1;

@@ -10,7 +10,7 @@ use varve_protocol::messages::{
 };
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::TimestampMs;
-use varve_tests::clock::wait_for;
+use varve_tests::clock::{wait_for, wall_ms};
 use varve_tests::cluster::{Cluster, PATIENCE};
 use varve_tests::connection::Connection;
 
@@ -21,7 +21,7 @@ const OTHER_CLUSTER: &str = "AAAAAAAAAAAAAAAAAAAAAg";
 /// Appends a record and waits until all in-sync replicas have it.
 fn produce(cluster: &Cluster, excluded: Option<i32>, text: &str) {
     let mut builder = BatchBuilder::new(Compression::None);
-    let (timestamp, value) = (TimestampMs(1_000), Some(text.as_bytes()));
+    let (timestamp, value) = (TimestampMs(wall_ms()), Some(text.as_bytes()));
     builder.push(NewRecord { timestamp, value, ..NewRecord::default() }).unwrap();
     let batch = builder.build().unwrap();
     wait_for("an acknowledgement", PATIENCE, || {

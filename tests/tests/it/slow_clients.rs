@@ -14,7 +14,7 @@ use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::TimestampMs;
 use varve_protocol::wire::{ApiKey, RequestHeader, encode_request};
 use varve_tests::certificates::Certificates;
-use varve_tests::clock::{now, pause};
+use varve_tests::clock::{now, pause, wall_ms};
 use varve_tests::connection::{FETCH_VERSION, fetch_request};
 use varve_tests::process::BrokerProcess;
 
@@ -38,7 +38,7 @@ fn start(folder: &Path, certificates: &Certificates) -> BrokerProcess {
     let mut connection = broker.connect();
     connection.create_topic(TOPIC, 1, &[]).unwrap();
     let mut builder = BatchBuilder::new(Compression::None);
-    let (timestamp, value) = (TimestampMs(1_000), vec![b'x'; BATCH_BYTES]);
+    let (timestamp, value) = (TimestampMs(wall_ms()), vec![b'x'; BATCH_BYTES]);
     builder.push(NewRecord { timestamp, value: Some(&value), ..NewRecord::default() }).unwrap();
     let batch = builder.build().unwrap();
     for _ in 0..BATCHES {

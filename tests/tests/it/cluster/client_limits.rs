@@ -4,6 +4,7 @@
 
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::TimestampMs;
+use varve_tests::clock::wall_ms;
 use varve_tests::cluster::Cluster;
 
 use super::create;
@@ -32,7 +33,7 @@ fn followers_fetch_more_than_a_client_may_send() {
     cluster.broker(follower).kill();
     let mut builder = BatchBuilder::new(Compression::None);
     let value = vec![b'x'; VALUE_BYTES];
-    let timestamp = TimestampMs(1_000);
+    let timestamp = TimestampMs(wall_ms());
     builder.push(NewRecord { timestamp, value: Some(&value), ..NewRecord::default() }).unwrap();
     let batch = builder.build().unwrap();
     let mut connection = cluster.broker(leader).connect();

@@ -34,17 +34,15 @@ fn without_a_quorum_records_flow_and_metadata_changes_fail() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = start(folder.path(), REPLICATED, 3, &[("min.insync.replicas", "2")]);
     produce(&cluster, REPLICATED, None, 0);
-    let before = cluster.connect_except(None).partition_state(REPLICATED, 0).unwrap();
     // There are as many topics with one replica as brokers, so the surviving broker has one of
     // them.
-    let survivor = before.leader;
+    let survivor = cluster.leader(REPLICATED, 0);
     let names = ["one", "two", "three"];
     names.iter().for_each(|name| create(&cluster, name, 1, &[]));
     let name = *names.iter().find(|name| cluster.leader(name, 0) == survivor).unwrap();
     produce(&cluster, name, None, 0);
-    for id in (1..=3).filter(|id| *id != survivor) {
-        cluster.broker(id).kill();
-    }
+    let victims: Vec<i32> = (1..=3).filter(|id| *id != survivor).collect();
+    victims.iter().for_each(|id| cluster.broker(*id).kill());
 
     for number in 1..20 {
         let answer = produce_to(&cluster, survivor, (name, -1), number);
@@ -56,19 +54,19 @@ fn without_a_quorum_records_flow_and_metadata_changes_fail() {
     let code = try_create(&cluster, survivor, "requested");
     let took = now() - began;
     assert!(code.is_retriable() && took < REFUSAL_LIMIT, "{code:?} after {took:?}");
-    // The dead brokers are still in the ISR, because the surviving broker cannot shrink it alone.
+    // The second victim is still in the ISR, because the surviving broker cannot shrink it alone.
+    // The first one may have been removed while there was a quorum.
     let answer = produce_to(&cluster, survivor, (REPLICATED, -1), 1);
     assert_ne!(answer.error_code, 0, "acknowledged by one replica of three");
     let mut connection = connect_to(&cluster, survivor);
-    assert_eq!(connection.partition_state(REPLICATED, 0).unwrap().isr, before.isr);
+    let isr = connection.partition_state(REPLICATED, 0).unwrap().isr;
+    assert!(isr.contains(&survivor) && isr.contains(&victims[1]), "{isr:?}");
     assert!(
         connection.partition_state("requested", 0).is_err(),
         "a topic was created by one of three"
     );
 
-    for id in (1..=3).filter(|id| *id != survivor) {
-        cluster.broker(id).restart();
-    }
+    victims.iter().for_each(|id| cluster.broker(*id).restart());
     cluster.wait_for_isr(REPLICATED, 0, 3);
     // The topic may exist by now, because the error only said that the result is unknown.
     create(&cluster, "requested-later", 3, &[]);

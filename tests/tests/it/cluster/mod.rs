@@ -19,7 +19,7 @@ use varve_protocol::messages::ProduceRequest;
 use varve_protocol::messages::produce::PartitionProduceResponse;
 use varve_protocol::records::{BatchBuilder, Batches, Compression, DecompressLimits, NewRecord};
 use varve_protocol::vocabulary::TimestampMs;
-use varve_tests::clock::wait_for;
+use varve_tests::clock::{wait_for, wall_ms};
 use varve_tests::cluster::{Cluster, PATIENCE};
 use varve_tests::connection::{
     Connection, FETCH_VERSION, PRODUCE_VERSION, only_partition, produce_request,
@@ -32,7 +32,7 @@ const ACK_LIMIT_MS: i32 = 1_000;
 fn batch(number: usize) -> Bytes {
     let mut builder = BatchBuilder::new(Compression::None);
     let value = format!("record {number}");
-    let timestamp = TimestampMs(1_000);
+    let timestamp = TimestampMs(wall_ms());
     let record = NewRecord { timestamp, value: Some(value.as_bytes()), ..NewRecord::default() };
     builder.push(record).unwrap();
     builder.build().unwrap()

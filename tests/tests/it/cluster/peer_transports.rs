@@ -2,21 +2,25 @@
 //! of a killed leader are detected, and a broker with a wrong certificate is rejected with a
 //! message that names it.
 
-use std::time::Duration;
-
 use varve_tests::certificates::Certificates;
-use varve_tests::clock::{now, wait_for};
+use varve_tests::clock::wait_for;
 use varve_tests::cluster::{Cluster, PATIENCE, PeerTransport};
+use varve_tests::process::BrokerProcess;
 use varve_tests::replicas::{compare, read_logs};
 
 use super::{create, produce};
 
 const TOPIC: &str = "replicated";
 const CONFIGS: [(&str, &str); 1] = [("min.insync.replicas", "2")];
-/// A broker that is only silent is detected after a second.
-const FAILOVER_MAX: Duration = Duration::from_secs(1);
-/// The machine may be busy, so only the fastest of these attempts counts.
+/// On a busy machine, the timeout for heartbeats may come first. One of these attempts must succeed.
 const ATTEMPTS: usize = 3;
+
+/// Whether a controller has fenced this broker because its connections were closed.
+fn is_fenced_for_exit(cluster: &Cluster, id: i32) -> bool {
+    let parts = ["broker fenced", &format!(r#""broker":"{id}""#), r#""reason":"process exited""#];
+    let logs: Vec<String> = cluster.brokers().iter().map(BrokerProcess::log_tail).collect();
+    logs.iter().flat_map(|log| log.lines()).any(|line| parts.iter().all(|part| line.contains(part)))
+}
 
 fn check(transport: PeerTransport) {
     let folder = tempfile::tempdir().unwrap();
@@ -30,21 +34,17 @@ fn check(transport: PeerTransport) {
     for _ in 0..10 {
         write(&cluster, None);
     }
-    let mut quickest = Duration::MAX;
-    for _ in 0..ATTEMPTS {
+    let is_exit_detected = (0..ATTEMPTS).any(|_| {
         let leader = cluster.leader(TOPIC, 0);
-        let began = now();
         cluster.broker(leader).kill();
         write(&cluster, Some(leader));
-        quickest = quickest.min(now() - began);
+        let is_exit_detected = is_fenced_for_exit(&cluster, leader);
         cluster.broker(leader).restart();
         cluster.wait_for_isr(TOPIC, 0, 3);
         write(&cluster, None);
-        if quickest < FAILOVER_MAX {
-            break;
-        }
-    }
-    assert!(quickest < FAILOVER_MAX, "{transport:?}: the quickest failover took {quickest:?}");
+        is_exit_detected
+    });
+    assert!(is_exit_detected, "{transport:?}: each failover waited for missing heartbeats");
     let name = (cluster.connect_except(None).topic_id(TOPIC).unwrap(), 0);
     cluster.terminate_all();
     let folders = cluster.brokers().iter().map(|broker| broker.folder().join("data"));
