@@ -159,9 +159,9 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     /// An error of the operating system.
     fn uncache(&self, from: u64, to: u64) -> io::Result<()>;
 
-    /// Starts to read `from..to` into the page cache, so that a later [`DiskFile::read_at`] waits
-    /// less. Only a hint: it reports no errors, and the range may end after the file.
-    fn read_ahead(&self, from: u64, to: u64);
+    /// Announces that the file is read in order, so that the system reads further ahead. Only a
+    /// hint: it reports no errors.
+    fn advise_sequential(&self);
 
     /// Makes the file at least `len` bytes long, and allocates disk space for all of it. Bytes that
     /// were never written read as zeros.

@@ -456,9 +456,9 @@ impl DiskFile for SimFile {
         })
     }
 
-    /// Only counts the bytes, because reads do not wait.
-    fn read_ahead(&self, from: u64, to: u64) {
-        self.disk.state.lock().counts.bytes_read_ahead += to.saturating_sub(from);
+    /// Only counts the call, because reads do not wait.
+    fn advise_sequential(&self) {
+        self.disk.state.lock().counts.sequential_hints += 1;
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {

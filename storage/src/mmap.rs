@@ -29,7 +29,7 @@
 //!   would save is not on the append path anyway.
 
 use std::fs::File;
-use std::io::{self, IoSlice, IoSliceMut};
+use std::io::{self, IoSlice};
 use std::num::NonZeroU64;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ use bytes::Bytes;
 use memmap2::{MmapOptions, MmapRaw};
 use parking_lot::Mutex;
 use rustix::fs::{Advice, FallocateFlags, FsWord, SeekFrom};
-use rustix::io::{Errno, ReadWriteFlags};
+use rustix::io::Errno;
 
 use crate::file::{DirEntry, Disk, DiskFile, FailureLatch, OpenMode, sync_error};
 use crate::space::{DiskSpace, SpaceGuard};
@@ -226,13 +226,6 @@ impl RealFile {
         }
     }
 
-    /// Whether this byte is in the page cache. False if the file system cannot tell.
-    fn is_cached(&self, position: u64) -> bool {
-        let byte = &mut [0];
-        let buffers = &mut [IoSliceMut::new(byte)];
-        rustix::io::preadv2(&self.file, buffers, position, ReadWriteFlags::NOWAIT) == Ok(1)
-    }
-
     fn has_nonzero(&self, from: u64, to: u64) -> io::Result<bool> {
         let mut buffer = vec![0; 64 << 10];
         let mut position = from;
@@ -358,23 +351,10 @@ impl DiskFile for RealFile {
         Ok(())
     }
 
-    fn read_ahead(&self, from: u64, to: u64) {
-        // The kernel ignores what is beyond the size of one request to the disk, which is more than
-        // this on most disks.
-        const STEP: u64 = 512 << 10;
-        // The kernel would look up every page of the range. If the last one is there, an earlier
-        // read has usually loaded the others too.
-        if from >= to || self.is_cached(to - 1) {
-            return;
-        }
-        let mut position = from;
-        while position < to {
-            let count = NonZeroU64::new((to - position).min(STEP));
-            if rustix::fs::fadvise(&self.file, position, count, Advice::WillNeed).is_err() {
-                return;
-            }
-            position += STEP;
-        }
+    fn advise_sequential(&self) {
+        // The kernel then doubles its read-ahead, which uses large folios. `WillNeed` loads single
+        // pages: a consumer that catches up needed twice the processor time with it.
+        let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::Sequential);
     }
 
     fn has_data_from(&self, from: u64) -> io::Result<bool> {

@@ -6,7 +6,6 @@
 //! cache.
 
 mod aborted;
-mod ahead;
 mod behind;
 mod checked;
 mod headers;
@@ -24,17 +23,18 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartit
 
 use crate::corruption::Corruption;
 use crate::epochs::EpochStart;
-use crate::file::Disk;
+use crate::file::{Disk, DiskFile};
 use crate::scan::{ScanError, ScannedBatch};
 use crate::segment::Segment;
 use crate::slice::FileSlice;
-use ahead::read_ahead;
 use behind::{release_behind, release_segment};
 use checked::{CheckedRange, RangeLimits, check_range, find_corruption};
 pub(crate) use shared::{CorruptFrom, LogShared};
 
 /// Maximum number of segments in one read. Each keeps a file open until the records are sent.
 const SLICES_MAX: usize = 64;
+/// A read of at least this much old data usually comes from a consumer that catches up.
+const SEQUENTIAL_READ_BYTES_MIN: u64 = 256 << 10;
 
 /// Reads one log. Cheap to clone; may be used from any thread.
 #[derive(Debug)]
@@ -331,8 +331,8 @@ impl<D: Disk> LogReader<D> {
         let begin = first.batch.position;
         let limit = begin.saturating_add(room as u64);
         let is_hot = segment.is_hot(begin, self.shared.hot_bytes);
-        if !is_hot {
-            read_ahead(&*file, begin, limit, end_position);
+        if !is_hot && limit.min(end_position) >= begin + SEQUENTIAL_READ_BYTES_MIN {
+            file.advise_sequential();
         }
         let wanted = RangeLimits { limit, at_least_one, upper, segment_end };
         let is_trusted = ask.trusts_fresh && segment.is_fresh(begin, self.shared.hot_bytes);

@@ -18,8 +18,8 @@ pub struct SimCounts {
     pub bytes_written: u64,
     /// Bytes whose write-back was started before they were synced.
     pub bytes_written_back: u64,
-    /// Bytes whose read was started before they were needed.
-    pub bytes_read_ahead: u64,
+    /// Hints that a file is read in order.
+    pub sequential_hints: u64,
 }
 
 #[derive(Debug, Clone, Default)]

@@ -1,9 +1,9 @@
 //! Removes old data from the page cache after a consumer that catches up has received it.
 //!
 //! Such a consumer would otherwise fill the memory with data that is rarely read again. New pages
-//! cost more than reused ones, and they displace other data. As in [`super::ahead`], no state is
-//! necessary: each read releases a range of the same size a few megabytes before it. The end of a
-//! segment is released when the consumer has finished the next one.
+//! cost more than reused ones, and they displace other data. No state is necessary: each read
+//! releases a range of the same size a few megabytes before it. The end of a segment is released
+//! when the consumer has finished the next one.
 
 use std::ops::Range;
 use std::sync::Arc;

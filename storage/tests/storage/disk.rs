@@ -169,9 +169,7 @@ fn hints<D: Disk>(disk: D) {
     file.sync().unwrap();
     file.write_at(5_000, &[b"not synced"]).unwrap();
     file.uncache(0, 2 << 20).unwrap();
-    for (from, to) in [(0, 0), (5, 4), (100, 2 << 20), (1 << 20, 8 << 20)] {
-        file.read_ahead(from, to);
-    }
+    file.advise_sequential();
     assert_eq!(read(&file, 4_999, 12), b"\x07not synced\x07");
     assert!(read(&file, 6_000, (2 << 20) - 6_000).iter().all(|byte| *byte == 7));
     assert_eq!(file.len().unwrap(), 2 << 20);

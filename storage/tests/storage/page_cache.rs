@@ -40,44 +40,14 @@ fn a_consumer_that_catches_up_reads_ahead() {
         append(&mut shard, 0, 1_000_000);
     }
     let reader = shard.log(&partition(0)).unwrap().reader();
-    let read = |from: i64, max_bytes: usize| {
-        let before = disk.counts().bytes_read_ahead;
+    let is_sequential = |from: i64, max_bytes: usize| {
+        let before = disk.counts().sequential_hints;
         let _ = reader.read(Offset(from), max_bytes, reader.log_end(), true).unwrap();
-        disk.counts().bytes_read_ahead - before
+        disk.counts().sequential_hints > before
     };
-    assert_eq!(read(0, 1 << 20), 2 << 20, "this range, and one of the same size later");
-    assert_eq!(read(0, 100 << 20), 8 << 20, "the range is limited");
-    assert_eq!(read(0, 10_000), 0, "a short read");
-    assert!(read(9, 1 << 20) <= 1 << 20, "nothing after the end of the segment");
-    assert_eq!(read(11, 1 << 20), 0, "recent data is in the page cache");
-}
-
-/// The bytes that this thread has read from disks. 0 if the kernel does not count them.
-fn bytes_read_from_disks() -> u64 {
-    let counts = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
-    let count = counts.lines().find_map(|line| line.strip_prefix("read_bytes: "));
-    count.map_or(0, |count| count.parse().unwrap())
-}
-
-#[test]
-fn the_real_disk_reads_ahead_what_is_not_in_the_page_cache() {
-    const LEN: u64 = 4 << 20;
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let file = RealDisk::open(dir.path()).unwrap().open("a", OpenMode::CreateNew).unwrap();
-    let mut content = vec![7; 4 << 20];
-    file.write_at(0, &[&content]).unwrap();
-    file.sync().unwrap();
-    let loaded_by = |read: &mut dyn FnMut()| {
-        file.uncache(0, LEN).unwrap();
-        let before = bytes_read_from_disks();
-        read();
-        bytes_read_from_disks() - before
-    };
-    if loaded_by(&mut || file.read_at(0, &mut content).unwrap()) < LEN {
-        return eprintln!("skipped: this file system does not count reads from the disk");
-    }
-    // The kernel reads at least 128 KiB of each step.
-    assert!(loaded_by(&mut || file.read_ahead(0, LEN)) >= LEN / 4);
+    assert!(is_sequential(0, 1 << 20));
+    assert!(!is_sequential(0, 10_000), "a short read");
+    assert!(!is_sequential(11, 1 << 20), "recent data is in the page cache");
 }
 
 /// Reads a log of 12 MB in order after a restart. Returns whether its start is in the page cache
