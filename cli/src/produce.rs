@@ -125,7 +125,10 @@ pub(crate) async fn run(
         };
         if let Some(rate) = arguments.rate {
             let due = Duration::from_secs_f64(float(sent) / float(rate));
-            tokio::time::sleep(due.saturating_sub(began.elapsed())).await;
+            // Even a sleep of zero waits for the timer's next millisecond.
+            if let Some(early) = due.checked_sub(began.elapsed()) {
+                tokio::time::sleep(early).await;
+            }
         }
         sent += 1;
         match producer.enqueue(record).await {
