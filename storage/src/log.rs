@@ -13,6 +13,7 @@ mod parts;
 mod prepared;
 mod producers;
 mod record;
+mod repair;
 mod replicate;
 mod segments;
 mod start;

@@ -9,7 +9,8 @@
 //! 3. A slice is formed only over published bytes: the caller of [`DiskFile::map`] guarantees
 //!    that they are never written again while the slice lives. Segments guarantee this because they
 //!    are append-only below their published end, and because a truncation begins a new segment
-//!    file instead of writing over the old one.
+//!    file instead of writing over the old one. The only exception is the repair of bytes that the
+//!    disk has changed: it writes the published bytes again (`log/repair.rs`).
 //! 4. No file is ever shortened. [`DiskFile::erase`] keeps the length and is used only where no
 //!    slice can be: past the published end of a segment, while a log opens or after a failed append.
 //! 5. The data directory is locked against a second process (`data_dir.rs`).

@@ -363,7 +363,7 @@ impl Metrics {
             ),
             (
                 "varve_logs_repaired_total",
-                "Corrupt logs truncated to copy them from their leaders again.",
+                "Corrupt places in logs that were copied from their leaders again.",
                 storage.logs_repaired.value(),
             ),
             (

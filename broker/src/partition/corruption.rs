@@ -3,40 +3,43 @@
 use std::collections::BTreeSet;
 
 use varve_protocol::vocabulary::Offset;
-use varve_storage::Corruption;
 
-/// The maximum number of offsets that are remembered as reported.
-const REPORTED_MAX: usize = 64;
+/// The maximum number of corrupt places that are remembered. A later read finds the others again.
+const OFFSETS_MAX: usize = 1_024;
 
 /// Corruption that was found in an open log and is not repaired yet.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct CorruptionRecord {
-    /// The corruption with the lowest offset.
-    pub(crate) corruption: Corruption,
     /// The replica does not ask to leave the ISR before this time, in milliseconds of the monotonic
     /// clock. `None` before its first request.
     pub(crate) asks_from_ms: Option<i64>,
-    /// The offsets that were already reported.
-    reported: BTreeSet<Offset>,
+    /// The corrupt offset that this follower fetches instead of its log end. `None` until it has
+    /// left the ISR.
+    pub(crate) fetch_offset: Option<Offset>,
+    /// The first offset of each corrupt place.
+    offsets: BTreeSet<Offset>,
 }
 
 impl CorruptionRecord {
-    pub(crate) fn new(corruption: &Corruption) -> Self {
-        Self { corruption: corruption.clone(), asks_from_ms: None, reported: BTreeSet::new() }
-    }
-
     pub(crate) fn is_reported(&self, offset: Offset) -> bool {
-        self.reported.contains(&offset)
+        self.offsets.contains(&offset)
     }
 
-    /// Adds more corruption. Returns whether its offset was not reported before.
-    pub(crate) fn add(&mut self, corruption: &Corruption) -> bool {
-        if corruption.offset < self.corruption.offset {
-            self.corruption = corruption.clone();
+    /// Adds a corrupt place. Returns whether it was not reported before.
+    pub(crate) fn add(&mut self, offset: Offset) -> bool {
+        if self.offsets.len() >= OFFSETS_MAX {
+            self.offsets.pop_last();
         }
-        if self.reported.len() >= REPORTED_MAX {
-            self.reported.pop_first();
-        }
-        self.reported.insert(corruption.offset)
+        self.offsets.insert(offset)
+    }
+
+    /// The corrupt place with the lowest offset.
+    pub(crate) fn first(&self) -> Option<Offset> {
+        self.offsets.first().copied()
+    }
+
+    /// Forgets a place that is repaired or deleted.
+    pub(crate) fn remove(&mut self, offset: Offset) {
+        self.offsets.remove(&offset);
     }
 }

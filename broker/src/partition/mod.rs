@@ -18,7 +18,7 @@ use varve_storage::config::LogConfig;
 
 use crate::shard::{PartitionRole, ReplicaRole, RoleView};
 
-pub(crate) use corruption::CorruptionRecord;
+use corruption::CorruptionRecord;
 pub(crate) use refusals::{Refusals, is_retriable};
 pub(crate) use waiting::{Waiting, WaitingAppend};
 
@@ -200,6 +200,11 @@ impl Partition {
             Role::Offline(_) => true,
         };
         is_replica_settled && self.corruption.is_none()
+    }
+
+    /// The corrupt offset that this follower fetches instead of its log end, during a repair.
+    pub(crate) fn repair_offset(&self) -> Option<Offset> {
+        self.corruption.as_ref()?.fetch_offset
     }
 
     /// Returns the next action that the replica requests.

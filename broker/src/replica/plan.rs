@@ -65,7 +65,8 @@ impl PlannedFetch {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FetchPlan {
     planned: BTreeMap<TopicIdPartition, PlannedFetch>,
-    /// Partitions that the leader's session still has, but that are no longer followed.
+    /// Partitions that the leader's session still has, but that are no longer followed or start
+    /// anew. The leader forgets them before it reads the positions of the same request.
     forgotten: BTreeSet<TopicIdPartition>,
     /// Invariant: the partitions in stage `Unsent`.
     unsent: BTreeSet<TopicIdPartition>,
@@ -86,8 +87,13 @@ impl FetchPlan {
     /// The shard follows a partition from this position.
     pub(crate) fn on_follow(&mut self, position: FetchPosition) {
         let tp = position.partition;
-        let is_known = self.planned.get(&tp).is_some_and(|planned| planned.is_known)
-            || self.forgotten.remove(&tp);
+        let known = self.planned.get(&tp).filter(|planned| planned.is_known);
+        if known.is_some_and(|known| known.position.leader_epoch == position.leader_epoch) {
+            // A repair has ended. The leader confirms only once that the logs match, unless it has
+            // forgotten the partition.
+            self.forgotten.insert(tp);
+        }
+        let is_known = known.is_some() || self.forgotten.remove(&tp);
         let planned = PlannedFetch {
             position,
             stage: Stage::Unsent,
@@ -395,12 +401,12 @@ mod tests {
         plan.on_follow(at(0, 5));
         request(&mut plan, 1);
         plan.on_follow(at(0, 4));
-        assert_eq!(request(&mut plan, 2), "0@4|");
+        assert_eq!(request(&mut plan, 2), "0@4|0", "the same epoch: the session starts anew");
         assert_eq!(plan.on_answer(1, records(0), 0), None);
         assert!(plan.on_answer(2, records(0), 0).is_some());
         plan.on_follow(at(0, 3));
         plan.on_appended(&tp(0), Ok(at(0, 9)), 0);
-        assert_eq!(request(&mut plan, 3), "0@3|");
+        assert_eq!(request(&mut plan, 3), "0@3|0");
         plan.on_unfollow(&tp(0));
         assert_eq!(plan.on_answer(3, records(0), 0), None);
         plan.on_appended(&tp(0), Ok(at(0, 9)), 0);

@@ -231,6 +231,6 @@ pub(crate) enum Effect<A> {
     ProposeIsr(ProposedIsr),
     /// Corruption was found in an open log. Count it.
     CorruptionFound,
-    /// A log was truncated before the corruption, and the rest is fetched again. Count it.
-    CorruptionTruncated,
+    /// Corrupt records were replaced, or truncated to be fetched again. Count it.
+    CorruptionRepaired,
 }

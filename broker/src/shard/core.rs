@@ -13,6 +13,7 @@
 mod corruption;
 mod deletions;
 mod pending_deletion;
+mod repair;
 mod replicas;
 mod truncation;
 

@@ -314,7 +314,7 @@ impl ShardThread {
                 Effect::FollowerDurable(progress) => replication.durable.push(progress),
                 Effect::ProposeIsr(proposal) => replication.proposals.push(proposal),
                 Effect::CorruptionFound => self.metrics.storage.crc_failed(CrcSource::Disk, 1),
-                Effect::CorruptionTruncated => self.metrics.storage.logs_repaired.add(1),
+                Effect::CorruptionRepaired => self.metrics.storage.logs_repaired.add(1),
             }
         }
         for handle in grown {

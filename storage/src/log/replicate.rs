@@ -192,7 +192,7 @@ impl<D: Disk> Log<D> {
 
 /// Returns the header of the batch at the start of `bytes`. The batch must be complete and have a
 /// valid CRC.
-fn check_batch(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
+pub(super) fn check_batch(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     let header = BatchHeader::parse(bytes)?;
     let Some(batch) = bytes.get(..header.size()) else {
         return Err(BatchError::Incomplete { found: bytes.len(), needed: header.size() });

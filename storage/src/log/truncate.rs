@@ -113,7 +113,8 @@ impl<D: Disk> Log<D> {
     /// Removes a corrupt batch and everything after it, so that the records can be fetched again
     /// from the leader. Also removes earlier batches if their headers do not match the segment's
     /// checksum. Otherwise like [`Self::truncate_to`]. Do not call this for a replica in the ISR,
-    /// because it removes records that the replica has acknowledged.
+    /// because it removes records that the replica has acknowledged. Try
+    /// [`Self::replace_corrupt_batches`] first.
     ///
     /// # Errors
     /// [`TruncateError::Corrupt`] if earlier segments are corrupt too; use [`Self::reset_to`] then.
@@ -147,7 +148,12 @@ impl<D: Disk> Log<D> {
 
     /// Saves the corrupt bytes to a file for later analysis. Limited in number and size. Errors are
     /// ignored, because the broker itself does not need the files.
-    fn save_corrupt_bytes(&self, corruption: &Corruption, file: &D::File, segment_end: u64) {
+    pub(super) fn save_corrupt_bytes(
+        &self,
+        corruption: &Corruption,
+        file: &D::File,
+        segment_end: u64,
+    ) {
         let disk = &self.context.disk;
         let Ok(entries) = disk.list(&self.dir) else { return };
         let kept = entries.iter().filter(|entry| entry.name.ends_with(CORRUPT_SUFFIX)).count();

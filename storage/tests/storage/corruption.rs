@@ -153,6 +153,53 @@ fn a_scrub_finds_corruption_in_unread_records() {
     }
 }
 
+/// Changes bytes of a segment, and repairs it as a follower does. Everything must be readable
+/// afterwards, also after a restart.
+#[track_caller]
+fn check_replaced(world: &World, path: &str, change: impl Fn(&SimDisk)) {
+    let original = world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
+    let whole = read_all(&original);
+    let disk = world.disk.after_kill();
+    let mut shard = open(&disk);
+    let log = shard.log_mut(&partition(0)).unwrap();
+    let reader = log.reader();
+    scrub(&reader).unwrap();
+    change(&disk);
+    let mut repairs = 0;
+    while let Err(ReadError::Corrupt(corruption)) = scrub(&reader) {
+        let first = usize::try_from(corruption.offset.0 / 10).unwrap();
+        let shifted = whole[first + 1..].concat();
+        assert_eq!(log.replace_corrupt_batches(&corruption, &shifted), Ok(None), "{corruption}");
+        let next = log.replace_corrupt_batches(&corruption, &whole[first..].concat()).unwrap();
+        assert!(next > Some(corruption.offset) && repairs < 3, "{corruption}");
+        assert!(disk.is_synced(path, corruption.position / 512), "{corruption}");
+        repairs += 1;
+    }
+    assert!(repairs > 0 && read_all(&reader) == whole, "{path}");
+    let shard = open(&disk.after_kill());
+    assert_eq!(read_all(&shard.log(&partition(0)).unwrap().reader()), whole, "{path}");
+}
+
+#[test]
+fn corrupt_batches_are_replaced_with_copies() {
+    let world = World::filled();
+    for (path, starts) in batches_of(&world.disk) {
+        for start in [starts[0], starts[starts.len() / 2], starts[starts.len() - 1]] {
+            for byte in [3, 7, 10, 14, 16, 18, 25, 60, 200] {
+                check_replaced(&world, &path, |disk| disk.flip_bit(&path, start + byte, 4));
+            }
+        }
+        // A range of zeros that covers several batches.
+        if let [first, _, third, ..] = starts[..] {
+            let zeros = vec![0; usize::try_from(third - first).unwrap()];
+            check_replaced(&world, &path, |disk| {
+                let file = disk.open(&path, OpenMode::Write).unwrap();
+                file.write_at(first + 100, &[&zeros]).unwrap();
+            });
+        }
+    }
+}
+
 #[test]
 fn reads_end_before_corruption_and_truncation_removes_the_rest() {
     let world = World::filled();

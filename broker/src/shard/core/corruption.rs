@@ -3,20 +3,21 @@
 //! ```text
 //! read fails ─► on_corruption_reported ─► repair ─► controller removes the replica from the ISR
 //!                                                                      │
-//! in the ISR again ◄─ fetch from the leader ◄─ truncate_corruption ◄───┘
+//! in the ISR again ◄─ overwrite the batches ◄─ fetch them (repair.rs) ◄┘
 //! ```
-//! Readers on other threads find the corruption, but only the shard truncates logs. So the shard
-//! reads the records again, where no concurrent truncation can interfere. An in-sync replica never
-//! truncates corrupt records: it leaves the ISR first, and the new leader epoch resets the progress
-//! that the leader knows. The only in-sync replica keeps its log unchanged.
+//! Readers on other threads find the corruption, but only the shard changes logs. So the shard
+//! reads the records again, where no concurrent truncation can interfere. A repair may have to
+//! truncate the log, which an in-sync replica must not do. So it leaves the ISR first, and the new
+//! leader epoch resets the progress that the leader knows. The only in-sync replica keeps its log
+//! unchanged.
 
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
-use varve_storage::{Corruption, Disk, ReadError};
+use varve_storage::{Corruption, Disk};
 
+use super::repair::{corruption_at, fetch_next_corruption};
 use super::replicas::fetch_position;
-use super::truncation::truncate_corruption;
 use super::{Now, ShardCore};
-use crate::partition::{CorruptionRecord, Partition};
+use crate::partition::Partition;
 use crate::shard::command::Effect;
 use crate::shard::replica::{FetchPosition, ProposedIsr, ReplicaAppendError, ReplicaRole};
 
@@ -34,10 +35,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         if partition.corruption.as_ref().is_some_and(|note| note.is_reported(corruption.offset)) {
             return;
         }
-        let reader = log.reader();
-        let from = corruption.offset.max(reader.log_start());
-        let Err(ReadError::Corrupt(corruption)) = reader.read(from, 1, reader.log_end(), true)
-        else {
+        let Some(corruption) = corruption_at(log, corruption.offset) else {
             tracing::warn!(
                 partition = %tp, corruption = %corruption,
                 "corruption not confirmed by a second read: the records were truncated meanwhile, or the \
@@ -45,11 +43,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             );
             return;
         };
-        let is_new = partition
-            .corruption
-            .get_or_insert_with(|| CorruptionRecord::new(&corruption))
-            .add(&corruption);
-        if is_new {
+        if partition.corruption.get_or_insert_default().add(corruption.offset) {
             log_corruption(partition, &corruption);
             self.effects.push(Effect::CorruptionFound);
         }
@@ -77,7 +71,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let view = partition.view();
         let Some(note) = partition.corruption.as_mut() else { return };
         let is_early = note.asks_from_ms.is_some_and(|from_ms| now.monotonic_ms < from_ms);
-        if view.name != ReplicaRole::Follower || is_early {
+        if view.name != ReplicaRole::Follower || is_early || note.fetch_offset.is_some() {
             return;
         }
         note.asks_from_ms = Some(now.monotonic_ms.saturating_add(ISR_LEAVE_RETRY_MS));
@@ -91,30 +85,27 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     /// Handles a truncation that failed because the log is corrupt from `offset` on, below the
-    /// truncation point. A replica outside the ISR truncates at the corruption. An in-sync replica
-    /// asks to leave the ISR.
-    pub(super) fn truncate_at_corruption(
+    /// truncation point. A replica outside the ISR repairs the log first. An in-sync replica asks to
+    /// leave the ISR.
+    pub(super) fn repair_before_truncation(
         &mut self,
         tp: &TopicIdPartition,
         offset: Offset,
         now: Now,
     ) -> Result<FetchPosition, ReplicaAppendError> {
         let gone = ReplicaAppendError::NotFollower;
-        let reader = self.logs.log(tp).ok_or(gone.clone())?.reader();
-        let from = offset.max(reader.log_start());
-        if let Err(ReadError::Corrupt(corruption)) = reader.read(from, 1, reader.log_end(), true) {
+        if let Some(corruption) = corruption_at(self.logs.log(tp).ok_or(gone.clone())?, offset) {
             self.on_corruption_reported(&corruption, now);
         }
         let partition = self.partitions.get_mut(tp).ok_or(gone.clone())?;
-        let log = self.logs.log_mut(tp).ok_or(gone.clone())?;
-        let is_in_sync = partition.view().isr.contains(&self.settings.broker);
-        if is_in_sync || !truncate_corruption(log, partition, now) {
+        let log = self.logs.log(tp).ok_or(gone.clone())?;
+        if !partition.view().isr.contains(&self.settings.broker) {
+            fetch_next_corruption(log, partition);
+        }
+        if partition.repair_offset().is_none() {
             return Err(ReplicaAppendError::Corrupt(offset));
         }
-        self.effects.push(Effect::CorruptionTruncated);
-        let position = fetch_position(partition, log);
-        self.advance(tp);
-        position.ok_or(gone)
+        fetch_position(partition, log).ok_or(gone)
     }
 }
 

@@ -10,7 +10,8 @@ use varve_replication::{
 };
 use varve_storage::{AppendBatchesError, Disk, Log, LogSetError, TruncateError};
 
-use super::truncation::{log_truncation, repair_corrupt, truncate, truncate_corruption};
+use super::repair::{fetch_next_corruption, repair_from_leader};
+use super::truncation::{log_truncation, repair_corrupt, truncate};
 use super::{Now, ShardCore};
 use crate::partition::Partition;
 use crate::shard::command::{Effect, FollowerLag, Outcome, ProduceError};
@@ -41,9 +42,10 @@ impl<D: Disk, A> ShardCore<D, A> {
             RoleChange::BecameLeader => log.assign_epoch(epoch),
             RoleChange::BecameFollower => {
                 repair_corrupt(log, partition, now);
-                if !isr.contains(&self.settings.broker) && truncate_corruption(log, partition, now)
-                {
-                    self.effects.push(Effect::CorruptionTruncated);
+                if !isr.contains(&self.settings.broker) {
+                    fetch_next_corruption(log, partition);
+                } else if let Some(record) = &mut partition.corruption {
+                    record.fetch_offset = None;
                 }
                 if sabotage::is_on(Sabotage::TruncateToHighWatermark) {
                     // Errors are ignored, because only the simulator uses this branch.
@@ -72,8 +74,41 @@ impl<D: Disk, A> ShardCore<D, A> {
 
     /// Applies what leaders returned for this broker's fetches.
     pub(super) fn on_replica_append(&mut self, appends: Vec<ReplicaAppend>, answer: A, now: Now) {
-        let results = appends.into_iter().map(|append| self.replica_append(append, now)).collect();
+        let apply = |append: ReplicaAppend| match self
+            .partitions
+            .get(&append.partition)
+            .and_then(Partition::repair_offset)
+        {
+            Some(offset) => self.replica_repair(offset, append, now),
+            None => self.replica_append(append, now),
+        };
+        let results = appends.into_iter().map(apply).collect();
         self.answer(answer, Outcome::ReplicaAppended(results));
+    }
+
+    /// Applies a response while the follower fetches the corrupt place at `offset`.
+    fn replica_repair(
+        &mut self,
+        offset: Offset,
+        append: ReplicaAppend,
+        now: Now,
+    ) -> Result<FetchPosition, ReplicaAppendError> {
+        let ReplicaAppend { partition: tp, leader_epoch, fetch_offset, fetched } = append;
+        let gone = ReplicaAppendError::NotFollower;
+        let partition = self.partitions.get_mut(&tp).ok_or(gone.clone())?;
+        let log = self.logs.log_mut(&tp).ok_or(gone.clone())?;
+        if partition.follower().is_none_or(|follower| follower.epoch() != leader_epoch) {
+            return Err(gone);
+        }
+        if fetch_offset == offset && repair_from_leader(log, partition, (offset, fetched), now)? {
+            self.effects.push(Effect::CorruptionRepaired);
+        }
+        let position = fetch_position(partition, log).ok_or(gone)?;
+        if partition.repair_offset().is_none() {
+            self.effects.push(Effect::Follow(position));
+        }
+        self.advance(&tp);
+        Ok(position)
     }
 
     fn replica_append(
@@ -104,7 +139,7 @@ impl<D: Disk, A> ShardCore<D, A> {
                 log_truncation(&tp, partition, end, leader_epoch);
                 match truncate(log, partition, end, now) {
                     Err(TruncateError::Corrupt { offset }) => {
-                        return self.truncate_at_corruption(&tp, offset, now);
+                        return self.repair_before_truncation(&tp, offset, now);
                     }
                     truncated => truncated?,
                 }
@@ -169,7 +204,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             // With write caching, no commit follows that would report the progress.
             self.report_progress(tp);
         }
-        result.map(|_| ()).map_err(explain)
+        result.map(|_| ()).map_err(Into::into)
     }
 
     /// An empty log may have to start within a batch, because DeleteRecords can move the leader's
@@ -374,27 +409,29 @@ pub(super) fn fetch_position<D: Disk>(
     log: &Log<D>,
 ) -> Option<FetchPosition> {
     let follower = partition.follower()?;
-    let log_end = log.log_end();
+    let fetch_offset = partition.repair_offset().unwrap_or(log.log_end());
     // The epoch of the last record. The leader could not compare an epoch without records.
-    let last = log.reader().epoch_at(Offset(log_end.0 - 1));
+    let last = log.reader().epoch_at(Offset(fetch_offset.0 - 1));
     Some(FetchPosition {
         partition: log.partition(),
         leader: follower.leader(),
         leader_epoch: follower.epoch(),
-        fetch_offset: log_end,
+        fetch_offset,
         last_fetched_epoch: last.unwrap_or(LeaderEpoch(-1)),
     })
 }
 
-fn explain(error: AppendBatchesError) -> ReplicaAppendError {
-    match error {
-        AppendBatchesError::UnknownPartition => ReplicaAppendError::NotFollower,
-        AppendBatchesError::DiskFull | AppendBatchesError::SpaceLow => ReplicaAppendError::DiskFull,
-        AppendBatchesError::DirectoryFailed(failed) => failed.into(),
-        corrupt @ AppendBatchesError::Batch { source: BatchError::Crc { .. }, .. } => {
-            ReplicaAppendError::CorruptRecords(corrupt.to_string())
+impl From<AppendBatchesError> for ReplicaAppendError {
+    fn from(error: AppendBatchesError) -> Self {
+        match error {
+            AppendBatchesError::UnknownPartition => Self::NotFollower,
+            AppendBatchesError::DiskFull | AppendBatchesError::SpaceLow => Self::DiskFull,
+            AppendBatchesError::DirectoryFailed(failed) => failed.into(),
+            corrupt @ AppendBatchesError::Batch { source: BatchError::Crc { .. }, .. } => {
+                Self::CorruptRecords(corrupt.to_string())
+            }
+            other => Self::Refused(other.to_string()),
         }
-        other => ReplicaAppendError::Refused(other.to_string()),
     }
 }
 

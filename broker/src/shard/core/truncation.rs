@@ -1,7 +1,7 @@
 //! Truncates the logs of followers, and updates the positions of their replicas.
 
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
-use varve_storage::{Disk, Log, TruncateError};
+use varve_storage::{Corruption, Disk, Log, TruncateError};
 
 use super::Now;
 use crate::partition::Partition;
@@ -50,42 +50,30 @@ fn reset<D: Disk>(
     Ok(log_start)
 }
 
-/// Truncates the log of a follower outside the ISR before the known corruption. The follower
-/// fetches the rest from its leader. Returns whether the log was truncated.
+/// Truncates the log of a follower outside the ISR before corrupt records. The follower fetches the
+/// rest from its leader.
 pub(super) fn truncate_corruption<D: Disk>(
     log: &mut Log<D>,
     partition: &mut Partition,
+    corruption: &Corruption,
     now: Now,
-) -> bool {
-    let Some(note) = partition.corruption.take() else { return false };
-    let tp = log.partition();
-    let cut = match log.truncate_corruption(&note.corruption, now.wall) {
+) -> Result<(), TruncateError> {
+    let end = match log.truncate_corruption(corruption, now.wall) {
         // Earlier segments are corrupt, too, so the follower copies the whole log again.
-        Err(TruncateError::Corrupt { .. }) => reset(log, partition, now),
-        Ok(end) => {
+        Err(TruncateError::Corrupt { .. }) => reset(log, partition, now)?,
+        truncated => {
+            let end = truncated?;
             if let Some(follower) = partition.follower_mut() {
                 follower.on_truncated(end);
             }
-            Ok(end)
+            end
         }
-        error => error,
     };
-    match cut {
-        Ok(end) => {
-            tracing::warn!(
-                partition = %tp, log_end = %end,
-                "truncated log before corrupt records, fetching the rest from the leader"
-            );
-            true
-        }
-        // Retention has already deleted the corrupt records.
-        Err(TruncateError::OutOfRange { .. }) => false,
-        Err(error) => {
-            tracing::error!(partition = %tp, %error, "failed to truncate corrupt log, retrying");
-            partition.corruption = Some(note);
-            false
-        }
-    }
+    tracing::warn!(
+        partition = %log.partition(), log_end = %end,
+        "truncated log before corrupt records, fetching the rest from the leader"
+    );
+    Ok(())
 }
 
 pub(super) fn log_truncation(

@@ -102,7 +102,7 @@ impl SimulatedBroker {
             | Effect::HighWatermark { .. }
             | Effect::Configured { .. }
             | Effect::CorruptionFound
-            | Effect::CorruptionTruncated => {}
+            | Effect::CorruptionRepaired => {}
             Effect::Opened { partition }
             | Effect::Closed { partition }
             | Effect::RoleChanged { partition }

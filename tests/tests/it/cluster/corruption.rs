@@ -58,6 +58,16 @@ fn read_all(cluster: &Cluster, count: usize) {
     });
 }
 
+/// Reads from a replica as a consumer in its rack does, even if it is a follower (KIP-392).
+fn read_in_rack(cluster: &Cluster, broker: i32, offset: i64) -> (ErrorCode, Vec<String>) {
+    let request = fetch_request(TOPIC, &[(0, offset)], 100);
+    let request = FetchRequest { rack_id: format!("rack-{broker}"), ..request };
+    let response = connect_to(cluster, broker).call(FETCH_VERSION, &request).unwrap();
+    let mut partitions = response.responses.into_iter().flat_map(|topic| topic.partitions);
+    let found = partitions.next().unwrap();
+    (ErrorCode::from_code(found.error_code), values(found.records.to_bytes().unwrap()))
+}
+
 /// Checks that all replicas are in sync and have the same bytes.
 #[track_caller]
 fn check_repaired(mut cluster: Cluster, count: usize) {
@@ -99,6 +109,40 @@ fn a_corrupt_leader_steps_down_and_is_repaired() {
     check_repaired(cluster, RECORDS);
 }
 
+/// Each replica truncated its log at its own corruption, and so deleted the last good copies of the
+/// batch that was corrupt on the next leader.
+#[test]
+fn replicas_that_are_corrupt_in_different_places_are_repaired() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = start(folder.path(), TOPIC, 3, &[("min.insync.replicas", "2")]);
+    for number in 0..RECORDS {
+        produce(&cluster, TOPIC, None, number);
+    }
+    let mut replicas = [1, 2, 3];
+    let leader = cluster.leader(TOPIC, 0);
+    // The replicas lead in this order.
+    replicas.rotate_left(usize::try_from(leader - 1).unwrap());
+    for broker in replicas {
+        let has_all = || read_in_rack(&cluster, broker, 0).1.len() == RECORDS;
+        wait_for("the high watermark", PATIENCE, || has_all().then_some(()));
+    }
+    let places: Vec<(i32, usize)> = replicas.into_iter().zip([10, 15, 20]).collect();
+    for (broker, number) in &places {
+        corruption(&cluster, *broker, *number);
+    }
+    // All replicas find their corruption at about the same time.
+    for (broker, number) in &places {
+        read_in_rack(&cluster, *broker, i64::try_from(*number).unwrap());
+    }
+    for (broker, number) in places {
+        wait_for("a repair", PATIENCE, || {
+            let (_, found) = read_in_rack(&cluster, broker, i64::try_from(number).unwrap());
+            (found == expected(RECORDS)[number..]).then_some(())
+        });
+    }
+    check_repaired(cluster, RECORDS);
+}
+
 #[test]
 fn a_corrupt_follower_is_repaired() {
     let folder = tempfile::tempdir().unwrap();
@@ -108,15 +152,7 @@ fn a_corrupt_follower_is_repaired() {
     }
     let leader = cluster.leader(TOPIC, 0);
     let follower = leader % 3 + 1;
-    // A consumer in the follower's rack reads from the follower (KIP-392).
-    let fetch = || {
-        let request = fetch_request(TOPIC, &[(0, 0)], 100);
-        let request = FetchRequest { rack_id: format!("rack-{follower}"), ..request };
-        let response = connect_to(&cluster, follower).call(FETCH_VERSION, &request).unwrap();
-        let mut partitions = response.responses.into_iter().flat_map(|topic| topic.partitions);
-        let found = partitions.next().unwrap();
-        (ErrorCode::from_code(found.error_code), values(found.records.to_bytes().unwrap()))
-    };
+    let fetch = || read_in_rack(&cluster, follower, 0);
     wait_for("the follower to serve all", PATIENCE, || (fetch().1.len() == RECORDS).then_some(()));
     corruption(&cluster, follower, 0);
     assert_eq!(fetch(), (ErrorCode::KafkaStorageError, Vec::new()));

@@ -1,0 +1,114 @@
+//! Replaces corrupt batches with copies from another replica, and keeps the rest of the log.
+//!
+//! The later batches may be the last good copies: other replicas can be corrupt in other places.
+//! A truncation would destroy them.
+//!
+//! Batches with the same offset and leader epoch are identical on all replicas, unless compaction
+//! has changed them. So the copies must have the epochs of this log, and must end exactly where an
+//! intact batch of this log begins. The write then restores the bytes that were published there.
+
+use std::io;
+
+use varve_protocol::records::{BatchHeader, HEADER_BYTES};
+use varve_protocol::vocabulary::Offset;
+
+use super::replicate::check_batch;
+use super::{AppendBatchesError, Log};
+use crate::corruption::{Corruption, CorruptionKind};
+use crate::file::{Disk, DiskFile, is_full};
+use crate::segment::Segment;
+
+impl<D: Disk> Log<D> {
+    /// Overwrites corrupt batches with the first batches of `records`, which another replica has
+    /// returned for `corruption.offset`. Durable on return. Returns the offset after the replaced
+    /// batches. The batch there may be corrupt too.
+    ///
+    /// Returns `None` and changes nothing if the copies do not fit: compaction has changed one of
+    /// the logs, the logs have diverged, or the corrupt range is longer than `records`.
+    ///
+    /// # Errors
+    /// [`AppendBatchesError::Batch`] if a necessary copy is corrupt too.
+    /// [`AppendBatchesError::DiskFull`], [`AppendBatchesError::DirectoryFailed`].
+    pub fn replace_corrupt_batches(
+        &mut self,
+        corruption: &Corruption,
+        records: &[u8],
+    ) -> Result<Option<Offset>, AppendBatchesError> {
+        self.context.disk.latch().check()?;
+        let segments = self.segments();
+        let Some(segment) = segments.iter().find(|one| one.base_offset == corruption.segment.0)
+        else {
+            return Ok(None);
+        };
+        let file = segment.file().map_err(|error| self.failed("open", &error))?;
+        let Some((len, next)) = self.find_replacement(corruption, (segment, &file), records)?
+        else {
+            return Ok(None);
+        };
+        self.save_corrupt_bytes(corruption, &*file, segment.end_position());
+        match file.write_at(corruption.position, &[&records[..len]]).and_then(|()| file.sync()) {
+            Ok(()) => Ok(Some(next)),
+            Err(error) if is_full(&error) => Err(AppendBatchesError::DiskFull),
+            Err(error) => Err(self.failed("repair", &error).into()),
+        }
+    }
+
+    /// The number of bytes at the start of `records` that replace the corrupt range exactly, and
+    /// the offset after them.
+    fn find_replacement(
+        &self,
+        corruption: &Corruption,
+        (segment, file): (&Segment<D>, &D::File),
+        records: &[u8],
+    ) -> Result<Option<(usize, Offset)>, AppendBatchesError> {
+        let end_min = match corruption.kind {
+            CorruptionKind::Headers { end } => end,
+            _ => corruption.position,
+        };
+        let (segment_end, segment_next) = segment.end();
+        let stored_at = |position| {
+            stored_header(file, position, segment_end).map_err(|error| self.failed("read", &error))
+        };
+        let reader = self.reader();
+        let (mut len, mut expected) = (0, corruption.offset);
+        while len < records.len() {
+            let copy = check_batch(&records[len..])
+                .map_err(|source| AppendBatchesError::Batch { position: len, source })?;
+            let position = corruption.position + len as u64;
+            let end = position + copy.size() as u64;
+            // The log start may be within the first batch.
+            let epoch = reader.epoch_at(copy.base_offset.max(expected));
+            if end > segment_end
+                || copy.next_offset() <= expected
+                || epoch != Some(copy.partition_leader_epoch)
+            {
+                return Ok(None);
+            }
+            (len, expected) = (len + copy.size(), copy.next_offset());
+            let next_stored = match stored_at(end)? {
+                _ if end == segment_end => Some(Offset(segment_next)),
+                header => header.map(|header| header.base_offset),
+            };
+            // In a compacted log, offsets may be missing after the batch.
+            let is_same_batch = len == copy.size() && stored_at(position)? == Some(copy);
+            if end >= end_min && (next_stored == Some(expected) || is_same_batch) {
+                return Ok(Some((len, expected)));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// The batch header at a position of a segment. `None` if these bytes are not a header.
+fn stored_header(
+    file: &impl DiskFile,
+    position: u64,
+    segment_end: u64,
+) -> io::Result<Option<BatchHeader>> {
+    if position + HEADER_BYTES as u64 > segment_end {
+        return Ok(None);
+    }
+    let mut head = [0; HEADER_BYTES];
+    file.read_at(position, &mut head)?;
+    Ok(BatchHeader::parse(&head).ok())
+}
