@@ -34,11 +34,16 @@ pub(crate) fn producers_at<D: Disk>(
         let file = segment.file()?;
         let first = u64::from(HEADER_PAGE_BYTES);
         let mut scan = HeaderScan::new(&*file, first, segment.end_position());
-        while let Some(batch) = scan.next_batch()? {
-            if batch.header.next_offset().0 > end_offset {
+        let mut reached = segment.base_offset;
+        // The header at `end_offset` is not read, because it may be corrupt.
+        while reached < end_offset
+            && let Some(batch) = scan.next_batch()?
+        {
+            reached = batch.header.next_offset().0;
+            if reached > end_offset {
                 break;
             }
-            if is_after_snapshot(batch.header.next_offset().0) {
+            if is_after_snapshot(reached) {
                 producers.apply_stored((&*file, segment.base_offset), &batch, now_ms)?;
             }
         }
