@@ -97,7 +97,7 @@ impl fmt::Display for Remedy {
             Self::NextStart => "the broker repairs this at its next start",
             Self::RestoreLog => {
                 "the partition serves records before the corruption and rejects new ones; restore \
-                 the file from a backup, or, if the partition has other replicas, stop the broker \
+                 the file from a backup, or, if another replica is in sync, stop the broker \
                  and remove the partition's directory, so that the broker copies them"
             }
             Self::RestoreShard => {

@@ -34,6 +34,7 @@ pub(crate) use appended_range::AppendedRange;
 pub(crate) use parts::LogParts;
 pub(crate) use prepared::{PreparationStep, PreparedSegment};
 pub(crate) use producers::{newest_snapshot, producers_at};
+pub use repair::Replacement;
 pub use replicate::{AppendBatchesError, AppendedBatches};
 pub(crate) use segments::InstalledSegment;
 pub use truncate::TruncateError;

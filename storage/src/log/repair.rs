@@ -5,7 +5,8 @@
 //!
 //! Batches with the same offset and leader epoch are identical on all replicas, unless compaction
 //! has changed them. So the copies must have the epochs of this log, and must end exactly where an
-//! intact batch of this log begins. The write then restores the bytes that were published there.
+//! intact batch of this log begins. In a topic without compaction, they may also end earlier. The
+//! write restores the bytes that were published there.
 
 use std::io;
 
@@ -18,13 +19,21 @@ use crate::corruption::{Corruption, CorruptionKind};
 use crate::file::{Disk, DiskFile, is_full};
 use crate::segment::Segment;
 
+/// The result of [`Log::replace_corrupt_batches`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Replacement {
+    /// The batches before this offset are replaced. The batch there may be corrupt too.
+    Complete(Offset),
+    /// The batches before this offset are replaced, but the copies end within the corrupt range.
+    Partial(Offset),
+    /// Nothing has changed, because the copies do not fit: the logs have diverged, or compaction may
+    /// have changed one of them.
+    Mismatch,
+}
+
 impl<D: Disk> Log<D> {
     /// Overwrites corrupt batches with the first batches of `records`, which another replica has
-    /// returned for `corruption.offset`. Durable on return. Returns the offset after the replaced
-    /// batches. The batch there may be corrupt too.
-    ///
-    /// Returns `None` and changes nothing if the copies do not fit: compaction has changed one of
-    /// the logs, the logs have diverged, or the corrupt range is longer than `records`.
+    /// returned for `corruption.offset`. Durable on return.
     ///
     /// # Errors
     /// [`AppendBatchesError::Batch`] if a necessary copy is corrupt too.
@@ -33,34 +42,33 @@ impl<D: Disk> Log<D> {
         &mut self,
         corruption: &Corruption,
         records: &[u8],
-    ) -> Result<Option<Offset>, AppendBatchesError> {
+    ) -> Result<Replacement, AppendBatchesError> {
         self.context.disk.latch().check()?;
         let segments = self.segments();
         let Some(segment) = segments.iter().find(|one| one.base_offset == corruption.segment.0)
         else {
-            return Ok(None);
+            return Ok(Replacement::Mismatch);
         };
         let file = segment.file().map_err(|error| self.failed("open", &error))?;
-        let Some((len, next)) = self.find_replacement(corruption, (segment, &file), records)?
-        else {
-            return Ok(None);
-        };
+        let (len, replacement) = self.find_replacement(corruption, (segment, &file), records)?;
+        if replacement == Replacement::Mismatch {
+            return Ok(replacement);
+        }
         self.save_corrupt_bytes(corruption, &*file, segment.end_position());
         match file.write_at(corruption.position, &[&records[..len]]).and_then(|()| file.sync()) {
-            Ok(()) => Ok(Some(next)),
+            Ok(()) => Ok(replacement),
             Err(error) if is_full(&error) => Err(AppendBatchesError::DiskFull),
             Err(error) => Err(self.failed("repair", &error).into()),
         }
     }
 
-    /// The number of bytes at the start of `records` that replace the corrupt range exactly, and
-    /// the offset after them.
+    /// The number of bytes to write from the start of `records`, and the result of that.
     fn find_replacement(
         &self,
         corruption: &Corruption,
         (segment, file): (&Segment<D>, &D::File),
         records: &[u8],
-    ) -> Result<Option<(usize, Offset)>, AppendBatchesError> {
+    ) -> Result<(usize, Replacement), AppendBatchesError> {
         let end_min = match corruption.kind {
             CorruptionKind::Headers { end } => end,
             _ => corruption.position,
@@ -71,6 +79,7 @@ impl<D: Disk> Log<D> {
         };
         let reader = self.reader();
         let (mut len, mut expected) = (0, corruption.offset);
+        let mut has_gaps = false;
         while len < records.len() {
             let copy = check_batch(&records[len..])
                 .map_err(|source| AppendBatchesError::Batch { position: len, source })?;
@@ -82,8 +91,9 @@ impl<D: Disk> Log<D> {
                 || copy.next_offset() <= expected
                 || epoch != Some(copy.partition_leader_epoch)
             {
-                return Ok(None);
+                return Ok((0, Replacement::Mismatch));
             }
+            has_gaps |= copy.base_offset > expected;
             (len, expected) = (len + copy.size(), copy.next_offset());
             let next_stored = match stored_at(end)? {
                 _ if end == segment_end => Some(Offset(segment_next)),
@@ -92,10 +102,19 @@ impl<D: Disk> Log<D> {
             // In a compacted log, offsets may be missing after the batch.
             let is_same_batch = len == copy.size() && stored_at(position)? == Some(copy);
             if end >= end_min && (next_stored == Some(expected) || is_same_batch) {
-                return Ok(Some((len, expected)));
+                return Ok((len, Replacement::Complete(expected)));
             }
         }
-        Ok(None)
+        let is_uncompacted = !has_gaps
+            && segment.rewrite == 0
+            && self.config().is_some_and(|it| !it.cleanup.compact);
+        // At the log start, the position may belong to an earlier batch that is deleted.
+        let is_position_known =
+            corruption.offset > self.log_start() || corruption.offset == corruption.segment;
+        if len > 0 && is_uncompacted && is_position_known {
+            return Ok((len, Replacement::Partial(expected)));
+        }
+        Ok((0, Replacement::Mismatch))
     }
 }
 

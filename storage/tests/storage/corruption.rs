@@ -8,7 +8,8 @@ use varve_protocol::records::Batches;
 use varve_protocol::vocabulary::{Offset, TimestampMs};
 use varve_storage::config::ShardId;
 use varve_storage::{
-    Corruption, Disk, DiskFile, LogReader, LogShard, OpenMode, ReadError, SimDisk, TruncateError,
+    Corruption, Disk, DiskFile, LogReader, LogShard, OpenMode, ReadError, Replacement, SimDisk,
+    TruncateError,
 };
 
 use crate::world::{World, partition, read_all, tiny_config, tiny_options};
@@ -169,9 +170,10 @@ fn check_replaced(world: &World, path: &str, change: impl Fn(&SimDisk)) {
     while let Err(ReadError::Corrupt(corruption)) = scrub(&reader) {
         let first = usize::try_from(corruption.offset.0 / 10).unwrap();
         let shifted = whole[first + 1..].concat();
-        assert_eq!(log.replace_corrupt_batches(&corruption, &shifted), Ok(None), "{corruption}");
-        let next = log.replace_corrupt_batches(&corruption, &whole[first..].concat()).unwrap();
-        assert!(next > Some(corruption.offset) && repairs < 3, "{corruption}");
+        let refused = log.replace_corrupt_batches(&corruption, &shifted);
+        assert_eq!(refused, Ok(Replacement::Mismatch), "{corruption}");
+        let replaced = log.replace_corrupt_batches(&corruption, &whole[first..].concat());
+        assert!(matches!(replaced, Ok(Replacement::Complete(_))) && repairs < 3, "{corruption}");
         assert!(disk.is_synced(path, corruption.position / 512), "{corruption}");
         repairs += 1;
     }
@@ -198,6 +200,21 @@ fn corrupt_batches_are_replaced_with_copies() {
             });
         }
     }
+}
+
+/// The truncation read the header after its new end, failed, and the follower deleted its whole log.
+#[test]
+fn a_truncation_at_a_corrupt_header_keeps_the_earlier_records() {
+    let disk = World::filled().disk.after_kill();
+    let (path, starts) = &batches_of(&disk)[1];
+    let mut shard = open(&disk);
+    let log = shard.log_mut(&partition(0)).unwrap();
+    scrub(&log.reader()).unwrap();
+    let file = disk.open(path, OpenMode::Write).unwrap();
+    file.write_at(starts[starts.len() - 1], &[&[0; 61]]).unwrap();
+    let Err(ReadError::Corrupt(corruption)) = scrub(&log.reader()) else { panic!("intact") };
+    assert!(corruption.position > starts[0], "{corruption}");
+    assert_eq!(log.truncate_corruption(&corruption, TimestampMs(30_000)), Ok(corruption.offset));
 }
 
 #[test]

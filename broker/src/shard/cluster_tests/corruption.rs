@@ -141,3 +141,19 @@ fn a_follower_truncates_only_if_the_leader_has_other_batches() {
     let deleted = Fetched::OutOfRange { log_start: Offset(2) };
     assert_eq!(respond(&mut corrupt_follower(&[1]), deleted), (5, 5));
 }
+
+/// The leader's response ends before its own corruption, or at the size limit.
+#[test]
+fn a_response_that_ends_within_the_corruption_does_not_cause_a_truncation() {
+    let mut world = corrupt_follower(&[1]);
+    let mut records = world.node(1).bytes(Offset(1));
+    let batch_bytes = records.len() / 4;
+    let zeros = vec![0; 2 * batch_bytes];
+    let file = segment_file(&world.node(3).disk);
+    file.write_at(RECORDS_AT + batch_bytes as u64, &[&zeros]).unwrap();
+    records.truncate(batch_bytes);
+    let short = Fetched::Records { records, high_watermark: Offset(5), log_start: Offset(0) };
+    assert_eq!(respond(&mut world, short), (2, 5));
+    world.catch_up(3);
+    assert_eq!(world.node(3).bytes(Offset(0)), world.node(1).bytes(Offset(0)));
+}

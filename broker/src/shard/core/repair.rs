@@ -6,7 +6,7 @@
 //! different batches there.
 
 use varve_protocol::vocabulary::Offset;
-use varve_storage::{Corruption, Disk, Log, ReadError};
+use varve_storage::{Corruption, Disk, Log, ReadError, Replacement};
 
 use super::Now;
 use super::truncation::truncate_corruption;
@@ -50,7 +50,7 @@ pub(super) fn repair_from_leader<D: Disk>(
         fetch_next_corruption(log, partition);
         return Ok(false);
     };
-    let replaced_until = match fetched {
+    let replacement = match fetched {
         Fetched::Records { records, high_watermark, .. }
             if records.is_empty() && high_watermark > offset =>
         {
@@ -64,17 +64,19 @@ pub(super) fn repair_from_leader<D: Disk>(
             return Ok(false);
         }
         Fetched::Records { records, .. } => log.replace_corrupt_batches(&corruption, &records)?,
-        Fetched::OutOfRange { .. } | Fetched::Diverging { .. } => None,
+        Fetched::OutOfRange { .. } | Fetched::Diverging { .. } => Replacement::Mismatch,
     };
-    if let Some(next) = replaced_until
-        && corruption_at(log, offset).is_none_or(|found| found != corruption)
-    {
-        // Corruption often covers several batches.
-        partition.corruption.get_or_insert_default().add(next);
-        let tp = log.partition();
-        tracing::warn!(partition = %tp, %offset, "replaced corrupt records with the leader's copy");
-    } else {
-        truncate_corruption(log, partition, &corruption, now)?;
+    let is_unchanged = corruption_at(log, offset).is_some_and(|found| found == corruption);
+    match replacement {
+        // The leader's response has ended early, probably before its own corruption.
+        Replacement::Partial(_) if is_unchanged => return Err(ReplicaAppendError::Corrupt(offset)),
+        Replacement::Partial(next) | Replacement::Complete(next) if !is_unchanged => {
+            // Corruption often covers several batches.
+            partition.corruption.get_or_insert_default().add(next);
+            let tp = log.partition();
+            tracing::warn!(partition = %tp, %offset, "replaced corrupt records with the leader's copy");
+        }
+        _ => truncate_corruption(log, partition, &corruption, now)?,
     }
     fetch_next_corruption(log, partition);
     Ok(true)
