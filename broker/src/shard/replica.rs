@@ -173,8 +173,8 @@ pub enum ReplicaAppendError {
     /// The records were corrupted in transit or at the leader. Retry the fetch after a pause.
     #[error("corrupt records from the leader: {0}")]
     CorruptRecords(String),
-    /// This replica must truncate its log, but the log is corrupt at or before this offset. The
-    /// replica leaves the ISR. Retry the fetch after a pause.
+    /// The log is corrupt at or before this offset, and cannot be truncated or repaired yet. Retry
+    /// the fetch after a pause.
     #[error("the log is corrupt at or before offset {0}")]
     Corrupt(Offset),
     /// The disk is full. Retry the fetch after a pause.
