@@ -354,7 +354,7 @@ impl DiskFile for RealFile {
 
     fn advise_sequential(&self) {
         // The kernel then doubles its read-ahead, which uses large folios. `WillNeed` loads single
-        // pages: a consumer that catches up needed twice the processor time with it.
+        // pages, which costs twice the processor time.
         let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::Sequential);
     }
 

@@ -363,7 +363,7 @@ impl Metrics {
             ),
             (
                 "varve_logs_repaired_total",
-                "Corrupt places in logs that were copied from their leaders again.",
+                "Corrupt ranges of logs that were repaired from the leader.",
                 storage.logs_repaired.value(),
             ),
             (

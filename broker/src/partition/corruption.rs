@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use varve_protocol::vocabulary::Offset;
 
-/// The maximum number of corrupt places that are remembered. A later read finds the others again.
+/// The maximum number of corrupt ranges that are remembered. A later read finds the others again.
 const OFFSETS_MAX: usize = 1_024;
 
 /// Corruption that was found in an open log and is not repaired yet.
@@ -16,7 +16,7 @@ pub(crate) struct CorruptionRecord {
     /// The corrupt offset that this follower fetches instead of its log end. `None` until it has
     /// left the ISR.
     pub(crate) fetch_offset: Option<Offset>,
-    /// The first offset of each corrupt place.
+    /// The first offset of each corrupt range.
     offsets: BTreeSet<Offset>,
 }
 
@@ -25,7 +25,7 @@ impl CorruptionRecord {
         self.offsets.contains(&offset)
     }
 
-    /// Adds a corrupt place. Returns whether it was not reported before.
+    /// Adds a corrupt range. Returns whether it was not reported before.
     pub(crate) fn add(&mut self, offset: Offset) -> bool {
         if self.offsets.len() >= OFFSETS_MAX {
             self.offsets.pop_last();
@@ -33,12 +33,12 @@ impl CorruptionRecord {
         self.offsets.insert(offset)
     }
 
-    /// The corrupt place with the lowest offset.
+    /// The corrupt range with the lowest offset.
     pub(crate) fn first(&self) -> Option<Offset> {
         self.offsets.first().copied()
     }
 
-    /// Forgets a place that is repaired or deleted.
+    /// Forgets a range that is repaired or deleted.
     pub(crate) fn remove(&mut self, offset: Offset) {
         self.offsets.remove(&offset);
     }

@@ -65,8 +65,8 @@ impl PlannedFetch {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FetchPlan {
     planned: BTreeMap<TopicIdPartition, PlannedFetch>,
-    /// Partitions that the leader's session still has, but that are no longer followed or start
-    /// anew. The leader forgets them before it reads the positions of the same request.
+    /// Partitions that the leader's session still has, but that are no longer followed or were
+    /// repaired. The leader forgets them before it reads the positions of the same request.
     forgotten: BTreeSet<TopicIdPartition>,
     /// Invariant: the partitions in stage `Unsent`.
     unsent: BTreeSet<TopicIdPartition>,
@@ -401,7 +401,7 @@ mod tests {
         plan.on_follow(at(0, 5));
         request(&mut plan, 1);
         plan.on_follow(at(0, 4));
-        assert_eq!(request(&mut plan, 2), "0@4|0", "the same epoch: the session starts anew");
+        assert_eq!(request(&mut plan, 2), "0@4|0", "the same epoch: the session starts again");
         assert_eq!(plan.on_answer(1, records(0), 0), None);
         assert!(plan.on_answer(2, records(0), 0).is_some());
         plan.on_follow(at(0, 3));

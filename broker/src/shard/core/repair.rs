@@ -1,6 +1,6 @@
 //! Repairs the log of a follower that has left the ISR because of corruption.
 //!
-//! The follower fetches each corrupt place from the leader and overwrites it. Meanwhile it reports
+//! The follower fetches each corrupt range from the leader and overwrites it. Meanwhile it reports
 //! no progress, so it cannot return to the ISR. If the leader's copy is corrupt too, the fetch fails
 //! and is repeated, maybe with another leader. The follower truncates its log only if the leader has
 //! different batches there.
@@ -22,7 +22,7 @@ pub(super) fn corruption_at<D: Disk>(log: &Log<D>, offset: Offset) -> Option<Cor
     }
 }
 
-/// Makes the follower fetch the first place that is still corrupt. If there is none, the repair
+/// Makes the follower fetch the first range that is still corrupt. If there is none, the repair
 /// ends, and the follower fetches from its log end again.
 pub(super) fn fetch_next_corruption<D: Disk>(log: &Log<D>, partition: &mut Partition) {
     let Some(record) = partition.corruption.as_mut() else { return };
@@ -37,7 +37,7 @@ pub(super) fn fetch_next_corruption<D: Disk>(log: &Log<D>, partition: &mut Parti
     partition.corruption = None;
 }
 
-/// Applies the leader's response for the corrupt place at `offset`. Returns whether the place is
+/// Applies the leader's response for the corrupt range at `offset`. Returns whether the range is
 /// repaired or truncated.
 pub(super) fn repair_from_leader<D: Disk>(
     log: &mut Log<D>,
@@ -45,7 +45,7 @@ pub(super) fn repair_from_leader<D: Disk>(
     (offset, fetched): (Offset, Fetched),
     now: Now,
 ) -> Result<bool, ReplicaAppendError> {
-    // Retention or compaction may have removed the place, or moved it in its file.
+    // Retention or compaction may have removed the range, or moved it in its file.
     let Some(corruption) = corruption_at(log, offset).filter(|found| found.offset == offset) else {
         fetch_next_corruption(log, partition);
         return Ok(false);

@@ -74,41 +74,8 @@ impl<D: Disk, A> ShardCore<D, A> {
 
     /// Applies what leaders returned for this broker's fetches.
     pub(super) fn on_replica_append(&mut self, appends: Vec<ReplicaAppend>, answer: A, now: Now) {
-        let apply = |append: ReplicaAppend| match self
-            .partitions
-            .get(&append.partition)
-            .and_then(Partition::repair_offset)
-        {
-            Some(offset) => self.replica_repair(offset, append, now),
-            None => self.replica_append(append, now),
-        };
-        let results = appends.into_iter().map(apply).collect();
+        let results = appends.into_iter().map(|append| self.replica_append(append, now)).collect();
         self.answer(answer, Outcome::ReplicaAppended(results));
-    }
-
-    /// Applies a response while the follower fetches the corrupt place at `offset`.
-    fn replica_repair(
-        &mut self,
-        offset: Offset,
-        append: ReplicaAppend,
-        now: Now,
-    ) -> Result<FetchPosition, ReplicaAppendError> {
-        let ReplicaAppend { partition: tp, leader_epoch, fetch_offset, fetched } = append;
-        let gone = ReplicaAppendError::NotFollower;
-        let partition = self.partitions.get_mut(&tp).ok_or(gone.clone())?;
-        let log = self.logs.log_mut(&tp).ok_or(gone.clone())?;
-        if partition.follower().is_none_or(|follower| follower.epoch() != leader_epoch) {
-            return Err(gone);
-        }
-        if fetch_offset == offset && repair_from_leader(log, partition, (offset, fetched), now)? {
-            self.effects.push(Effect::CorruptionRepaired);
-        }
-        let position = fetch_position(partition, log).ok_or(gone)?;
-        if partition.repair_offset().is_none() {
-            self.effects.push(Effect::Follow(position));
-        }
-        self.advance(&tp);
-        Ok(position)
     }
 
     fn replica_append(
@@ -120,6 +87,22 @@ impl<D: Disk, A> ShardCore<D, A> {
         let gone = ReplicaAppendError::NotFollower;
         let partition = self.partitions.get_mut(&tp).ok_or(gone.clone())?;
         let log = self.logs.log_mut(&tp).ok_or(gone.clone())?;
+        if let Some(offset) = partition.repair_offset() {
+            if partition.follower().is_none_or(|follower| follower.epoch() != leader_epoch) {
+                return Err(gone);
+            }
+            if fetch_offset == offset && repair_from_leader(log, partition, (offset, fetched), now)?
+            {
+                self.effects.push(Effect::CorruptionRepaired);
+            }
+            let position = fetch_position(partition, log).ok_or(gone)?;
+            if partition.repair_offset().is_none() {
+                // The follower starts a new fetch session at its log end.
+                self.effects.push(Effect::Follow(position));
+            }
+            self.advance(&tp);
+            return Ok(position);
+        }
         let reader = log.reader();
         let follower = partition.follower_mut().ok_or(gone.clone())?;
         let was_reconciled = follower.is_reconciled();
