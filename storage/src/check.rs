@@ -96,9 +96,8 @@ impl fmt::Display for Remedy {
             Self::None => "no action needed",
             Self::NextStart => "the broker repairs this at its next start",
             Self::RestoreLog => {
-                "the partition serves records before the corruption and rejects new ones; restore \
-                 the file from a backup, or, if another replica is in sync, stop the broker \
-                 and remove the partition's directory, so that the broker copies them"
+                "start the broker: it copies corrupt records from the other replicas; if none of \
+                 them has the records, restore the file from a backup"
             }
             Self::RestoreShard => {
                 "no partition of this shard can be opened; restore the file from a backup, or, if \

@@ -16,6 +16,8 @@ use crate::segment_header::HEADER_PAGE_BYTES;
 const MAGIC: [u8; 8] = *b"VRVINDEX";
 /// Version 1 had no checksums of headers. Such an index is rebuilt.
 const VERSION: u32 = 2;
+/// Larger index files are not read.
+pub(crate) const INDEX_FILE_BYTES_MAX: u64 = 256 << 20;
 /// The size of an entry on disk.
 pub(crate) const ENTRY_BYTES: usize = 20;
 /// The interval of a rebuilt index: Kafka's default.
@@ -171,6 +173,10 @@ impl SegmentIndex {
         let after =
             self.entries.partition_point(|entry| entry.max_timestamp_before.is_before(timestamp));
         after.checked_sub(1).map_or(HEADER_PAGE_BYTES, |index| self.entries[index].position)
+    }
+
+    pub(crate) fn max_timestamp(&self) -> MaxTimestamp {
+        self.max_timestamp
     }
 
     /// The size of the entries in bytes.

@@ -64,6 +64,11 @@ pub(crate) fn segment_name(base_offset: i64) -> String {
     format!("{base_offset:020}.log")
 }
 
+/// The index file that belongs to a segment file.
+pub(crate) fn index_path(segment_path: &str) -> String {
+    format!("{}.index", segment_path.strip_suffix(".log").unwrap_or(segment_path))
+}
+
 /// The file with space for the next segment. Its name contains the log's first generation. So a job
 /// for a deleted log does not change the file of the partition's next log.
 pub(crate) fn prepared_name(first_generation: u32) -> String {

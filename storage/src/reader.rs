@@ -29,7 +29,7 @@ use crate::segment::Segment;
 use crate::slice::FileSlice;
 use behind::{release_behind, release_segment};
 use checked::{CheckedRange, RangeLimits, check_range, find_corruption};
-pub(crate) use shared::{CorruptFrom, LogShared};
+pub(crate) use shared::{CorruptRange, LogShared};
 
 /// Maximum number of segments in one read. Each keeps a file open until the records are sent.
 const SLICES_MAX: usize = 64;
@@ -142,7 +142,14 @@ impl<D: Disk> LogReader<D> {
     /// The first corrupt offset, if there is one.
     #[must_use]
     pub fn corrupt_from(&self) -> Option<Offset> {
-        self.shared.corrupt_from.get().map(Offset)
+        self.shared.corrupt_range.start().map(Offset)
+    }
+
+    /// Whether the log is corrupt up to its end. Then it may have lost records after its end, and
+    /// leader epochs after [`Self::corrupt_from`].
+    #[must_use]
+    pub fn is_end_corrupt(&self) -> bool {
+        self.corrupt_from().is_some() && self.shared.corrupt_range.end().is_none()
     }
 
     /// Bytes of batches in all segments.
@@ -176,12 +183,13 @@ impl<D: Disk> LogReader<D> {
         at_least_one: bool,
     ) -> Result<ReadSlices<D>, ReadError> {
         self.shared.note_read();
-        let ask = ReadRequest { max_bytes, upper, at_least_one, trusts_fresh: false };
+        let ask = ReadRequest { max_bytes, upper, at_least_one, is_for_replica: false };
         self.read_with_retries(from, ask)
     }
 
     /// Like [`Self::read`], for a follower, which checks what it appends. Batches that this process
-    /// has just checked and appended are not checked again. They are still in the page cache.
+    /// has just checked and appended are not checked again. They are still in the page cache. Also
+    /// returns the records after missing segments.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -192,7 +200,7 @@ impl<D: Disk> LogReader<D> {
         upper: Offset,
         at_least_one: bool,
     ) -> Result<ReadSlices<D>, ReadError> {
-        let ask = ReadRequest { max_bytes, upper, at_least_one, trusts_fresh: true };
+        let ask = ReadRequest { max_bytes, upper, at_least_one, is_for_replica: true };
         let read = self.read_with_retries(from, ask)?;
         if read.slices.first().is_some_and(FileSlice::is_released) {
             self.shared.note_read();
@@ -240,7 +248,7 @@ impl<D: Disk> LogReader<D> {
             return Ok(None);
         }
         let ask =
-            ReadRequest { max_bytes, upper: log_end, at_least_one: true, trusts_fresh: false };
+            ReadRequest { max_bytes, upper: log_end, at_least_one: true, is_for_replica: false };
         let read = self.read_with_retries(from, ask)?;
         let has_limit = self.shared.cached_log_bytes_max.is_some();
         for slice in &read.slices {
@@ -256,7 +264,7 @@ impl<D: Disk> LogReader<D> {
         let ReadRequest { max_bytes, upper, at_least_one, .. } = ask;
         let log_end = self.log_end();
         self.check_range(from, log_end)?;
-        let upper = self.clip_to_corruption(from, upper.0.min(log_end.0))?;
+        let upper = self.clip_to_corruption(from, upper.0.min(log_end.0), ask)?;
         let mut read =
             ReadSlices { slices: Vec::new(), first_batch: None, next_offset: from, len: 0 };
         let segments = self.shared.segments();
@@ -335,7 +343,7 @@ impl<D: Disk> LogReader<D> {
             file.advise_sequential();
         }
         let wanted = RangeLimits { limit, at_least_one, upper, segment_end };
-        let is_trusted = ask.trusts_fresh && segment.is_fresh(begin, self.shared.hot_bytes);
+        let is_trusted = ask.is_for_replica && segment.is_fresh(begin, self.shared.hot_bytes);
         // The check reports any corruption there.
         let trusted = is_trusted.then(|| segment.find_end(&file, begin, limit, upper));
         let range = match trusted {
@@ -371,8 +379,17 @@ impl<D: Disk> LogReader<D> {
         Ok(())
     }
 
-    fn clip_to_corruption(&self, from: Offset, upper: i64) -> Result<i64, ReadError> {
-        let Some(corrupt_from) = self.shared.corrupt_from.get() else { return Ok(upper) };
+    fn clip_to_corruption(
+        &self,
+        from: Offset,
+        upper: i64,
+        ask: ReadRequest,
+    ) -> Result<i64, ReadError> {
+        let Some(corrupt_from) = self.shared.corrupt_range.start() else { return Ok(upper) };
+        // Consumers must not read on, because the missing records may contain transaction markers.
+        if ask.is_for_replica && self.shared.corrupt_range.end().is_some_and(|end| from.0 >= end) {
+            return Ok(upper);
+        }
         if from.0 >= corrupt_from && from.0 < upper {
             return Err(self.corrupt(corrupt_from));
         }
@@ -472,8 +489,8 @@ struct ReadRequest {
     max_bytes: usize,
     upper: Offset,
     at_least_one: bool,
-    /// Recently appended data needs no check.
-    trusts_fresh: bool,
+    /// See [`LogReader::read_for_follower`].
+    is_for_replica: bool,
 }
 
 /// The slices of a range. Earlier versions of compaction left empty batches that name a codec, on

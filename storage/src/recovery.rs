@@ -114,6 +114,8 @@ pub struct RecoveryReport {
     pub torn_tails: usize,
     /// Logs that are corrupt below their durable end.
     pub corrupt: Vec<CorruptLog>,
+    /// Segment files whose header or length was corrupt and is rebuilt, and what was done to each.
+    pub rebuilt: Vec<String>,
     /// The journal was corrupt, and the options accepted that.
     pub journal_corruption_accepted: bool,
 }
@@ -303,10 +305,11 @@ fn note<D: Disk>(report: &mut RecoveryReport, log: &RecoveredLog<D>) {
     report.scanned_bytes += log.scanned_bytes;
     report.replayed_bytes += log.replayed_bytes;
     report.torn_tails += usize::from(log.is_torn);
-    if let Some(corrupt_from) = log.parts.corrupt_from {
+    report.rebuilt.extend_from_slice(&log.rebuilt);
+    if let Some(range) = &log.parts.corrupt_range {
         report.corrupt.push(CorruptLog {
             partition: log.parts.tp,
-            corrupt_from: Offset(corrupt_from),
+            corrupt_from: Offset(range.start),
             reason: log.corruption.clone().unwrap_or_default(),
         });
     }

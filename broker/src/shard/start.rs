@@ -167,14 +167,20 @@ fn log_recovery(report: &RecoveryReport, logs: &LogShard<RealDisk>) {
         shard = %logs.id(), logs = count, scanned_bytes, replayed_bytes, torn_tails,
         "logs recovered"
     );
+    for change in &report.rebuilt {
+        tracing::error!(
+            change,
+            "rebuilt corrupt segment file. Replace the disk if this happens again"
+        );
+    }
     for corrupt in &report.corrupt {
         let CorruptLog { partition, corrupt_from, reason } = corrupt;
         tracing::error!(
             %partition, offset = %corrupt_from, reason,
             "log corrupt, rejecting new records; records before the offset stay available. If \
-             another replica is in sync, the log is copied from it. Otherwise stop the broker and \
-             restore the partition's files from a backup, or delete its records with `varve topic \
-             trim-prefix --offset end`; see `varve storage check`"
+             another replica has all records, the log is copied from it. If the partition stays \
+             unavailable, see \"Recover from corrupt data\" in docs/operations.md: restore its files \
+             from a backup, or delete its records with `varve topic trim-prefix --offset end`"
         );
     }
 }

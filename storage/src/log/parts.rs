@@ -1,6 +1,7 @@
 //! Creates a log, either from recovered parts or as a new one.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
@@ -16,7 +17,7 @@ use crate::file::Disk;
 use crate::layout::{partition_dir, segment_name};
 use crate::partition_state::StateWriter;
 use crate::producer_state::ProducerStates;
-use crate::reader::{CorruptFrom, LogShared};
+use crate::reader::{CorruptRange, LogShared};
 use crate::segment::{Segment, SegmentStart, create_segment_file};
 use crate::segment_header::{HEADER_PAGE_BYTES, SegmentHeader};
 use crate::shard_context::ShardContext;
@@ -35,7 +36,8 @@ pub(crate) struct LogParts<D: Disk> {
     pub(crate) first_append_ms: Option<i64>,
     pub(crate) log_start: i64,
     pub(crate) log_end: i64,
-    pub(crate) corrupt_from: Option<i64>,
+    /// See [`CorruptRange`].
+    pub(crate) corrupt_range: Option<Range<i64>>,
     /// See [`Log::record`].
     pub(crate) corrupt_record: Option<Box<LogRecord>>,
     pub(crate) epochs: EpochCache,
@@ -70,7 +72,7 @@ impl<D: Disk> LogParts<D> {
             first_append_ms: None,
             log_start: base_offset,
             log_end: base_offset,
-            corrupt_from: None,
+            corrupt_range: None,
             corrupt_record: None,
             epochs: EpochCache::default(),
             epochs_saved: LeaderEpoch(-1),
@@ -100,7 +102,7 @@ impl<D: Disk> Log<D> {
             log_start: AtomicI64::new(parts.log_start),
             durable_end: AtomicI64::new(parts.log_end),
             log_end: AtomicI64::new(parts.log_end),
-            corrupt_from: CorruptFrom::new(parts.corrupt_from),
+            corrupt_range: CorruptRange::new(parts.corrupt_range),
             segments: RwLock::new(parts.segments.into()),
             epochs: RwLock::new(parts.epochs),
         });

@@ -17,7 +17,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use super::{Discarded, Log, RolledSegment, producers_at};
 use crate::corruption::{Corruption, CorruptionKind};
 use crate::file::{DirectoryFailed, Disk, DiskFile, OpenMode, is_full};
-use crate::layout::{CORRUPT_SUFFIX, PARTITIONS_DIR, parse_offset_name, snapshot_name};
+use crate::layout::{CORRUPT_SUFFIX, PARTITIONS_DIR, index_path, parse_offset_name, snapshot_name};
 use crate::producer_state::ProducerStates;
 use crate::reserve::with_reserve;
 use crate::scan::ScanError;
@@ -243,7 +243,7 @@ impl<D: Disk> Log<D> {
         self.shared.log_start.store(offset.0, Ordering::Release);
         self.shared.durable_end.store(offset.0, Ordering::Release);
         self.shared.log_end.store(offset.0, Ordering::Release);
-        self.shared.corrupt_from.clear();
+        self.shared.corrupt_range.clear();
         self.corrupt_record = None;
         self.high_watermark = None;
         self.shared.epochs.write().clear();
@@ -333,7 +333,7 @@ impl<D: Disk> Log<D> {
                 old.retire();
             }
             self.remove_snapshots(|offset| offset > base_offset)?;
-            disk.remove(&format!("{}.index", path.trim_end_matches(".log")))?;
+            disk.remove(&index_path(&path))?;
             disk.rename(&scratch, &path)?;
             disk.sync_dir(&self.dir)?;
             disk.sync_dir(PARTITIONS_DIR)
@@ -371,7 +371,7 @@ impl<D: Disk> Log<D> {
         let gone = segments[keep..].to_vec();
         self.shared.log_end.store(end_offset, Ordering::Release);
         self.shared.durable_end.store(end_offset, Ordering::Release);
-        self.shared.corrupt_from.clear();
+        self.shared.corrupt_range.clear();
         self.corrupt_record = None;
         self.set_segments(segments[..keep].to_vec());
         self.forget(&gone);

@@ -1,5 +1,6 @@
 //! What a log shares with its readers.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
@@ -25,7 +26,7 @@ pub(crate) struct LogShared<D: Disk> {
     /// Invariant: `log_start <= durable_end <= log_end`.
     pub(crate) durable_end: AtomicI64,
     pub(crate) log_end: AtomicI64,
-    pub(crate) corrupt_from: CorruptFrom,
+    pub(crate) corrupt_range: CorruptRange,
     /// Guards the list of segments, by base offset; replaced as a whole.
     pub(crate) segments: RwLock<Arc<[Arc<Segment<D>>]>>,
     /// Guards the epochs.
@@ -47,21 +48,31 @@ impl<D: Disk> LogShared<D> {
     }
 }
 
-/// The first corrupt offset of a log, if there is one.
+/// The range that contains all records that recovery found missing, if there are any.
 #[derive(Debug)]
-pub(crate) struct CorruptFrom(AtomicI64);
+pub(crate) struct CorruptRange {
+    start: AtomicI64,
+    /// `i64::MAX` if the rest of the log is unknown.
+    end: i64,
+}
 
-impl CorruptFrom {
-    pub(crate) fn new(offset: Option<i64>) -> Self {
-        Self(AtomicI64::new(encode_optional(offset)))
+impl CorruptRange {
+    pub(crate) fn new(range: Option<Range<i64>>) -> Self {
+        let (start, end) = range.map(|range| (range.start, range.end)).unzip();
+        Self { start: AtomicI64::new(encode_optional(start)), end: end.unwrap_or(i64::MAX) }
     }
 
-    pub(crate) fn get(&self) -> Option<i64> {
-        decode_optional(self.0.load(Ordering::Acquire))
+    pub(crate) fn start(&self) -> Option<i64> {
+        decode_optional(self.start.load(Ordering::Acquire))
+    }
+
+    /// The offset from which the log is intact again. `None` if there is none.
+    pub(crate) fn end(&self) -> Option<i64> {
+        Some(self.end).filter(|end| *end < i64::MAX)
     }
 
     /// Call this when a truncation has removed the corrupt records.
     pub(crate) fn clear(&self) {
-        self.0.store(encode_optional(None), Ordering::Release);
+        self.start.store(encode_optional(None), Ordering::Release);
     }
 }

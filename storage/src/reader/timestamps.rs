@@ -39,7 +39,7 @@ impl<D: Disk> LogReader<D> {
         timestamp: TimestampMs,
         upper: Offset,
     ) -> Result<Option<TimestampOffset>, ReadError> {
-        let corrupt_from = self.shared.corrupt_from.get();
+        let corrupt_from = self.shared.corrupt_range.start();
         let upper = upper.0.min(self.log_end().0);
         let upper = corrupt_from.map_or(upper, |corrupt_from| upper.min(corrupt_from));
         let log_start = self.log_start();

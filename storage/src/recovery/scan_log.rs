@@ -3,11 +3,13 @@
 mod files;
 mod finish;
 mod missing;
+mod rebuild;
 mod replay;
 mod scan;
 mod start;
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use varve_protocol::vocabulary::TopicIdPartition;
@@ -41,6 +43,17 @@ pub(super) struct RecoveredLog<D: Disk> {
     pub(super) is_torn: bool,
     pub(super) is_changed: bool,
     pub(super) corruption: Option<String>,
+    /// See [`super::RecoveryReport::rebuilt`].
+    pub(super) rebuilt: Vec<String>,
+}
+
+/// A segment file without a valid header.
+struct HeaderlessFile {
+    base_offset: i64,
+    /// The header is intact, but belongs to another segment.
+    is_foreign: bool,
+    /// The file and what is wrong with it.
+    reason: String,
 }
 
 /// A valid segment file. [`Recovery::open`] opens it.
@@ -68,8 +81,10 @@ struct Recovery<'a, D: Disk> {
     live: Vec<LiveFile>,
     /// The one file that is open, and the base offset of its segment.
     open: Option<(i64, Arc<D::File>)>,
-    /// The base offsets of files without an intact header, and what is wrong with each.
-    headerless: Vec<(i64, String)>,
+    /// The base offsets of all segment files that were found.
+    file_bases: Vec<i64>,
+    /// Ordered by base offset.
+    headerless: Vec<HeaderlessFile>,
     /// One of them is long enough for records.
     has_headerless_records: bool,
     identities: Vec<SegmentIdentity>,
@@ -80,7 +95,9 @@ struct Recovery<'a, D: Disk> {
     /// Everything below that the journal does not write again is in synced segments. `None` if
     /// the log has no durable mark.
     synced_end: Option<i64>,
-    corruption: Option<(i64, String)>,
+    /// The range that contains all missing records, and why the first of them is missing.
+    corruption: Option<(Range<i64>, String)>,
+    rebuilt: Vec<String>,
     scanned_bytes: u64,
     replayed_bytes: u64,
     is_torn: bool,
@@ -107,6 +124,7 @@ pub(super) fn recover_log<D: Disk>(
         now_ms,
         live: Vec::new(),
         open: None,
+        file_bases: Vec::new(),
         headerless: Vec::new(),
         has_headerless_records: false,
         identities: Vec::new(),
@@ -115,6 +133,7 @@ pub(super) fn recover_log<D: Disk>(
         durable_end: None,
         synced_end: None,
         corruption: None,
+        rebuilt: Vec::new(),
         scanned_bytes: 0,
         replayed_bytes: 0,
         is_torn: false,
@@ -183,6 +202,7 @@ impl<D: Disk> Recovery<'_, D> {
         self.resolve_evidence(&evidence);
         self.drop_void()?;
         self.replay(&evidence.entries)?;
+        self.rebuild_headers(&evidence)?;
         self.drop_without_head()?;
         if self.live.is_empty() {
             if self.was_never_created(&evidence) {
@@ -202,10 +222,20 @@ impl<D: Disk> Recovery<'_, D> {
         self.finish(&start, scanned, base).map(Some)
     }
 
-    fn note_corruption(&mut self, from: i64, reason: String) {
-        if self.corruption.as_ref().is_none_or(|(known, _)| from < *known) {
-            self.corruption = Some((from, reason));
+    /// `missing` ends at `i64::MAX` unless the records and epochs after it are known.
+    fn note_corruption(&mut self, missing: Range<i64>, reason: String) {
+        let Some((known, known_reason)) = &mut self.corruption else {
+            self.corruption = Some((missing, reason));
+            return;
+        };
+        known.end = known.end.max(missing.end);
+        if missing.start < known.start {
+            (known.start, *known_reason) = (missing.start, reason);
         }
+    }
+
+    fn corrupt_range(&self, log_start: i64) -> Option<Range<i64>> {
+        self.corruption.as_ref().map(|(range, _)| range.start.max(log_start)..range.end)
     }
 
     /// The log start that the state file or the checkpoint has recorded, whichever is higher.

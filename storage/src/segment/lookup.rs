@@ -5,7 +5,10 @@ use std::sync::Arc;
 
 use super::{IndexState, Segment};
 use crate::file::Disk;
-use crate::index::{HeaderMark, IndexEntry, REBUILD_INTERVAL_BYTES, SegmentIndex};
+use crate::index::{
+    HeaderMark, INDEX_FILE_BYTES_MAX, IndexEntry, REBUILD_INTERVAL_BYTES, SegmentIndex,
+};
+use crate::layout::index_path;
 use crate::scan::{HeaderScan, ScanError, ScannedBatch, headers_crc_append};
 use crate::segment_header::{HEADER_PAGE_BYTES, Seal};
 use crate::small_file::read_file;
@@ -37,7 +40,6 @@ impl<D: Disk> Segment<D> {
 
     /// Loads the index of a closed segment, or builds what is missing of it from the batches.
     fn complete_index(self: &Arc<Self>) -> io::Result<()> {
-        const INDEX_FILE_BYTES_MAX: u64 = 256 << 20;
         let first = u64::from(HEADER_PAGE_BYTES);
         if self.is_sealed()
             && let Ok(file) = read_file(&self.files.disk, &self.index_path(), INDEX_FILE_BYTES_MAX)
@@ -101,7 +103,7 @@ impl<D: Disk> Segment<D> {
     }
 
     pub(crate) fn index_path(&self) -> String {
-        format!("{}.index", self.path.strip_suffix(".log").unwrap_or(&self.path))
+        index_path(&self.path)
     }
 
     /// Encodes the index file of a closed segment.

@@ -4,7 +4,7 @@
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{
-    AppendError, AppendOrigin, Disk, DiskFault, DiskFile, LogShard, OpenError, OpenMode, ReadError,
+    AppendError, AppendOrigin, Disk, DiskFile, LogShard, OpenError, OpenMode, ReadError,
     RecoveryReport, Severity, SimDisk, TruncateError, check,
 };
 
@@ -101,6 +101,11 @@ fn missing_and_swapped_segments_are_corruption() {
     let corrupt_from = reader.corrupt_from().unwrap();
     let refused = reader.read(corrupt_from, 1 << 20, reader.log_end(), true);
     assert!(matches!(refused, Err(ReadError::CorruptLog { .. })));
+    // A follower that is behind can still copy the later segments, and then take over.
+    let last = Offset(399);
+    assert!(reader.read(last, 1, reader.log_end(), true).is_err());
+    assert!(reader.read_for_follower(last, 1, reader.log_end(), true).is_ok());
+    assert!(reader.read_for_follower(corrupt_from, 1, reader.log_end(), true).is_err());
     let swapped = world.disk.after_kill();
     let bytes = swapped.open(&paths[0], OpenMode::Read).unwrap();
     let bytes = bytes.map(0, usize::try_from(bytes.len().unwrap()).unwrap()).unwrap();
@@ -120,8 +125,7 @@ fn a_log_without_its_first_segment_is_not_truncated() {
     for lost in [&paths[..1], &paths[..]] {
         let disk = world.disk.after_kill();
         for path in lost {
-            // The segment header is in the first sector.
-            disk.inject_fault(path, DiskFault::LostWrite { sector: 0 }, true);
+            disk.remove(path).unwrap();
         }
         let (mut shard, report) = open(&disk);
         assert_eq!(report.corrupt.len(), 1, "{report:?}");

@@ -158,14 +158,19 @@ fn a_scrub_finds_corruption_in_unread_records() {
 /// afterwards, also after a restart.
 #[track_caller]
 fn check_replaced(world: &World, path: &str, change: impl Fn(&SimDisk)) {
-    let original = world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
-    let whole = read_all(&original);
     let disk = world.disk.after_kill();
     let mut shard = open(&disk);
+    scrub(&shard.log(&partition(0)).unwrap().reader()).unwrap();
+    change(&disk);
+    assert!(repair(world, (&disk, &mut shard), path) > 0, "{path}");
+}
+
+/// Repairs a copy of the world's log. Returns the number of repairs.
+#[track_caller]
+fn repair(world: &World, (disk, shard): (&SimDisk, &mut LogShard<SimDisk>), path: &str) -> usize {
+    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
     let log = shard.log_mut(&partition(0)).unwrap();
     let reader = log.reader();
-    scrub(&reader).unwrap();
-    change(&disk);
     let mut repairs = 0;
     while let Err(ReadError::Corrupt(corruption)) = scrub(&reader) {
         let first = usize::try_from(corruption.offset.0 / 10).unwrap();
@@ -173,13 +178,63 @@ fn check_replaced(world: &World, path: &str, change: impl Fn(&SimDisk)) {
         let refused = log.replace_corrupt_batches(&corruption, &shifted);
         assert_eq!(refused, Ok(Replacement::Mismatch), "{corruption}");
         let replaced = log.replace_corrupt_batches(&corruption, &whole[first..].concat());
-        assert!(matches!(replaced, Ok(Replacement::Complete(_))) && repairs < 3, "{corruption}");
+        assert!(matches!(replaced, Ok(Replacement::Complete(_))) && repairs < 20, "{corruption}");
         assert!(disk.is_synced(path, corruption.position / 512), "{corruption}");
         repairs += 1;
     }
-    assert!(repairs > 0 && read_all(&reader) == whole, "{path}");
+    assert!(read_all(&reader) == whole, "{path}");
     let shard = open(&disk.after_kill());
     assert_eq!(read_all(&shard.log(&partition(0)).unwrap().reader()), whole, "{path}");
+    repairs
+}
+
+/// Changes a file while the log is closed. The start must keep the whole log.
+#[track_caller]
+fn repairs_after_start(world: &World, path: &str, change: impl Fn(&mut Vec<u8>)) -> usize {
+    let disk = world.disk.after_kill();
+    let file = disk.open(path, OpenMode::Read).unwrap();
+    let mut bytes = file.map(0, usize::try_from(file.len().unwrap()).unwrap()).unwrap().to_vec();
+    change(&mut bytes);
+    disk.remove(path).unwrap();
+    disk.open(path, OpenMode::CreateNew).unwrap().write_at(0, &[&bytes]).unwrap();
+    let (mut shard, report) =
+        LogShard::open(disk.clone(), ShardId(0), tiny_options(), TimestampMs(20_000)).unwrap();
+    assert!(report.corrupt.is_empty() && !report.rebuilt.is_empty(), "{path}: {report:?}");
+    repair(world, (&disk, &mut shard), path)
+}
+
+/// The log ended at such a segment, and a follower deleted all later ones.
+#[test]
+fn a_start_rebuilds_the_header_the_seal_and_the_length_of_a_segment() {
+    let world = World::filled();
+    for (path, starts) in batches_of(&world.disk) {
+        let last = usize::try_from(starts[starts.len() - 1]).unwrap();
+        assert_eq!(repairs_after_start(&world, &path, |bytes| bytes[40] ^= 1), 0);
+        assert_eq!(repairs_after_start(&world, &path, |bytes| bytes[..4_096].fill(0)), 0);
+        assert!(repairs_after_start(&world, &path, |bytes| bytes[..4_608].fill(0)) > 0);
+        assert!(repairs_after_start(&world, &path, |bytes| bytes.truncate(last + 9)) > 0);
+        assert!(repairs_after_start(&world, &path, Vec::clear) > 0);
+    }
+}
+
+/// A truncation has made the file obsolete, but a power failure undid its removal.
+#[test]
+fn a_start_does_not_rebuild_an_obsolete_segment() {
+    let mut world = World::filled();
+    let (path, _) = &batches_of(&world.disk)[2];
+    let file = world.disk.open(path, OpenMode::Read).unwrap();
+    let mut bytes = file.map(0, usize::try_from(file.len().unwrap()).unwrap()).unwrap().to_vec();
+    bytes[40] ^= 1;
+    world.truncate(0, 30).unwrap();
+    for _ in 0..40 {
+        world.append(0, 7, 100, None).unwrap();
+        world.commit().unwrap();
+    }
+    world.maintain(10_000).unwrap();
+    let disk = world.disk.after_kill();
+    disk.open(path, OpenMode::CreateNew).unwrap().write_at(0, &[&bytes]).unwrap();
+    assert_eq!(repair(&world, (&disk, &mut open(&disk)), path), 0);
+    assert!(disk.open(path, OpenMode::Read).is_err(), "it is removed");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::{LiveFile, Recovery};
+use super::{HeaderlessFile, LiveFile, Recovery};
 use crate::file::{Disk, DiskFile, OpenMode};
 use crate::journal::ReplayEntry;
 use crate::layout::parse_offset_name;
@@ -19,6 +19,7 @@ impl<D: Disk> Recovery<'_, D> {
         for entry in self.disk().list(&self.dir)? {
             let path = format!("{}/{}", self.dir, entry.name);
             if let Some(base_offset) = parse_offset_name(&entry.name, "log") {
+                self.file_bases.push(base_offset);
                 self.open_segment(path, base_offset)?;
             } else if [".new", ".void", ".prepared"].iter().any(|end| entry.name.ends_with(end)) {
                 self.disk().remove(&path)?;
@@ -38,7 +39,7 @@ impl<D: Disk> Recovery<'_, D> {
             Ok(state) => self.state = state,
             Err(error) => {
                 let reason = format!("{}/partition.state: {error}", self.dir);
-                self.note_corruption(0, reason);
+                self.note_corruption(0..i64::MAX, reason);
             }
         }
         Ok(())
@@ -83,11 +84,12 @@ impl<D: Disk> Recovery<'_, D> {
                 len,
                 needs_sync: false,
             }),
-            (_, problem) => {
+            (header, problem) => {
                 self.open = None;
                 self.has_headerless_records |= len > u64::from(HEADER_PAGE_BYTES);
-                self.headerless
-                    .push((base_offset, format!("{path} {}", problem.unwrap_or_default())));
+                let reason = format!("{path} {}", problem.unwrap_or_default());
+                let is_foreign = header.is_some();
+                self.headerless.push(HeaderlessFile { base_offset, is_foreign, reason });
             }
         }
         Ok(())

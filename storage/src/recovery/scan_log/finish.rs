@@ -7,7 +7,7 @@ use varve_protocol::vocabulary::LeaderEpoch;
 
 use super::scan::{ClosedSegment, ScannedLog};
 use super::start::ScanStart;
-use super::{RecoveredLog, Recovery};
+use super::{HeaderlessFile, RecoveredLog, Recovery};
 use crate::checkpoint::LogRecord;
 use crate::file::Disk;
 use crate::layout::{parse_offset_name, segment_name};
@@ -19,7 +19,7 @@ impl<D: Disk> Recovery<'_, D> {
     /// Handles files without a header. If the log is complete without them, they were never durable
     /// or are obsolete, and are removed. Otherwise they are part of the corruption.
     pub(super) fn recover_headerless(&mut self) -> io::Result<()> {
-        for (base_offset, reason) in std::mem::take(&mut self.headerless) {
+        for HeaderlessFile { base_offset, reason, .. } in std::mem::take(&mut self.headerless) {
             match &mut self.corruption {
                 Some((_, known)) => {
                     known.push_str("; ");
@@ -85,7 +85,7 @@ impl<D: Disk> Recovery<'_, D> {
         let rolled: Vec<_> = rolled.collect();
         let identity = &self.live[last].identity;
         let epochs_saved = self.state.as_ref().and_then(|state| state.epochs.last());
-        let corrupt_from = self.corruption.as_ref().map(|(from, _)| (*from).max(log_start));
+        let corrupt_range = self.corrupt_range(log_start);
         // Retention and compaction need a checkpoint that matches the current log.
         let is_recorded = self.record.as_ref().is_some_and(|record| {
             record.end_offset.is_some()
@@ -105,8 +105,8 @@ impl<D: Disk> Recovery<'_, D> {
             first_append_ms: seal.first_append_ms,
             log_start,
             log_end,
-            corrupt_from,
-            corrupt_record: corrupt_from.map(|_| Box::new(base)),
+            corrupt_record: corrupt_range.as_ref().map(|_| Box::new(base)),
+            corrupt_range,
             epochs,
             epochs_saved: epochs_saved.map_or(LeaderEpoch(-1), |start| start.epoch),
             producers,
@@ -122,6 +122,7 @@ impl<D: Disk> Recovery<'_, D> {
             is_torn: self.is_torn,
             is_changed: self.is_changed || !is_recorded,
             corruption: self.corruption.map(|(_, reason)| reason),
+            rebuilt: self.rebuilt,
         })
     }
 

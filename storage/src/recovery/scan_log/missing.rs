@@ -50,7 +50,7 @@ impl<D: Disk> Recovery<'_, D> {
                 "{}: the segments with offsets {log_start} to {base_offset} are missing",
                 self.dir
             );
-            self.note_corruption(log_start, reason);
+            self.note_corruption(log_start..i64::MAX, reason);
         }
         self.recover_headerless()?;
         // For a lost log, the header says that other segments come before this one, so that the
@@ -72,7 +72,7 @@ impl<D: Disk> Recovery<'_, D> {
         parts.log_start = log_start;
         parts.corrupt_record = is_lost.then(|| Box::new(self.lost_record(&header, log_start)));
         parts.high_watermark = self.known_high_watermark();
-        parts.corrupt_from = self.corruption.as_ref().map(|(from, _)| (*from).max(log_start));
+        parts.corrupt_range = self.corrupt_range(log_start);
         Ok(RecoveredLog {
             parts,
             scanned_bytes: 0,
@@ -80,6 +80,7 @@ impl<D: Disk> Recovery<'_, D> {
             is_torn: false,
             is_changed: true,
             corruption: self.corruption.map(|(_, reason)| reason),
+            rebuilt: self.rebuilt,
         })
     }
 

@@ -39,7 +39,7 @@ impl<D: Disk> Recovery<'_, D> {
             return Ok(is_it.then_some(number));
         }
         let headerless =
-            self.headerless.iter().position(|(base_offset, _)| *base_offset == target.base_offset);
+            self.headerless.iter().position(|file| file.base_offset == target.base_offset);
         let is_older = self.record.as_ref().is_some_and(|record| {
             // The active segment of the checkpoint had batches, but it is missing.
             let is_lost = headerless.is_none()

@@ -124,7 +124,7 @@ impl<D: Disk> Recovery<'_, D> {
             "{}: no valid batch at position {} for offset {offset}, which was acknowledged",
             live.path, seal.end_position
         );
-        self.note_corruption(offset, reason);
+        self.note_corruption(offset..i64::MAX, reason);
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::{FIRST, Recovery};
+use super::{FIRST, LiveFile, Recovery};
 use crate::checkpoint::{LogRecord, RecordedProducers};
 use crate::epochs::EpochCache;
 use crate::file::Disk;
@@ -26,13 +26,13 @@ impl<D: Disk> Recovery<'_, D> {
     pub(super) fn choose_start(&mut self) -> io::Result<ScanStart> {
         let recorded = self.recorded_end();
         let start = match recorded {
-            Some((active_base, seal)) => self.start_at_checkpoint(active_base, seal),
+            Some((active_base, seal)) => self.start_at_checkpoint(active_base, seal)?,
             None => self.start_after_truncation(),
         };
         if self.lacks_first_segment() {
             let first_base = self.live[0].identity.base_offset;
             let reason = format!("{}: segments before offset {first_base} are missing", self.dir);
-            self.note_corruption(self.log_start(), reason);
+            self.note_corruption(self.log_start()..first_base, reason);
         }
         for number in 0..start.number {
             self.check_closed_segment(number)?;
@@ -63,20 +63,24 @@ impl<D: Disk> Recovery<'_, D> {
         Some((record.active_base, seal))
     }
 
-    fn start_at_checkpoint(&mut self, active_base: i64, seal: Seal) -> ScanStart {
-        let bases = || self.live.iter().map(|live| live.identity.base_offset);
-        if let Some(number) = bases().position(|base_offset| base_offset == active_base) {
+    fn start_at_checkpoint(&mut self, active_base: i64, seal: Seal) -> io::Result<ScanStart> {
+        let is_active = |live: &LiveFile| live.identity.base_offset == active_base;
+        if let Some(number) = self.live.iter().position(is_active) {
+            if !self.extend_to(number, seal.end_position)? {
+                // The scan finds the end of the file.
+                return Ok(self.start_of(number));
+            }
             let newest_ms = seal.newest_or(self.appended_ms(number));
-            return ScanStart { number, seal: Seal { newest_ms, ..seal } };
+            return Ok(ScanStart { number, seal: Seal { newest_ms, ..seal } });
         }
-        let next = bases().position(|base_offset| base_offset >= seal.next_offset);
+        let next = self.live.iter().position(|live| live.identity.base_offset >= seal.next_offset);
         let is_dropped =
             next == Some(0) && self.known_start().is_some_and(|start| start >= seal.next_offset);
         if !is_dropped {
             let reason = format!("{}/{} is missing", self.dir, segment_name(active_base));
-            self.note_corruption(active_base, reason);
+            self.note_corruption(active_base..i64::MAX, reason);
         }
-        self.start_of(next.unwrap_or(self.live.len() - 1))
+        Ok(self.start_of(next.unwrap_or(self.live.len() - 1)))
     }
 
     /// After a truncation, everything from the cut on is unknown.
@@ -95,17 +99,16 @@ impl<D: Disk> Recovery<'_, D> {
     /// Makes sure that a closed segment before the scan has a seal, and that the next one follows.
     pub(super) fn check_closed_segment(&mut self, number: usize) -> io::Result<()> {
         let limit = self.live[number + 1].identity.base_offset;
-        let live = &self.live[number];
-        let is_sound = |seal: &Seal| seal.next_offset <= limit && seal.end_position <= live.len;
-        let seal = match live.seal.filter(is_sound) {
-            Some(seal) => seal,
-            None => self.scan_to(number, limit)?,
-        };
+        let mut seal = self.find_seal(number, limit)?;
+        if !self.extend_to(number, seal.end_position)? {
+            let empty = Seal::empty(self.live[number].identity.base_offset);
+            seal = self.scan_to(number, empty, limit)?;
+        }
         let live = &self.live[number];
         if seal.next_offset < limit && self.live[number].identity.rewrite == 0 {
             let reason = format!("{} ends at offset {}", live.path, seal.next_offset);
             if self.known_start().is_none_or(|start| limit > start) {
-                self.note_corruption(seal.next_offset, reason);
+                self.note_corruption(seal.next_offset..limit, reason);
             }
         }
         self.live[number].seal = Some(seal);
@@ -160,24 +163,6 @@ impl<D: Disk> Recovery<'_, D> {
             epochs.assign(start.epoch, start.start_offset);
         }
         epochs
-    }
-
-    /// Calculates the missing seal of a segment. `limit` is the offset at which the next segment
-    /// starts.
-    fn scan_to(&mut self, number: usize, limit: i64) -> io::Result<Seal> {
-        let (file, appended_ms) = (self.open(number)?, self.appended_ms(number));
-        let live = &self.live[number];
-        let mut seal = Seal::empty(live.identity.base_offset);
-        let mut scan = HeaderScan::new(&*file, seal.end_position, live.len);
-        loop {
-            match scan.next_batch() {
-                Ok(Some(batch)) if batch.header.next_offset().0 <= limit => {
-                    seal.extend(&batch, appended_ms);
-                }
-                Ok(_) | Err(ScanError::Corrupt { .. }) => return Ok(seal),
-                Err(ScanError::Io(error)) => return Err(error),
-            }
-        }
     }
 
     /// The checkpoint record with which the next start would detect the same corruption again.
