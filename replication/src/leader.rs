@@ -138,8 +138,6 @@ pub struct LeaderReplica {
     joined_last: Option<BrokerId>,
     /// No proposal is made before this time. `None` if the controller has refused none.
     next_proposal_ms: Option<i64>,
-    /// This replica tries to leave the ISR, and so to give up the leadership.
-    leaves_isr: bool,
     effects: VecDeque<Effect>,
 }
 
@@ -168,7 +166,6 @@ impl LeaderReplica {
             followers,
             joined_last: None,
             next_proposal_ms: None,
-            leaves_isr: false,
             effects: VecDeque::new(),
         };
         leader.advance();
@@ -375,11 +372,10 @@ impl LeaderReplica {
         is_own && (is_held || sabotage::is_on(Sabotage::DeleteAlone))
     }
 
-    /// Part of this replica's log is corrupt, and other replicas have it intact. This replica tries
-    /// to leave the ISR, so that another one leads. It keeps trying as long as it leads and is not
-    /// the only in-sync replica.
+    /// Part of this replica's log is corrupt, and other replicas have it intact. This replica
+    /// proposes an ISR without itself, so that another one leads. Does nothing if it is the only
+    /// in-sync replica, or cannot propose now, so call this repeatedly.
     pub fn leave_isr(&mut self, now_ms: i64) {
-        self.leaves_isr = true;
         let broker = self.options.broker;
         let rest = self.isr.members().iter().copied().filter(|id| *id != broker).collect();
         self.propose(rest, now_ms);
@@ -387,9 +383,6 @@ impl LeaderReplica {
 
     /// Advances the clock: followers that have lagged for too long are proposed to leave the ISR.
     pub fn on_tick(&mut self, now_ms: i64) {
-        if self.leaves_isr {
-            self.leave_isr(now_ms);
-        }
         let leader_end = self.positions.log_end;
         let lag_ms_max = self.options.lag_ms_max;
         let is_in_sync = |id: &BrokerId| {
@@ -424,7 +417,7 @@ impl LeaderReplica {
         let has_all = |(id, progress): (&BrokerId, &Progress)| {
             progress.log_end() >= leader_end && self.isr.members().contains(id)
         };
-        !self.leaves_isr && !self.has_effects() && self.followers.iter().all(has_all)
+        !self.has_effects() && self.followers.iter().all(has_all)
     }
 
     /// The controller committed an ISR, the proposed one or another.

@@ -112,6 +112,7 @@ fn role(
         partition_epoch: partition.partition_epoch,
         replicas: partition.replicas.iter().map(place).collect(),
         isr: partition.isr.clone(),
+        elr: partition.elr.clone(),
         min_insync_replicas: rule.replicas_min,
         min_insync_domains: rule.domains_min,
     }

@@ -112,7 +112,7 @@ pub struct StorageMetrics {
     /// The number of partitions that each group commit made durable, added up.
     pub committed_partitions: Counter,
     crc_failures: [Counter; CrcSource::ALL.len()],
-    /// Logs that were truncated before corrupt records, to replicate those from the leader again.
+    /// Corrupt ranges that were overwritten, or truncated to be replicated again.
     pub logs_repaired: Counter,
     /// Log directories that failed and accept no writes until a restart.
     pub failed_directories: Gauge,
@@ -363,7 +363,7 @@ impl Metrics {
             ),
             (
                 "varve_logs_repaired_total",
-                "Corrupt ranges of logs that were repaired from the leader.",
+                "Corrupt ranges of logs that were repaired from another replica.",
                 storage.logs_repaired.value(),
             ),
             (

@@ -18,7 +18,7 @@ use varve_storage::config::LogConfig;
 
 use crate::shard::{PartitionRole, ReplicaRole, RoleView};
 
-use corruption::CorruptionRecord;
+pub(crate) use corruption::{CorruptionRecord, RepairStep, Truncation};
 pub(crate) use refusals::{Refusals, is_retriable};
 pub(crate) use waiting::{Waiting, WaitingAppend};
 
@@ -34,8 +34,8 @@ pub(crate) struct Partition {
     leader: Option<BrokerId>,
     /// The ISR in the latest metadata or in the controller's latest response.
     isr: Vec<BrokerId>,
-    /// Whether the partition has other replicas.
-    has_followers: bool,
+    /// All replicas in the latest metadata.
+    replicas: Vec<BrokerId>,
 }
 
 /// The offsets of a log when its partition is created.
@@ -82,17 +82,17 @@ impl Partition {
             corruption: None,
             leader: None,
             isr: Vec::new(),
-            has_followers: false,
+            replicas: Vec::new(),
         }
     }
 
     /// Applies the role that the metadata assigns.
     pub(crate) fn on_role(&mut self, role: PartitionRole, now_ms: i64) -> RoleChange {
         let (leader, isr) = (role.leader, role.isr.clone());
-        let has_followers = role.replicas.len() > 1;
+        let replicas = role.replicas.iter().map(|replica| replica.id).collect();
         let change = self.replica.on_assignment(assignment(role), now_ms);
         if change != RoleChange::Stale {
-            (self.leader, self.isr, self.has_followers) = (leader, isr, has_followers);
+            (self.leader, self.isr, self.replicas) = (leader, isr, replicas);
         }
         change
     }
@@ -151,7 +151,12 @@ impl Partition {
 
     /// Whether the partition has other replicas.
     pub(crate) fn has_followers(&self) -> bool {
-        self.has_followers
+        self.replicas.len() > 1
+    }
+
+    /// All replicas, including this one.
+    pub(crate) fn replicas(&self) -> &[BrokerId] {
+        &self.replicas
     }
 
     /// Applies an ISR that the controller committed. Returns whether it was accepted; an outdated
@@ -202,9 +207,14 @@ impl Partition {
         is_replica_settled && self.corruption.is_none()
     }
 
-    /// The corrupt offset that this follower fetches instead of its log end, during a repair.
-    pub(crate) fn repair_offset(&self) -> Option<Offset> {
-        self.corruption.as_ref()?.fetch_offset
+    /// What this replica fetches instead of its log end, during a repair.
+    pub(crate) fn repair_step(&self) -> Option<&RepairStep> {
+        self.corruption.as_ref()?.step.as_ref()
+    }
+
+    /// Whether this replica may fetch from another one.
+    pub(crate) fn is_fetching(&self) -> bool {
+        self.follower().is_some() || self.repair_step().is_some()
     }
 
     /// Returns the next action that the replica requests.

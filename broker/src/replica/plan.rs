@@ -310,7 +310,7 @@ impl FetchPlan {
 
 /// Converts a response. `None` for an error after which the fetch must be retried later, unless the
 /// metadata changes the role first.
-fn read_answer(answer: ReplicaFetchedPartition) -> Option<Fetched> {
+pub(crate) fn read_answer(answer: ReplicaFetchedPartition) -> Option<Fetched> {
     match ErrorCode::from_code(answer.error_code) {
         ErrorCode::None => {}
         ErrorCode::OffsetOutOfRange => {

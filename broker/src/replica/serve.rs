@@ -23,7 +23,7 @@ use super::throttle::FetchLimits;
 use crate::clock;
 use crate::fetch::read::record_set;
 use crate::shard::error_codes::read_error;
-use crate::shard::{AttachedOutbox, PartitionHandle, Partitions, ReplicaRole, RoleView};
+use crate::shard::{AttachedOutbox, PartitionHandle, Partitions, RoleView};
 use crate::spawn;
 
 /// The maximum wait of a fetch, whatever the request asks for.
@@ -363,7 +363,7 @@ pub(crate) fn read_partition<D: Disk>(
 ) -> ReadOutcome {
     let LeaderPartition { partition: tp, role, reader, leader_positions } = *leader_partition;
     let view = LeaderView {
-        is_leader: role.name == ReplicaRole::Leader,
+        role: role.name,
         leader_epoch: role.leader_epoch,
         log_start: leader_positions.log_start,
         log_end: reader.log_end(),
@@ -373,6 +373,17 @@ pub(crate) fn read_partition<D: Disk>(
         PositionCheck::NotLeader => refused(ErrorCode::NotLeaderOrFollower),
         PositionCheck::Fenced => refused(ErrorCode::FencedLeaderEpoch),
         PositionCheck::UnknownEpoch => refused(ErrorCode::UnknownLeaderEpoch),
+        // The follower would truncate records that only this log has lost.
+        PositionCheck::Diverging { end_offset, .. }
+            if reader.is_end_corrupt() && reader.corrupt_from() <= Some(end_offset) =>
+        {
+            refused(ErrorCode::KafkaStorageError)
+        }
+        PositionCheck::OutOfRange
+            if reader.is_end_corrupt() && position.fetch_offset > view.log_end =>
+        {
+            refused(ErrorCode::KafkaStorageError)
+        }
         PositionCheck::Diverging { epoch, end_offset } => {
             let diverging = Divergence { epoch: epoch.0, end_offset: end_offset.0 };
             ReadOutcome::Response(ReplicaFetchedPartition {
@@ -396,7 +407,8 @@ pub(crate) fn read_partition<D: Disk>(
                 ..accepted(tp, role.leader_epoch, leader_positions)
             }),
             Err(error) => {
-                if !matches!(error, ReadError::OutOfRange { .. } | ReadError::Corrupt(_)) {
+                // Corruption is logged once, by the shard.
+                if matches!(error, ReadError::Batch { .. } | ReadError::Io { .. }) {
                     tracing::error!(
                         partition = %tp, offset = position.fetch_offset.0, %error,
                         "failed to read records"

@@ -19,6 +19,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 
+use crate::shard::ReplicaRole;
+
 /// The position from which a follower fetches one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FollowerPosition {
@@ -224,8 +226,7 @@ impl FetchSession {
 /// The state of a leader's partition at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LeaderView {
-    /// Whether this broker leads the partition.
-    pub(crate) is_leader: bool,
+    pub(crate) role: ReplicaRole,
     pub(crate) leader_epoch: LeaderEpoch,
     pub(crate) log_start: Offset,
     pub(crate) log_end: Offset,
@@ -257,7 +258,10 @@ pub(crate) fn check_position(
     position: FollowerPosition,
     end_of: impl FnOnce(LeaderEpoch) -> Option<(LeaderEpoch, Offset)>,
 ) -> PositionCheck {
-    if !view.is_leader {
+    // A follower only gets fetches from the leader of its epoch, which repairs corrupt batches.
+    let is_repair =
+        view.role == ReplicaRole::Follower && position.leader_epoch == view.leader_epoch;
+    if view.role != ReplicaRole::Leader && !is_repair {
         return PositionCheck::NotLeader;
     }
     let position = match sabotage::is_on(Sabotage::FetchWithoutEpochs) {
@@ -436,7 +440,7 @@ mod tests {
     #[track_caller]
     fn check(position: FollowerPosition, expected: PositionCheck) {
         let view = LeaderView {
-            is_leader: true,
+            role: ReplicaRole::Leader,
             leader_epoch: LeaderEpoch(3),
             log_start: Offset(10),
             log_end: Offset(30),
@@ -481,13 +485,15 @@ mod tests {
     }
 
     #[test]
-    fn only_the_leader_accepts_positions() {
-        let view = LeaderView {
-            is_leader: false,
-            leader_epoch: LeaderEpoch(3),
-            log_start: Offset(0),
-            log_end: Offset(0),
+    fn a_follower_accepts_only_positions_of_its_epoch() {
+        let asked = position(0);
+        let check = |role, leader_epoch| {
+            let view = LeaderView { role, leader_epoch, log_start: Offset(0), log_end: Offset(9) };
+            check_position(view, asked, |_| None)
         };
-        assert_eq!(check_position(view, position(0), |_| None), PositionCheck::NotLeader);
+        let later = LeaderEpoch(asked.leader_epoch.0 + 1);
+        assert_eq!(check(ReplicaRole::Follower, asked.leader_epoch), PositionCheck::Records);
+        assert_eq!(check(ReplicaRole::Follower, later), PositionCheck::NotLeader);
+        assert_eq!(check(ReplicaRole::Offline, asked.leader_epoch), PositionCheck::NotLeader);
     }
 }

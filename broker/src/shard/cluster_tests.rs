@@ -12,8 +12,9 @@ use varve_protocol::records::{
 use varve_protocol::vocabulary::{
     Acks, BrokerId, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
 };
+use varve_protocol::wire::RecordSet;
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
-use varve_storage::{AppendOrigin, LogShard, SimDisk};
+use varve_storage::{AppendOrigin, LogShard, ReadError, SimDisk};
 
 use super::command::{AppendItem, Command, DeleteRecordsError, Effect, NewLog, Outcome};
 use super::core::{CoreSettings, Now, ShardCore};
@@ -21,6 +22,9 @@ use super::replica::{
     DurableProgress, FetchPosition, Fetched, IsrResponse, IsrResult, PartitionRole, ProposedIsr,
     ReplicaAppend, ReplicaRack, ReplicaRole,
 };
+use crate::replica::plan::read_answer;
+use crate::replica::serve::{LeaderPartition, ReadOutcome, read_partition};
+use crate::replica::session::{FollowerPosition, LeaderPositions};
 
 mod acknowledging;
 mod corruption;
@@ -28,6 +32,7 @@ mod deletions;
 mod epochs;
 mod following;
 mod refusals;
+mod several_corrupt;
 mod transactions;
 
 const TIP: TopicIdPartition =
@@ -137,13 +142,48 @@ impl Node {
     }
 
     fn bytes(&self, from: Offset) -> Bytes {
+        self.read(from, usize::MAX).unwrap()
+    }
+
+    fn read(&self, from: Offset, bytes_max: usize) -> Result<Bytes, ReadError> {
         let reader = self.core.reader(&TIP).unwrap();
-        let read = reader.read(from, usize::MAX, reader.log_end(), true).unwrap();
+        let read = reader.read_for_follower(from, bytes_max, reader.log_end(), true)?;
         let mut bytes = BytesMut::new();
         for slice in read.slices {
             bytes.extend_from_slice(&slice.bytes().unwrap());
         }
-        bytes.freeze()
+        Ok(bytes.freeze())
+    }
+
+    /// Like [`Self::read`], and reports corruption to the shard.
+    fn read_and_report(
+        &mut self,
+        from: Offset,
+        bytes_max: usize,
+        now_ms: i64,
+    ) -> Result<Bytes, ReadError> {
+        let read = self.read(from, bytes_max);
+        if let Err(ReadError::Corrupt(corruption)) = &read {
+            self.command(Command::ReportCorruption { corruption: corruption.clone() }, now_ms);
+        }
+        read
+    }
+
+    /// Answers a fetch as a session does. `None` for an error that the fetcher retries.
+    fn serve(&mut self, position: FetchPosition, bytes_max: usize, now_ms: i64) -> Option<Fetched> {
+        let FetchPosition { leader_epoch, fetch_offset, last_fetched_epoch, .. } = position;
+        let (role, reader) = (&self.core.role(&TIP).unwrap(), &self.core.reader(&TIP).unwrap());
+        let high_watermark = self.core.high_watermark(&TIP).unwrap();
+        let leader_positions = LeaderPositions { high_watermark, log_start: reader.log_start() };
+        let partition = LeaderPartition { partition: TIP, role, reader, leader_positions };
+        let position = FollowerPosition { leader_epoch, fetch_offset, last_fetched_epoch };
+        let read = |_| self.read_and_report(fetch_offset, bytes_max, now_ms).map(RecordSet::from);
+        match read_partition(&partition, position, false, read) {
+            ReadOutcome::Positions(answer, _) | ReadOutcome::Response(answer) => {
+                read_answer(answer)
+            }
+            _ => None,
+        }
     }
 }
 
@@ -152,6 +192,9 @@ struct World {
     leader: i32,
     leader_epoch: i32,
     partition_epoch: i32,
+    elr: Vec<BrokerId>,
+    /// The limit for the records of one fetch. One batch is always returned.
+    fetch_bytes_max: usize,
     min_in_sync: usize,
     min_domains: usize,
     now_ms: i64,
@@ -165,6 +208,8 @@ impl World {
             leader: 1,
             leader_epoch: 0,
             partition_epoch: 0,
+            elr: Vec::new(),
+            fetch_bytes_max: usize::MAX,
             min_in_sync: 1,
             min_domains: 1,
             now_ms: 0,
@@ -182,6 +227,7 @@ impl World {
             partition_epoch: self.partition_epoch,
             replicas: (1..=3).map(|id| ReplicaRack { id: BrokerId(id), rack: rack(id) }).collect(),
             isr: isr.iter().map(|id| BrokerId(*id)).collect(),
+            elr: self.elr.clone(),
             min_insync_replicas: self.min_in_sync,
             min_insync_domains: self.min_domains,
         }
@@ -219,28 +265,12 @@ impl World {
     /// Runs one fetch, as the leader's session would answer it. The records are not durable yet.
     fn fetch(&mut self, at: i32) {
         let position = self.node(at).position.expect("it follows");
-        let leader = &self.nodes[&position.leader.0];
-        let reader = leader.core.reader(&TIP).unwrap();
-        let last = position.last_fetched_epoch;
-        let from = position.fetch_offset;
-        let parted = (last.0 >= 0)
-            .then(|| reader.end_offset_for_epoch(last))
-            .flatten()
-            .filter(|(epoch, end)| *epoch < last || *end < from);
-        let fetched = match parted {
-            Some((epoch, end_offset)) => Fetched::Diverging { epoch, end_offset },
-            None if from < reader.log_start() || from > reader.log_end() => {
-                Fetched::OutOfRange { log_start: reader.log_start() }
-            }
-            None => Fetched::Records {
-                records: leader.bytes(from),
-                high_watermark: leader.core.high_watermark(&TIP).unwrap(),
-                log_start: reader.log_start(),
-            },
+        let (from, bytes_max, now_ms) = (position.fetch_offset, self.fetch_bytes_max, self.now_ms);
+        let Some(fetched) = self.node(position.leader.0).serve(position, bytes_max, now_ms) else {
+            return;
         };
         let leader_epoch = position.leader_epoch;
         let append = ReplicaAppend { partition: TIP, leader_epoch, fetch_offset: from, fetched };
-        let now_ms = self.now_ms;
         self.node(at).command(Command::ReplicaAppend { appends: vec![append], answer: 99 }, now_ms);
     }
 

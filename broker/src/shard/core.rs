@@ -13,6 +13,7 @@
 mod corruption;
 mod deletions;
 mod pending_deletion;
+mod position;
 mod repair;
 mod replicas;
 mod truncation;
@@ -33,7 +34,9 @@ use varve_storage::{
 use super::command::{AppendItem, AppendResponse, Command, Effect, NewLog, Outcome, ProduceError};
 use super::replica::{ProposedIsr, RoleView};
 use super::requests::Requests;
-use crate::partition::{Partition, RecoveredLog, ReplicaEffect, WaitingAppend, is_retriable};
+use crate::partition::{
+    CorruptionRecord, Partition, RecoveredLog, ReplicaEffect, WaitingAppend, is_retriable,
+};
 use pending_deletion::PendingDeletion;
 
 /// The interval between two checks for lagging followers.
@@ -111,6 +114,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let config = log.config().map(Arc::as_ref);
         let mut partition = Partition::new(broker, lag_ms_max, config, recovered);
         partition.on_first_unstable(log.first_unstable_offset(partition.high_watermark()));
+        partition.corruption = log.corrupt_from().map(|_| CorruptionRecord::default());
         partition
     }
 
@@ -506,7 +510,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         for tp in tps {
             if let Some(mut partition) = self.partitions.remove(tp) {
                 self.effects.push(Effect::Closed { partition: *tp });
-                if partition.follower().is_some() {
+                if partition.is_fetching() {
                     self.effects.push(Effect::Unfollow { partition: *tp });
                 }
                 while let Some(waiting) = partition.waiting.pop() {

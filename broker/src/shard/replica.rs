@@ -35,6 +35,8 @@ pub struct PartitionRole {
     pub replicas: Vec<ReplicaRack>,
     /// The in-sync replicas (ISR).
     pub isr: Vec<BrokerId>,
+    /// The replicas outside the ISR that may be elected (ELR, KIP-966).
+    pub elr: Vec<BrokerId>,
     /// The number of replicas that must be in sync for `acks=all`.
     pub min_insync_replicas: usize,
     /// The number of failure domains that the in-sync replicas must cover for `acks=all`.
@@ -56,6 +58,7 @@ impl PartitionRole {
             partition_epoch: 0,
             replicas: vec![ReplicaRack { id: broker, rack: None }],
             isr: vec![broker],
+            elr: Vec::new(),
             min_insync_replicas: 1,
             min_insync_domains: 1,
         }

@@ -177,8 +177,8 @@ fn a_follower_with_deleted_records_does_not_join() {
     );
 }
 
-/// A leader with a corrupt log leaves the ISR once another replica is in it. It repeats the
-/// proposal until the controller accepts it.
+/// A leader with a corrupt log leaves the ISR once another replica is in it. After a refusal, it
+/// waits before it proposes this again.
 #[test]
 fn a_leader_leaves_the_isr_if_others_are_in_sync() {
     check(
@@ -187,13 +187,14 @@ fn a_leader_leaves_the_isr_if_others_are_in_sync() {
          a5 ->
          d5 -> hw=5
          f2:5/5 -> isr=1,2@10
-         t20 ->
+         w ->
          c1,2@11 ->
-         t40 -> isr=2@11
+         w -> isr=2@11
          t60 ->
          r ->
-         t70 ->
-         t300 -> isr=2@11",
+         w ->
+         t300 ->
+         w -> isr=2@11",
     );
 }
 

@@ -24,8 +24,13 @@ use crate::segment::Segment;
 pub enum Replacement {
     /// The batches before this offset are replaced. The batch there may be corrupt too.
     Complete(Offset),
-    /// The batches before this offset are replaced, but the copies end within the corrupt range.
-    Partial(Offset),
+    /// The copies end within the corrupt range. The rest of it starts here.
+    Partial {
+        /// The first offset that is not replaced.
+        offset: Offset,
+        /// Its position in the segment file.
+        position: u64,
+    },
     /// Nothing has changed, because the copies do not fit: the logs have diverged, or compaction may
     /// have changed one of them.
     Mismatch,
@@ -112,7 +117,8 @@ impl<D: Disk> Log<D> {
         let is_position_known =
             corruption.offset > self.log_start() || corruption.offset == corruption.segment;
         if len > 0 && is_uncompacted && is_position_known {
-            return Ok((len, Replacement::Partial(expected)));
+            let position = corruption.position + len as u64;
+            return Ok((len, Replacement::Partial { offset: expected, position }));
         }
         Ok((0, Replacement::Mismatch))
     }

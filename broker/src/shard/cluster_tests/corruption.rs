@@ -50,6 +50,8 @@ fn a_follower_repairs_corrupt_records_before_it_truncates() {
     world.produce(2, NOBODY, Acks::Leader, &value("f"));
     world.node(2).commit();
     world.fetch(3);
+    assert!(world.node(3).proposals.pop().is_some(), "it may be in the ELR, so it asks to leave");
+    world.elect(2, &[1, 2]);
     let position = world.node(3).position.unwrap();
     assert_eq!(position.fetch_offset, Offset(3), "{}", world.output(3));
     world.catch_up(3);
@@ -68,7 +70,7 @@ fn an_in_sync_follower_leaves_the_isr_before_it_truncates_corruption() {
     assert_eq!(world.node(3).core.reader(&TIP).unwrap().log_end(), Offset(5));
     let asked = world.node(3).proposals.pop().expect("it asks to leave");
     assert_eq!(asked.isr.keys().copied().collect::<Vec<_>>(), [BrokerId(1), BrokerId(2)]);
-    world.assign(&[1, 2]);
+    world.elect(2, &[1, 2]);
     world.catch_up(3);
     assert_eq!(world.node(3).bytes(Offset(0)), world.node(2).bytes(Offset(0)));
 }
@@ -123,6 +125,11 @@ fn respond(world: &mut World, fetched: Fetched) -> (i64, i64) {
     (node.position.unwrap().fetch_offset.0, node.core.reader(&TIP).unwrap().log_end().0)
 }
 
+/// Removes the first of four batches.
+fn without_first(records: &mut Vec<u8>) {
+    records.drain(..records.len() / 4);
+}
+
 #[test]
 fn a_follower_truncates_only_if_the_leader_has_other_batches() {
     let after = |change: fn(&mut Vec<u8>)| {
@@ -135,9 +142,9 @@ fn a_follower_truncates_only_if_the_leader_has_other_batches() {
     assert_eq!(after(|_| {}), (5, 5));
     assert_eq!(after(Vec::clear), (1, 5), "only positions: the follower waits");
     assert_eq!(after(|records| records[1_000] ^= 1), (1, 5), "a corrupt copy: it fetches again");
-    assert_eq!(after(|records| records[15] ^= 2), (1, 1), "another leader epoch");
-    let without_first = |records: &mut Vec<u8>| drop(records.drain(..records.len() / 4));
-    assert_eq!(after(without_first), (1, 1), "compaction has removed the batch");
+    let prepares_truncation = (i64::MAX, 5);
+    assert_eq!(after(|records| records[15] ^= 2), prepares_truncation, "another leader epoch");
+    assert_eq!(after(without_first), prepares_truncation, "compaction has removed the batch");
     let deleted = Fetched::OutOfRange { log_start: Offset(2) };
     assert_eq!(respond(&mut corrupt_follower(&[1]), deleted), (5, 5));
 }
@@ -153,7 +160,43 @@ fn a_response_that_ends_within_the_corruption_does_not_cause_a_truncation() {
     file.write_at(RECORDS_AT + batch_bytes as u64, &[&zeros]).unwrap();
     records.truncate(batch_bytes);
     let short = Fetched::Records { records, high_watermark: Offset(5), log_start: Offset(0) };
+    assert_eq!(respond(&mut world, short.clone()), (1, 5), "it finds the longer corruption");
     assert_eq!(respond(&mut world, short), (2, 5));
     world.catch_up(3);
     assert_eq!(world.node(3).bytes(Offset(0)), world.node(1).bytes(Offset(0)));
+}
+
+/// The follower has the last good copy of a batch after its own corruption.
+#[test]
+fn a_truncation_waits_until_the_leader_can_read_all_later_records() {
+    let mut world = corrupt_follower(&[1]);
+    let mut records = world.node(1).bytes(Offset(1)).to_vec();
+    without_first(&mut records);
+    let (records, high_watermark, log_start) = (records.into(), Offset(5), Offset(0));
+    respond(&mut world, Fetched::Records { records, high_watermark, log_start });
+    let diverging = Fetched::Diverging { epoch: LeaderEpoch(2), end_offset: Offset(5) };
+    assert_eq!(respond(&mut world, diverging), (0, 5));
+    let mut records = world.node(1).bytes(Offset(0));
+    let last = records.split_off(records.len() / 5 * 4);
+    for (records, expected) in [(records, (4, 5)), (Bytes::new(), (4, 5)), (last, (1, 1))] {
+        let fetched = Fetched::Records { records, high_watermark, log_start };
+        assert_eq!(respond(&mut world, fetched), expected);
+    }
+    world.catch_up(3);
+    assert_eq!(world.node(3).bytes(Offset(0)), world.node(1).bytes(Offset(0)));
+}
+
+/// After a truncation, its election would lose committed records.
+#[test]
+fn an_eligible_replica_leaves_the_elr_before_it_repairs() {
+    let mut world = corrupt_follower(&[1]);
+    world.elr = vec![BrokerId(3)];
+    world.elect(1, &[1]);
+    assert_eq!(world.node(3).position.unwrap().fetch_offset, Offset(5));
+    world.node(3).proposals.clear();
+    world.tick(2_000);
+    assert_eq!(world.node(3).proposals.len(), 1);
+    world.elr.clear();
+    world.elect(1, &[1]);
+    assert_eq!(world.node(3).position.unwrap().fetch_offset, Offset(1));
 }

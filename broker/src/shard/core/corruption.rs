@@ -1,4 +1,4 @@
-//! Corruption in an open log: logs it once, and repairs it from an in-sync replica if there is one.
+//! Corruption in an open log: logs it once, and starts the repair.
 //!
 //! ```text
 //! read fails ─► on_corruption_reported ─► repair ─► controller removes the replica from the ISR
@@ -7,22 +7,19 @@
 //! ```
 //! Readers on other threads find the corruption, but only the shard changes logs. So the shard
 //! reads the records again, where no concurrent truncation can interfere. A repair may have to
-//! truncate the log, which an in-sync replica must not do. So it leaves the ISR first, and the new
-//! leader epoch resets the progress that the leader knows. The only in-sync replica keeps its log
-//! unchanged.
+//! truncate the log, which a replica that can be elected must not do. So it leaves the ISR and the
+//! ELR first, and the new leader epoch resets the progress that the leader knows. The only in-sync
+//! replica cannot leave. It fetches the batches from its followers, and never truncates.
 
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 use varve_storage::{Corruption, Disk};
 
-use super::repair::{corruption_at, fetch_next_corruption};
-use super::replicas::fetch_position;
+use super::position::fetch_position;
+use super::repair::{RETRY_MS, corruption_at, try_next_follower};
 use super::{Now, ShardCore};
 use crate::partition::Partition;
 use crate::shard::command::Effect;
-use crate::shard::replica::{FetchPosition, ProposedIsr, ReplicaAppendError, ReplicaRole};
-
-/// The interval between two requests of a follower to leave the ISR.
-const ISR_LEAVE_RETRY_MS: i64 = 2_000;
+use crate::shard::replica::{ProposedIsr, ReplicaRole};
 
 impl<D: Disk, A> ShardCore<D, A> {
     /// Processes corruption that a reader found.
@@ -59,53 +56,53 @@ impl<D: Disk, A> ShardCore<D, A> {
         }
     }
 
-    /// Proposes an ISR without this replica, as long as the ISR has other members.
-    fn repair(&mut self, tp: &TopicIdPartition, now: Now) {
-        let broker = self.settings.broker;
-        let Some(partition) = self.partitions.get_mut(tp) else { return };
-        if let Some(leader) = partition.leader_mut() {
-            leader.leave_isr(now.monotonic_ms);
-            self.advance(tp);
-            return;
-        }
-        let view = partition.view();
-        let Some(note) = partition.corruption.as_mut() else { return };
-        let is_early = note.asks_from_ms.is_some_and(|from_ms| now.monotonic_ms < from_ms);
-        if view.name != ReplicaRole::Follower || is_early || note.fetch_offset.is_some() {
-            return;
-        }
-        note.asks_from_ms = Some(now.monotonic_ms.saturating_add(ISR_LEAVE_RETRY_MS));
-        let rest = view.isr.iter().filter(|id| **id != broker);
-        self.effects.push(Effect::ProposeIsr(ProposedIsr {
-            partition: *tp,
-            leader_epoch: view.leader_epoch,
-            partition_epoch: view.partition_epoch,
-            isr: rest.map(|id| (*id, -1)).collect(),
-        }));
-    }
-
-    /// Handles a truncation that failed because the log is corrupt from `offset` on, below the
-    /// truncation point. A replica outside the ISR repairs the log first. An in-sync replica asks to
-    /// leave the ISR.
-    pub(super) fn repair_before_truncation(
-        &mut self,
-        tp: &TopicIdPartition,
-        offset: Offset,
-        now: Now,
-    ) -> Result<FetchPosition, ReplicaAppendError> {
-        let gone = ReplicaAppendError::NotFollower;
-        if let Some(corruption) = corruption_at(self.logs.log(tp).ok_or(gone.clone())?, offset) {
+    /// Reports the corruption at an offset that the shard itself could not read.
+    pub(super) fn on_corrupt_offset(&mut self, tp: &TopicIdPartition, offset: Offset, now: Now) {
+        if let Some(corruption) = self.logs.log(tp).and_then(|log| corruption_at(log, offset)) {
             self.on_corruption_reported(&corruption, now);
         }
-        let partition = self.partitions.get_mut(tp).ok_or(gone.clone())?;
-        let log = self.logs.log(tp).ok_or(gone.clone())?;
-        if !partition.view().isr.contains(&self.settings.broker) {
-            fetch_next_corruption(log, partition);
+    }
+
+    /// Proposes an ISR without this replica. The only in-sync replica fetches from a follower
+    /// instead.
+    fn repair(&mut self, tp: &TopicIdPartition, now: Now) {
+        let broker = self.settings.broker;
+        let (Some(partition), Some(log)) = (self.partitions.get_mut(tp), self.logs.log(tp)) else {
+            return;
+        };
+        let (view, has_followers) = (partition.view(), partition.has_followers());
+        let Some(record) = partition.corruption.as_mut() else { return };
+        let is_due = record.retry_ms.is_none_or(|retry_ms| now.monotonic_ms >= retry_ms);
+        let retry_ms = Some(now.monotonic_ms.saturating_add(RETRY_MS));
+        match view.name {
+            ReplicaRole::Leader if view.isr.len() > 1 => {
+                if let Some(leader) = partition.leader_mut() {
+                    leader.leave_isr(now.monotonic_ms);
+                }
+                self.advance(tp);
+            }
+            ReplicaRole::Leader if is_due && has_followers => {
+                record.retry_ms = retry_ms;
+                let was_fetching = record.step.is_some();
+                try_next_follower(log, partition, broker);
+                match fetch_position(partition, log) {
+                    Some(position) => self.effects.push(Effect::Follow(position)),
+                    None if was_fetching => self.effects.push(Effect::Unfollow { partition: *tp }),
+                    None => {}
+                }
+            }
+            ReplicaRole::Follower if is_due && record.step.is_none() => {
+                record.retry_ms = retry_ms;
+                let rest = view.isr.iter().filter(|id| **id != broker);
+                self.effects.push(Effect::ProposeIsr(ProposedIsr {
+                    partition: *tp,
+                    leader_epoch: view.leader_epoch,
+                    partition_epoch: view.partition_epoch,
+                    isr: rest.map(|id| (*id, -1)).collect(),
+                }));
+            }
+            _ => {}
         }
-        if partition.repair_offset().is_none() {
-            return Err(ReplicaAppendError::Corrupt(offset));
-        }
-        fetch_position(partition, log).ok_or(gone)
     }
 }
 
@@ -124,8 +121,8 @@ fn log_corruption(partition: &Partition, corruption: &Corruption) {
     tracing::error!(
         partition = %tp, corruption = %corruption, next_readable_offset = %until,
         "corrupt records found, and no other replica is in sync; consumers get CORRUPT_MESSAGE \
-         for them, and all other records stay available. Start a broker that has another replica, \
-         or stop this broker and restore the file from a backup, or let consumers seek past the \
-         corrupt records"
+         for them, and all other records stay available. They are copied from any running replica \
+         that has them. If there is none, stop this broker and restore the file from a backup, or \
+         let consumers seek past the corrupt records"
     );
 }

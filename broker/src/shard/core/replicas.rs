@@ -2,16 +2,17 @@
 
 use bytes::Bytes;
 use varve_protocol::records::{BatchError, BatchHeader};
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_replication::{
     FollowerFetch, FollowerReplica, FollowerStep, LeaderReplica, LeaderResponse,
     LeaderResponseError, RoleChange,
 };
-use varve_storage::{AppendBatchesError, Disk, Log, LogSetError, TruncateError};
+use varve_storage::{AppendBatchesError, Disk, LogSetError, TruncateError};
 
-use super::repair::{fetch_next_corruption, repair_from_leader};
-use super::truncation::{log_truncation, repair_corrupt, truncate};
+use super::position::fetch_position;
+use super::repair::restart_repair;
+use super::truncation::{log_truncation, truncate};
 use super::{Now, ShardCore};
 use crate::partition::Partition;
 use crate::shard::command::{Effect, FollowerLag, Outcome, ProduceError};
@@ -29,34 +30,32 @@ impl<D: Disk, A> ShardCore<D, A> {
 
     fn set_role(&mut self, role: PartitionRole, now: Now) -> Result<(), LogSetError> {
         let tp = role.partition;
-        let (epoch, isr) = (role.leader_epoch, role.isr.clone());
+        let (epoch, broker) = (role.leader_epoch, self.settings.broker);
+        let is_electable = role.isr.contains(&broker) || role.elr.contains(&broker);
         let partition = self.partitions.get_mut(&tp).ok_or(LogSetError::Unknown)?;
         let log = self.logs.log_mut(&tp).ok_or(LogSetError::Unknown)?;
-        let was_follower = partition.follower().is_some();
+        let was_fetching = partition.is_fetching();
         // With write caching, the log's durable end may be ahead of the one that the replica knows.
         partition.on_durable(log.durable_end());
         let change = partition.on_role(role, now.monotonic_ms);
         match change {
             RoleChange::Stale => return Ok(()),
-            RoleChange::Unchanged => {}
+            RoleChange::Unchanged | RoleChange::NoLeader => {}
             RoleChange::BecameLeader => log.assign_epoch(epoch),
             RoleChange::BecameFollower => {
-                repair_corrupt(log, partition, now);
-                if !isr.contains(&self.settings.broker) {
-                    fetch_next_corruption(log, partition);
-                } else if let Some(record) = &mut partition.corruption {
-                    record.fetch_offset = None;
-                }
                 if sabotage::is_on(Sabotage::TruncateToHighWatermark) {
                     // Errors are ignored, because only the simulator uses this branch.
                     let _ = truncate(log, partition, partition.high_watermark(), now);
                 }
-                self.effects.extend(fetch_position(partition, log).map(Effect::Follow));
             }
-            RoleChange::NoLeader => {}
         }
-        if was_follower && partition.follower().is_none() {
-            self.effects.push(Effect::Unfollow { partition: tp });
+        if change != RoleChange::Unchanged {
+            restart_repair(log, partition, is_electable);
+            match fetch_position(partition, log) {
+                Some(position) => self.effects.push(Effect::Follow(position)),
+                None if was_fetching => self.effects.push(Effect::Unfollow { partition: tp }),
+                None => {}
+            }
         }
         if matches!(change, RoleChange::BecameFollower | RoleChange::NoLeader) {
             self.answer_waiting(&tp, &ProduceError::NotLeader);
@@ -87,21 +86,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         let gone = ReplicaAppendError::NotFollower;
         let partition = self.partitions.get_mut(&tp).ok_or(gone.clone())?;
         let log = self.logs.log_mut(&tp).ok_or(gone.clone())?;
-        if let Some(offset) = partition.repair_offset() {
-            if partition.follower().is_none_or(|follower| follower.epoch() != leader_epoch) {
-                return Err(gone);
-            }
-            if fetch_offset == offset && repair_from_leader(log, partition, (offset, fetched), now)?
-            {
-                self.effects.push(Effect::CorruptionRepaired);
-            }
-            let position = fetch_position(partition, log).ok_or(gone)?;
-            if partition.repair_offset().is_none() {
-                // The follower starts a new fetch session at its log end.
-                self.effects.push(Effect::Follow(position));
-            }
-            self.advance(&tp);
-            return Ok(position);
+        if partition.repair_step().is_some() || log.corrupt_from().is_some() {
+            return self.on_repair_response(&tp, (leader_epoch, fetch_offset), fetched, now);
         }
         let reader = log.reader();
         let follower = partition.follower_mut().ok_or(gone.clone())?;
@@ -122,7 +108,8 @@ impl<D: Disk, A> ShardCore<D, A> {
                 log_truncation(&tp, partition, end, leader_epoch);
                 match truncate(log, partition, end, now) {
                     Err(TruncateError::Corrupt { offset }) => {
-                        return self.repair_before_truncation(&tp, offset, now);
+                        self.on_corrupt_offset(&tp, offset, now);
+                        return Err(ReplicaAppendError::Corrupt(offset));
                     }
                     truncated => truncated?,
                 }
@@ -384,24 +371,6 @@ fn parse(fetched: Fetched) -> (LeaderResponse, Bytes) {
             (LeaderResponse::OutOfRange { log_start }, Bytes::new())
         }
     }
-}
-
-/// The position from which a follower fetches next. `None` if this broker does not follow.
-pub(super) fn fetch_position<D: Disk>(
-    partition: &Partition,
-    log: &Log<D>,
-) -> Option<FetchPosition> {
-    let follower = partition.follower()?;
-    let fetch_offset = partition.repair_offset().unwrap_or(log.log_end());
-    // The epoch of the last record. The leader could not compare an epoch without records.
-    let last = log.reader().epoch_at(Offset(fetch_offset.0 - 1));
-    Some(FetchPosition {
-        partition: log.partition(),
-        leader: follower.leader(),
-        leader_epoch: follower.epoch(),
-        fetch_offset,
-        last_fetched_epoch: last.unwrap_or(LeaderEpoch(-1)),
-    })
 }
 
 impl From<AppendBatchesError> for ReplicaAppendError {

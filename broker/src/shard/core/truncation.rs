@@ -19,60 +19,38 @@ pub(super) fn truncate<D: Disk>(
     Ok(())
 }
 
-/// Truncates a log before the corruption that recovery found. The follower fetches the rest from
-/// its leader.
-pub(super) fn repair_corrupt<D: Disk>(log: &mut Log<D>, partition: &mut Partition, now: Now) {
-    let Some(corrupt_from) = log.corrupt_from() else { return };
-    let tp = log.partition();
-    tracing::error!(
-        partition = %tp, offset = %corrupt_from,
-        "log corrupt, truncating it and fetching the rest from the leader"
-    );
-    if truncate(log, partition, corrupt_from, now).is_ok() {
-        return;
+/// Truncates the log of a follower before corrupt records. `None`: those that recovery found. The
+/// follower fetches the rest from its leader.
+pub(super) fn truncate_corruption<D: Disk>(
+    log: &mut Log<D>,
+    partition: &mut Partition,
+    corruption: Option<&Corruption>,
+    now: Now,
+) -> Result<(), TruncateError> {
+    let end = match corruption {
+        Some(corruption) => log.truncate_corruption(corruption, now.wall)?,
+        None => {
+            let end = log.corrupt_from().unwrap_or(log.log_end());
+            log.truncate_to(end.max(log.log_start()), now.wall)?
+        }
+    };
+    if let Some(follower) = partition.follower_mut() {
+        follower.on_truncated(end);
     }
-    if let Err(error) = reset(log, partition, now) {
-        tracing::error!(partition = %tp, %error, "failed to truncate corrupt log");
-    }
+    Ok(())
 }
 
 /// Empties the log of a follower. The follower fetches everything from the start of its log again.
-fn reset<D: Disk>(
+pub(super) fn reset<D: Disk>(
     log: &mut Log<D>,
     partition: &mut Partition,
     now: Now,
-) -> Result<Offset, TruncateError> {
+) -> Result<(), TruncateError> {
     let log_start = log.log_start();
     log.reset_to(log_start, now.wall)?;
     if let Some(follower) = partition.follower_mut() {
         follower.on_reset(log_start);
     }
-    Ok(log_start)
-}
-
-/// Truncates the log of a follower outside the ISR before corrupt records. The follower fetches the
-/// rest from its leader.
-pub(super) fn truncate_corruption<D: Disk>(
-    log: &mut Log<D>,
-    partition: &mut Partition,
-    corruption: &Corruption,
-    now: Now,
-) -> Result<(), TruncateError> {
-    let end = match log.truncate_corruption(corruption, now.wall) {
-        // Earlier segments are corrupt, too, so the follower copies the whole log again.
-        Err(TruncateError::Corrupt { .. }) => reset(log, partition, now)?,
-        truncated => {
-            let end = truncated?;
-            if let Some(follower) = partition.follower_mut() {
-                follower.on_truncated(end);
-            }
-            end
-        }
-    };
-    tracing::warn!(
-        partition = %log.partition(), log_end = %end,
-        "truncated log before corrupt records, fetching the rest from the leader"
-    );
     Ok(())
 }
 

@@ -222,3 +222,69 @@ fn only_replica_rejects_reads_of_corrupt_records() {
         }
     }
 }
+
+/// Three brokers that have all records, and are stopped.
+fn stopped_cluster(folder: &Path) -> Cluster {
+    let mut cluster = start(folder, TOPIC, 3, &[("min.insync.replicas", "2")]);
+    for number in 0..RECORDS {
+        produce(&cluster, TOPIC, None, number);
+    }
+    for broker in 1..=3 {
+        let has_all = || read_in_rack(&cluster, broker, 0).1.len() == RECORDS;
+        wait_for("the high watermark", PATIENCE, || has_all().then_some(()));
+    }
+    cluster.terminate_all();
+    cluster
+}
+
+/// Each batch is intact on only one replica. Followers copied only from the leader, so the ISR stayed
+/// at one replica.
+#[test]
+fn the_last_in_sync_replica_copies_batches_from_its_followers() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = stopped_cluster(folder.path());
+    for (broker, number) in [(1, 13), (1, 17), (2, 13), (2, 19), (3, 17), (3, 19)] {
+        corruption(&cluster, broker, number);
+    }
+    cluster.restart_all();
+    for broker in 1..=3 {
+        let is_repaired = || read_in_rack(&cluster, broker, 0).1 == expected(RECORDS);
+        wait_for("a repair", PATIENCE, || is_repaired().then_some(()));
+    }
+    check_repaired(cluster, RECORDS);
+}
+
+/// Each follower deleted its log, although the leader could not read its own.
+#[test]
+fn corrupt_segment_headers_on_all_replicas_lose_no_records() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = stopped_cluster(folder.path());
+    for broker in cluster.brokers() {
+        for path in segments(&broker.folder().join("data/p")) {
+            let file = File::options().write(true).open(path).unwrap();
+            file.write_all_at(&[0; 4_096], 0).unwrap();
+        }
+    }
+    cluster.restart_all();
+    check_repaired(cluster, RECORDS);
+}
+
+/// The last in-sync replica led with a log that accepted no records, although the others were intact.
+#[test]
+fn a_leader_that_has_lost_its_segments_steps_down() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = start(folder.path(), TOPIC, 3, &[]);
+    for number in 0..RECORDS {
+        produce(&cluster, TOPIC, None, number);
+    }
+    let leader = cluster.leader(TOPIC, 0);
+    let (first, second) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    for broker in [first, second, leader] {
+        assert!(cluster.broker(broker).terminate().success());
+    }
+    for path in segments(&cluster.broker(leader).folder().join("data/p")) {
+        fs::remove_file(path).unwrap();
+    }
+    cluster.restart_all();
+    check_repaired(cluster, RECORDS);
+}

@@ -1,0 +1,254 @@
+//! All replicas are corrupt at once, in random places. Each batch is intact on at least one of them.
+
+use varve_storage::{Disk, DiskFile, OpenMode};
+
+use super::*;
+
+const RECORDS: i64 = 24;
+/// The position of the first batch in a segment file (FORMAT.md).
+const RECORDS_AT: usize = 4_096;
+/// A minute, in the steps of [`Cluster::step`].
+const STEPS_MAX: usize = 600;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    RecordBit,
+    ZeroedBatch,
+    SegmentHeaderBit,
+    ZeroedHeaderPage,
+    ShortFile,
+    MissingFile,
+}
+
+fn segment_path(disk: &SimDisk, base: i64) -> String {
+    format!("p/{}/{base:020}.log", disk.list("p").unwrap()[0].name)
+}
+
+/// The replicas, and the part of the controller that changes the ISR.
+struct Cluster {
+    world: World,
+    isr: Vec<i32>,
+    /// The bytes of all batches.
+    expected: Bytes,
+    random: u64,
+}
+
+impl Cluster {
+    /// All replicas have all records, in segments of four batches. Two leaders wrote them.
+    fn new(seed: u64) -> Self {
+        let random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+        let mut it =
+            Self { world: World::new(), isr: vec![1, 2, 3], expected: Bytes::new(), random };
+        it.configure();
+        for number in 0..RECORDS {
+            let leader = if number < 10 { 1 } else { 2 };
+            if number == 10 {
+                it.world.elect(leader, &[1, 2, 3]);
+            }
+            it.world.produce(leader, NOBODY, Acks::Leader, &format!("{number:05}").repeat(1_000));
+            it.world.node(leader).commit();
+            (1..=3).filter(|id| *id != leader).for_each(|id| it.world.catch_up(id));
+        }
+        it.expected = it.world.node(1).bytes(Offset(0));
+        it
+    }
+
+    fn below(&mut self, limit: usize) -> usize {
+        self.random ^= self.random << 13;
+        self.random ^= self.random >> 7;
+        self.random ^= self.random << 17;
+        usize::try_from(self.random >> 33).unwrap() % limit
+    }
+
+    fn configure(&mut self) {
+        let config = Arc::new(LogConfig { segment_bytes: 25_000, ..LogConfig::default() });
+        for node in self.world.nodes.values_mut() {
+            let configs = vec![(TIP, Arc::clone(&config))];
+            node.command(Command::SetConfig { configs, answer: NOBODY }, 0);
+        }
+    }
+
+    /// Shuts all replicas down, corrupts their files, and starts them with one of them in the ISR.
+    fn restart_with(&mut self, faults: &[Fault]) {
+        let mut disks = BTreeMap::new();
+        for (id, mut node) in std::mem::take(&mut self.world.nodes) {
+            for round in 1..=3 {
+                let now = Now { wall: TimestampMs(2_000), monotonic_ms: round * 20_000 };
+                for job in node.core.poll_maintenance(now) {
+                    node.core.on_maintained(job.run()).unwrap();
+                }
+            }
+            node.core.into_logs().close().unwrap();
+            disks.insert(id, node.disk.after_kill());
+        }
+        for base in (0..RECORDS).step_by(4) {
+            let keepers: Vec<_> = (0..4).map(|_| 1 + self.below(3)).collect();
+            for (id, disk) in &disks {
+                let is_kept = |number: usize| keepers[number] == usize::try_from(*id).unwrap();
+                let (fault, number) = (faults[self.below(faults.len())], self.below(4));
+                let lost = match fault {
+                    Fault::RecordBit | Fault::ZeroedBatch => number..number + 1,
+                    Fault::SegmentHeaderBit | Fault::ZeroedHeaderPage => 0..0,
+                    Fault::ShortFile => number..4,
+                    Fault::MissingFile => 0..4,
+                };
+                // The open segment has no index file, so a lost batch header hides all its batches.
+                let hides_all =
+                    base == RECORDS - 4 && fault != Fault::RecordBit && !lost.is_empty();
+                if !(if hides_all { 0..4 } else { lost }).any(is_kept) {
+                    self.inject(disk, base, (fault, number));
+                }
+            }
+        }
+        let start = |(id, disk): (i32, SimDisk)| (id, Node::new(id, disk));
+        self.world.nodes = disks.into_iter().map(start).collect();
+        self.configure();
+        let leader = i32::try_from(1 + self.below(3)).unwrap();
+        self.elect(leader, vec![leader]);
+        self.world.fetch_bytes_max = 1 + self.below(20_000);
+    }
+
+    fn inject(&self, disk: &SimDisk, base: i64, (fault, number): (Fault, usize)) {
+        let path = segment_path(disk, base);
+        let file = disk.open(&path, OpenMode::Read).unwrap();
+        let mut bytes =
+            file.map(0, usize::try_from(file.len().unwrap()).unwrap()).unwrap().to_vec();
+        let batch_bytes = self.expected.len() / usize::try_from(RECORDS).unwrap();
+        let position = RECORDS_AT + number * batch_bytes;
+        disk.remove(&path).unwrap();
+        match fault {
+            Fault::RecordBit => bytes[position + 1_000] ^= 1,
+            Fault::ZeroedBatch => bytes[position..position + batch_bytes].fill(0),
+            Fault::SegmentHeaderBit => bytes[40] ^= 1,
+            Fault::ZeroedHeaderPage => bytes[..RECORDS_AT].fill(0),
+            Fault::ShortFile => bytes.truncate(position + 30),
+            Fault::MissingFile => return,
+        }
+        let file = disk.open(&path, OpenMode::CreateNew).unwrap();
+        file.write_at(0, &[&bytes]).unwrap();
+    }
+
+    fn elect(&mut self, leader: i32, isr: Vec<i32>) {
+        self.world.elect(leader, &isr);
+        self.isr = isr;
+    }
+
+    /// Each replica reads a random batch, as the scrubber does, and fetches once.
+    fn step(&mut self) {
+        self.world.tick(100);
+        for id in 1..=3 {
+            let offset = Offset(self.below(usize::try_from(RECORDS).unwrap()).try_into().unwrap());
+            let now_ms = self.world.now_ms;
+            let _ = self.world.node(id).read_and_report(offset, 1, now_ms);
+            if self.world.node(id).position.is_some() {
+                let end = self.log_end(id);
+                self.world.fetch(id);
+                self.check_truncation(id, end);
+            }
+            self.world.node(id).commit();
+            self.world.deliver_progress(id);
+            self.decide(id);
+        }
+    }
+
+    fn log_end(&mut self, id: i32) -> Offset {
+        self.world.node(id).core.reader(&TIP).unwrap().log_end()
+    }
+
+    /// A follower may only delete records that its leader can read.
+    fn check_truncation(&mut self, id: i32, end_before: Offset) {
+        assert!(self.log_end(id) >= end_before || !self.isr.contains(&id), "{id} is in sync");
+        for offset in self.log_end(id).0..end_before.0 {
+            let read = self.world.nodes[&self.world.leader].read(Offset(offset), 1);
+            assert!(read.is_ok(), "{id} has deleted offset {offset}: {read:?}");
+        }
+    }
+
+    /// Accepts the current ISR proposal of a replica.
+    fn decide(&mut self, id: i32) {
+        let (leader, partition_epoch) = (self.world.leader, self.world.partition_epoch);
+        let proposals = std::mem::take(&mut self.world.node(id).proposals);
+        let Some(proposal) = proposals.iter().find(|it| it.partition_epoch == partition_epoch)
+        else {
+            return;
+        };
+        let isr: Vec<i32> = proposal.isr.keys().map(|id| id.0).collect();
+        if isr.contains(&id) {
+            self.world.assign(&isr);
+            self.isr = isr;
+        } else {
+            self.elect(if leader == id { isr[0] } else { leader }, isr);
+        }
+    }
+
+    fn is_repaired(&self) -> bool {
+        let has_all =
+            |node: &Node| node.read(Offset(0), usize::MAX).is_ok_and(|all| all == self.expected);
+        self.isr.len() == 3 && self.world.nodes.values().all(has_all)
+    }
+
+    /// Returns whether all replicas are repaired in time.
+    fn run(&mut self) -> bool {
+        (0..STEPS_MAX / 10).any(|_| {
+            (0..10).for_each(|_| self.step());
+            self.is_repaired()
+        })
+    }
+}
+
+const REPAIRABLE: [Fault; 5] = [
+    Fault::RecordBit,
+    Fault::ZeroedBatch,
+    Fault::SegmentHeaderBit,
+    Fault::ZeroedHeaderPage,
+    Fault::ShortFile,
+];
+
+#[test]
+fn all_replicas_are_repaired_if_each_batch_has_an_intact_copy() {
+    for seed in 0..40 {
+        let mut cluster = Cluster::new(seed);
+        cluster.restart_with(&REPAIRABLE);
+        assert!(cluster.run(), "seed {seed}: ISR {:?}", cluster.isr);
+    }
+}
+
+/// A missing file needs a replica that has all later records. Without one, nothing is deleted.
+#[test]
+fn missing_files_on_several_replicas_lose_no_records() {
+    let mut outcomes = [0, 0];
+    for seed in 0..20 {
+        let mut cluster = Cluster::new(seed);
+        cluster.restart_with(&[Fault::MissingFile, Fault::MissingFile, Fault::RecordBit]);
+        outcomes[usize::from(cluster.run())] += 1;
+    }
+    assert!(!outcomes.contains(&0), "the seeds must cover both outcomes: {outcomes:?}");
+}
+
+/// The leader's log ended at corruption, before the start of the last epoch. A follower with all
+/// records looked diverged, and truncated them.
+#[test]
+fn a_leader_with_a_corrupt_end_makes_no_follower_truncate() {
+    let mut world = World::new();
+    // Too large for the journal, which would restore it.
+    let large = "large".repeat(60_000);
+    for (leader, value) in [(1, "first"), (2, &large), (3, "last")] {
+        world.elect(leader, &[1, 2, 3]);
+        world.produce(leader, NOBODY, Acks::Leader, value);
+        world.node(leader).commit();
+        (1..=3).filter(|id| *id != leader).for_each(|id| world.catch_up(id));
+    }
+    let disk = world.node(1).disk.after_kill();
+    disk.flip_bit(&segment_path(&disk, 0), 5_000, 0);
+    world.nodes.insert(1, Node::new(1, disk));
+    assert!(world.node(1).core.reader(&TIP).unwrap().is_end_corrupt());
+    let expected = world.node(2).bytes(Offset(0));
+    let mut cluster = Cluster { world, isr: Vec::new(), expected, random: 1 };
+    cluster.configure();
+    cluster.elect(1, vec![1]);
+    assert!(!cluster.run());
+    assert_eq!(cluster.world.node(2).bytes(Offset(0)), cluster.expected);
+    // The operator stops the leader, and an eligible replica takes over.
+    cluster.elect(2, vec![2]);
+    assert!(cluster.run());
+}
