@@ -92,6 +92,8 @@ pub struct LogShard<D: Disk> {
     is_commit_in_flight: bool,
     /// To be written with the next commit.
     marks: Vec<DurableMark>,
+    /// No append has followed the marks for a while, so they get a commit of their own.
+    are_marks_due: bool,
     clock: ShardClock,
     checkpoints: Checkpoints,
     compactions: Compactions<D>,
@@ -126,6 +128,7 @@ impl<D: Disk> LogShard<D> {
             dirty: Vec::new(),
             is_commit_in_flight: false,
             marks: Vec::new(),
+            are_marks_due: false,
             clock: ShardClock::new(now),
             checkpoints: Checkpoints::default(),
             compactions: Compactions::new(),
@@ -353,7 +356,7 @@ impl<D: Disk> LogShard<D> {
     /// Whether there is something to commit.
     #[must_use]
     pub fn has_pending(&self) -> bool {
-        !self.dirty.is_empty()
+        !self.dirty.is_empty() || self.are_marks_due
     }
 
     /// Whether a commit is running.
@@ -365,7 +368,7 @@ impl<D: Disk> LogShard<D> {
     /// Returns a job that makes everything durable that was appended since the last commit. It can
     /// run on any thread. `None` if there is nothing to commit, or another commit is running.
     pub fn take_commit(&mut self) -> Option<CommitJob<D>> {
-        if self.is_commit_in_flight || self.dirty.is_empty() {
+        if self.is_commit_in_flight || !self.has_pending() {
             return None;
         }
         let mut entries = self.take_marks();
@@ -402,6 +405,7 @@ impl<D: Disk> LogShard<D> {
 
     fn take_marks(&mut self) -> Vec<OutgoingEntry> {
         let marks = std::mem::take(&mut self.marks);
+        self.are_marks_due = false;
         let len = marks.len() * MARK_BYTES;
         // Marks only make recovery cheaper and more precise, so appends take precedence.
         if marks.is_empty() || (len + 2 * ENTRY_HEADER_BYTES) as u64 > self.journal.room() / 4 {

@@ -62,6 +62,8 @@ impl<D: Disk> LogShard<D> {
         let elapsed_ms = self.clock.elapsed_ms();
         let is_space_low = self.context.disk.space_guard().refuses(AppendOrigin::Leader);
         self.advanced.clear();
+        // Without a mark, recovery takes a corrupt last batch for a torn write, and removes it.
+        self.are_marks_due = !self.marks.is_empty();
         for tp in self.take_due_logs() {
             let Some(log) = self.logs.get_mut(&tp) else { continue };
             self.removals.add_segments(log.take_discarded());

@@ -87,6 +87,23 @@ fn corruption_after_the_checkpoint_stops_the_log_and_stays() {
     assert_eq!(read_all(&shard.log(&partition(0)).unwrap().reader()).len(), 2);
 }
 
+/// The last commit had no mark until the next append or checkpoint.
+#[test]
+fn corruption_of_the_last_commit_is_not_taken_for_a_torn_write() {
+    let mut world = world();
+    world.options.journal_append_bytes_max = 0;
+    world.options.checkpoint_interval_ms = 60_000;
+    world.reopen().unwrap();
+    world.append(0, 10, 100, None).unwrap();
+    world.commit().unwrap();
+    world.maintain(1_000).unwrap();
+    world.commit().unwrap();
+    let disk = world.disk.after_power_cut(2);
+    disk.flip_bit(&segment_paths(&disk)[0], 4096 + 500, 5);
+    let (_, report) = open(&disk);
+    assert_eq!((report.corrupt.len(), report.torn_tails), (1, 0), "{report:?}");
+}
+
 #[test]
 fn missing_and_swapped_segments_are_corruption() {
     let world = World::filled();
