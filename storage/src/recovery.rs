@@ -114,7 +114,7 @@ pub struct RecoveryReport {
     pub torn_tails: usize,
     /// Logs that are corrupt below their durable end.
     pub corrupt: Vec<CorruptLog>,
-    /// Segment files whose header or length was corrupt and is rebuilt, and what was done to each.
+    /// The segment files whose corrupt header was replaced.
     pub rebuilt: Vec<String>,
     /// The journal was corrupt, and the options accepted that.
     pub journal_corruption_accepted: bool,

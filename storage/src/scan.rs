@@ -83,7 +83,7 @@ impl<'a, F: DiskFile> HeaderScan<'a, F> {
                 // `resize` is slow without optimisations.
                 self.buffer = vec![0; len];
             }
-            self.file.read_at(self.position, &mut self.buffer)?;
+            self.file.fill(self.position, &mut self.buffer)?;
             self.buffer_start = self.position;
         }
         let start = usize::try_from(self.position - self.buffer_start).expect("within the buffer");
@@ -98,8 +98,18 @@ pub(crate) trait ScanSource {
 }
 
 impl<F: DiskFile> ScanSource for F {
+    /// Returns zeros after the end of the file. A segment that has lost its end then looks like any
+    /// other corrupt one.
     fn fill(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
-        self.read_at(position, buffer)
+        match self.read_at(position, buffer) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                let len = self.len()?.saturating_sub(position).min(buffer.len() as u64);
+                let (stored, missing) = buffer.split_at_mut(usize::try_from(len).expect("bounded"));
+                missing.fill(0);
+                if stored.is_empty() { Ok(()) } else { self.read_at(position, stored) }
+            }
+            read => read,
+        }
     }
 }
 

@@ -167,10 +167,10 @@ fn log_recovery(report: &RecoveryReport, logs: &LogShard<RealDisk>) {
         shard = %logs.id(), logs = count, scanned_bytes, replayed_bytes, torn_tails,
         "logs recovered"
     );
-    for change in &report.rebuilt {
+    for file in &report.rebuilt {
         tracing::error!(
-            change,
-            "rebuilt corrupt segment file. Replace the disk if this happens again"
+            file,
+            "replaced corrupt segment header. Replace the disk if this happens again"
         );
     }
     for corrupt in &report.corrupt {

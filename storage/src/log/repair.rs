@@ -17,6 +17,7 @@ use super::replicate::check_batch;
 use super::{AppendBatchesError, Log};
 use crate::corruption::{Corruption, CorruptionKind};
 use crate::file::{Disk, DiskFile, is_full};
+use crate::scan::ScanSource;
 use crate::segment::Segment;
 
 /// The result of [`Log::replace_corrupt_batches`].
@@ -60,7 +61,11 @@ impl<D: Disk> Log<D> {
             return Ok(replacement);
         }
         self.save_corrupt_bytes(corruption, &*file, segment.end_position());
-        match file.write_at(corruption.position, &[&records[..len]]).and_then(|()| file.sync()) {
+        // The file may have lost its end.
+        let written = file
+            .allocate(corruption.position + len as u64)
+            .and_then(|()| file.write_at(corruption.position, &[&records[..len]]));
+        match written.and_then(|()| file.sync()) {
             Ok(()) => Ok(replacement),
             Err(error) if is_full(&error) => Err(AppendBatchesError::DiskFull),
             Err(error) => Err(self.failed("repair", &error).into()),
@@ -134,6 +139,6 @@ fn stored_header(
         return Ok(None);
     }
     let mut head = [0; HEADER_BYTES];
-    file.read_at(position, &mut head)?;
+    file.fill(position, &mut head)?;
     Ok(BatchHeader::parse(&head).ok())
 }

@@ -26,9 +26,9 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset};
 use super::LogShared;
 use super::headers::HeaderCheck;
 use crate::corruption::{Corruption, CorruptionKind};
-use crate::file::{Disk, DiskFile};
+use crate::file::Disk;
 use crate::index::HeaderMark;
-use crate::scan::{CheckedScan, ScannedBatch};
+use crate::scan::{CheckedScan, ScanSource, ScannedBatch};
 use crate::segment::{FoundBatch, Segment};
 
 thread_local! {
@@ -247,7 +247,7 @@ pub(super) fn find_corruption<D: Disk>(
     };
     let Ok((start, expected)) = segment.nearest(offset) else { return Ok(here(position, offset)) };
     let mut head = [0; HEADER_BYTES];
-    file.read_at(start, &mut head)?;
+    file.fill(start, &mut head)?;
     let Ok(header) = BatchHeader::parse(&head) else {
         return Ok(here(start, expected.max(shared.log_start.load(Ordering::Acquire))));
     };

@@ -199,13 +199,13 @@ fn repairs_after_start(world: &World, path: &str, change: impl Fn(&mut Vec<u8>))
     disk.open(path, OpenMode::CreateNew).unwrap().write_at(0, &[&bytes]).unwrap();
     let (mut shard, report) =
         LogShard::open(disk.clone(), ShardId(0), tiny_options(), TimestampMs(20_000)).unwrap();
-    assert!(report.corrupt.is_empty() && !report.rebuilt.is_empty(), "{path}: {report:?}");
+    assert!(report.corrupt.is_empty(), "{path}: {report:?}");
     repair(world, (&disk, &mut shard), path)
 }
 
 /// The log ended at such a segment, and a follower deleted all later ones.
 #[test]
-fn a_start_rebuilds_the_header_the_seal_and_the_length_of_a_segment() {
+fn a_start_keeps_the_log_if_a_segment_has_lost_its_header_or_its_end() {
     let world = World::filled();
     for (path, starts) in batches_of(&world.disk) {
         let last = usize::try_from(starts[starts.len() - 1]).unwrap();

@@ -1,4 +1,4 @@
-//! Rebuilds the header, the seal and the length of segments that the checkpoint covers.
+//! Rebuilds the headers and seals of segments that the checkpoint covers.
 //!
 //! Without them, the log would end at such a segment. With them, only the batches that are really
 //! corrupt cannot be read, and another replica can supply those.
@@ -105,7 +105,7 @@ impl<D: Disk> Recovery<'_, D> {
             written => written?,
         }
         file.sync()?;
-        self.rebuilt.push(format!("{path}: corrupt header replaced"));
+        self.rebuilt.push(path.clone());
         self.open_segment(path, header.base_offset)?;
         self.live.sort_by_key(|live| live.identity.base_offset);
         Ok(true)
@@ -127,12 +127,7 @@ impl<D: Disk> Recovery<'_, D> {
     }
 
     /// Extends a seal by the batches that follow it and end at or before `limit`.
-    pub(super) fn scan_to(
-        &mut self,
-        number: usize,
-        mut seal: Seal,
-        limit: i64,
-    ) -> io::Result<Seal> {
+    fn scan_to(&mut self, number: usize, mut seal: Seal, limit: i64) -> io::Result<Seal> {
         let (file, appended_ms) = (self.open(number)?, self.appended_ms(number));
         let mut scan = HeaderScan::new(&*file, seal.end_position, self.live[number].len);
         loop {
@@ -178,22 +173,5 @@ impl<D: Disk> Recovery<'_, D> {
         let base_offset = self.live[number].identity.base_offset;
         let later = self.file_bases.iter().filter(|base| **base > base_offset);
         later.min().map_or(limit, |base| limit.min(*base))
-    }
-
-    /// Fills a file that has lost its end with zeros. Returns false if the disk is full.
-    pub(super) fn extend_to(&mut self, number: usize, end_position: u64) -> io::Result<bool> {
-        let len = self.live[number].len;
-        if len >= end_position {
-            return Ok(true);
-        }
-        let file = self.open(number)?;
-        match file.allocate(end_position) {
-            Err(error) if is_full(&error) => return Ok(false),
-            allocated => allocated?,
-        }
-        let live = &mut self.live[number];
-        (live.len, live.needs_sync) = (file.len()?, true);
-        self.rebuilt.push(format!("{}: extended from {len} to {end_position} bytes", live.path));
-        Ok(true)
     }
 }

@@ -26,7 +26,7 @@ impl<D: Disk> Recovery<'_, D> {
     pub(super) fn choose_start(&mut self) -> io::Result<ScanStart> {
         let recorded = self.recorded_end();
         let start = match recorded {
-            Some((active_base, seal)) => self.start_at_checkpoint(active_base, seal)?,
+            Some((active_base, seal)) => self.start_at_checkpoint(active_base, seal),
             None => self.start_after_truncation(),
         };
         if self.lacks_first_segment() {
@@ -63,15 +63,11 @@ impl<D: Disk> Recovery<'_, D> {
         Some((record.active_base, seal))
     }
 
-    fn start_at_checkpoint(&mut self, active_base: i64, seal: Seal) -> io::Result<ScanStart> {
+    fn start_at_checkpoint(&mut self, active_base: i64, seal: Seal) -> ScanStart {
         let is_active = |live: &LiveFile| live.identity.base_offset == active_base;
         if let Some(number) = self.live.iter().position(is_active) {
-            if !self.extend_to(number, seal.end_position)? {
-                // The scan finds the end of the file.
-                return Ok(self.start_of(number));
-            }
             let newest_ms = seal.newest_or(self.appended_ms(number));
-            return Ok(ScanStart { number, seal: Seal { newest_ms, ..seal } });
+            return ScanStart { number, seal: Seal { newest_ms, ..seal } };
         }
         let next = self.live.iter().position(|live| live.identity.base_offset >= seal.next_offset);
         let is_dropped =
@@ -80,7 +76,7 @@ impl<D: Disk> Recovery<'_, D> {
             let reason = format!("{}/{} is missing", self.dir, segment_name(active_base));
             self.note_corruption(active_base..i64::MAX, reason);
         }
-        Ok(self.start_of(next.unwrap_or(self.live.len() - 1)))
+        self.start_of(next.unwrap_or(self.live.len() - 1))
     }
 
     /// After a truncation, everything from the cut on is unknown.
@@ -99,11 +95,7 @@ impl<D: Disk> Recovery<'_, D> {
     /// Makes sure that a closed segment before the scan has a seal, and that the next one follows.
     pub(super) fn check_closed_segment(&mut self, number: usize) -> io::Result<()> {
         let limit = self.live[number + 1].identity.base_offset;
-        let mut seal = self.find_seal(number, limit)?;
-        if !self.extend_to(number, seal.end_position)? {
-            let empty = Seal::empty(self.live[number].identity.base_offset);
-            seal = self.scan_to(number, empty, limit)?;
-        }
+        let seal = self.find_seal(number, limit)?;
         let live = &self.live[number];
         if seal.next_offset < limit && self.live[number].identity.rewrite == 0 {
             let reason = format!("{} ends at offset {}", live.path, seal.next_offset);

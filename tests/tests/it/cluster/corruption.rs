@@ -109,6 +109,23 @@ fn a_corrupt_leader_steps_down_and_is_repaired() {
     check_repaired(cluster, RECORDS);
 }
 
+/// Reads failed with an I/O error, which started no repair.
+#[test]
+fn a_segment_that_has_lost_its_end_is_repaired() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = start(folder.path(), TOPIC, 3, &[("min.insync.replicas", "2")]);
+    for number in 0..RECORDS {
+        produce(&cluster, TOPIC, None, number);
+    }
+    let leader = cluster.leader(TOPIC, 0);
+    for path in segments(&cluster.broker(leader).folder().join("data/p")) {
+        File::options().write(true).open(path).unwrap().set_len(5_000).unwrap();
+    }
+    let is_repaired = || read_in_rack(&cluster, leader, 0).1 == expected(RECORDS);
+    wait_for("a repair", PATIENCE, || is_repaired().then_some(()));
+    check_repaired(cluster, RECORDS);
+}
+
 /// Each replica truncated its log at its own corruption, and so deleted the last good copies of the
 /// batch that was corrupt on the next leader.
 #[test]
