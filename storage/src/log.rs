@@ -227,7 +227,7 @@ impl<D: Disk> Log<D> {
     /// The first corrupt offset, if there is one. Such a log must not lead.
     #[must_use]
     pub fn corrupt_from(&self) -> Option<Offset> {
-        self.reader().corrupt_from()
+        self.shared.corrupt_range.start().map(Offset)
     }
 
     /// Bytes of batches in all segments.

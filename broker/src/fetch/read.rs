@@ -146,7 +146,8 @@ fn read_one(
         }
         Err(error) => {
             handle.report(&error);
-            if !matches!(error, ReadError::OutOfRange { .. } | ReadError::Corrupt(_)) {
+            // Corruption is logged once, by the shard.
+            if matches!(error, ReadError::Batch { .. } | ReadError::Io { .. }) {
                 tracing::error!(
                     partition = %handle.partition(), offset = requested.fetch_offset, %error,
                     "failed to read records"

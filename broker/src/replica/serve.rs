@@ -17,7 +17,8 @@ use varve_storage::{Disk, LogReader, ReadError};
 
 use super::outbox::SessionOutbox;
 use super::session::{
-    FetchSession, FollowerPosition, LeaderPositions, LeaderView, PositionCheck, check_position,
+    FetchSession, FollowerPosition, LeaderPositions, LeaderView, PositionCheck,
+    check_at_corrupt_end, check_position,
 };
 use super::throttle::FetchLimits;
 use crate::clock;
@@ -369,21 +370,16 @@ pub(crate) fn read_partition<D: Disk>(
         log_end: reader.log_end(),
     };
     let refused = |code| ReadOutcome::Response(refusal(tp, code, role.leader_epoch.0));
-    match check_position(view, position, |epoch| reader.end_offset_for_epoch(epoch)) {
+    let mut check = check_position(view, position, |epoch| reader.end_offset_for_epoch(epoch));
+    if let Some(corrupt_from) = reader.corrupt_from().filter(|_| reader.is_end_corrupt()) {
+        let last_epoch = reader.epoch_at(Offset(view.log_end.0 - 1));
+        check = check_at_corrupt_end(check, view, position, (corrupt_from, last_epoch));
+    }
+    match check {
+        PositionCheck::CannotCompare => refused(ErrorCode::KafkaStorageError),
         PositionCheck::NotLeader => refused(ErrorCode::NotLeaderOrFollower),
         PositionCheck::Fenced => refused(ErrorCode::FencedLeaderEpoch),
         PositionCheck::UnknownEpoch => refused(ErrorCode::UnknownLeaderEpoch),
-        // The follower would truncate records that only this log has lost.
-        PositionCheck::Diverging { end_offset, .. }
-            if reader.is_end_corrupt() && reader.corrupt_from() <= Some(end_offset) =>
-        {
-            refused(ErrorCode::KafkaStorageError)
-        }
-        PositionCheck::OutOfRange
-            if reader.is_end_corrupt() && position.fetch_offset > view.log_end =>
-        {
-            refused(ErrorCode::KafkaStorageError)
-        }
         PositionCheck::Diverging { epoch, end_offset } => {
             let diverging = Divergence { epoch: epoch.0, end_offset: end_offset.0 };
             ReadOutcome::Response(ReplicaFetchedPartition {

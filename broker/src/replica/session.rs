@@ -245,6 +245,8 @@ pub(crate) enum PositionCheck {
     Diverging { epoch: LeaderEpoch, end_offset: Offset },
     /// The follower's position is outside this log.
     OutOfRange,
+    /// The logs differ where this one is corrupt.
+    CannotCompare,
     /// The follower has all records.
     Nothing,
     /// There are records after the position.
@@ -303,6 +305,33 @@ pub(crate) fn check_position(
         PositionCheck::Nothing
     } else {
         PositionCheck::Records
+    }
+}
+
+/// Corrects the result of [`check_position`] for a log that is corrupt from an offset to its end. It
+/// may have lost later records and epochs, so no follower must truncate them. A follower that has at
+/// least as much counts as caught up, so that it can take over. `last_epoch` is the last known epoch
+/// with records.
+pub(crate) fn check_at_corrupt_end(
+    check: PositionCheck,
+    view: LeaderView,
+    position: FollowerPosition,
+    (corrupt_from, last_epoch): (Offset, Option<LeaderEpoch>),
+) -> PositionCheck {
+    let FollowerPosition { fetch_offset, last_fetched_epoch, .. } = position;
+    let would_truncate = match check {
+        PositionCheck::Diverging { end_offset, .. } => end_offset >= corrupt_from,
+        PositionCheck::OutOfRange => fetch_offset > view.log_end,
+        _ => false,
+    };
+    // This log has accepted no records in the current epoch.
+    let has_all = fetch_offset >= view.log_end
+        && Some(last_fetched_epoch) >= last_epoch
+        && last_fetched_epoch < view.leader_epoch;
+    match (would_truncate, has_all) {
+        (false, _) => check,
+        (true, true) => PositionCheck::Nothing,
+        (true, false) => PositionCheck::CannotCompare,
     }
 }
 

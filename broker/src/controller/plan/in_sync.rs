@@ -87,7 +87,8 @@ pub fn plan_alter_partition(
 
 /// A replica with a corrupt log leaves the in-sync set, to truncate its log and copy the rest
 /// again. If it was the leader, another in-sync replica leads. A new leader epoch starts in any
-/// case, so that the leader forgets the progress of the replica. The last in-sync replica stays.
+/// case, so that the leader forgets the progress of the replica. The last in-sync replica only asks
+/// if its log accepts no records. It stays, unless an eligible replica can lead.
 fn plan_withdrawal(
     planner: &PartitionChangePlanner<'_>,
     rule: TopicRule,
@@ -114,7 +115,8 @@ fn plan_withdrawal(
         next.leader = None;
         planner.elect(&mut next, rule);
     }
-    if !next.leader.is_some_and(|leader| rest.contains(&leader)) {
+    let has_all = |leader| rest.contains(&leader) || (rest.is_empty() && old.elr.contains(&leader));
+    if !next.leader.is_some_and(has_all) {
         return Err(ErrorCode::IneligibleReplica);
     }
     let altered = AlteredPartition {

@@ -168,11 +168,14 @@ impl Cluster {
     fn decide(&mut self, id: i32) {
         let (leader, partition_epoch) = (self.world.leader, self.world.partition_epoch);
         let proposals = std::mem::take(&mut self.world.node(id).proposals);
-        let Some(proposal) = proposals.iter().find(|it| it.partition_epoch == partition_epoch)
+        let can_lead = |it: &&ProposedIsr| !it.isr.is_empty() || !self.world.elr.is_empty();
+        let Some(proposal) =
+            proposals.iter().filter(can_lead).find(|it| it.partition_epoch == partition_epoch)
         else {
             return;
         };
-        let isr: Vec<i32> = proposal.isr.keys().map(|id| id.0).collect();
+        let mut isr: Vec<i32> = proposal.isr.keys().map(|id| id.0).collect();
+        isr.extend(self.world.elr.drain(..).map(|id| id.0));
         if isr.contains(&id) {
             self.world.assign(&isr);
             self.isr = isr;
@@ -225,30 +228,43 @@ fn missing_files_on_several_replicas_lose_no_records() {
     assert!(!outcomes.contains(&0), "the seeds must cover both outcomes: {outcomes:?}");
 }
 
-/// The leader's log ended at corruption, before the start of the last epoch. A follower with all
-/// records looked diverged, and truncated them.
-#[test]
-fn a_leader_with_a_corrupt_end_makes_no_follower_truncate() {
+/// All brokers have crashed. Broker 1 leads, and its log is corrupt before the start of the last
+/// epoch. The followers have the given number of the four records.
+fn corrupt_end(followers_have: usize) -> Cluster {
     let mut world = World::new();
-    // Too large for the journal, which would restore it.
+    // Too large for the journal, which would restore it. The last commit has no mark.
     let large = "large".repeat(60_000);
-    for (leader, value) in [(1, "first"), (2, &large), (3, "last")] {
+    let values = [(1, "first"), (2, &large), (1, "third"), (1, &large)];
+    for (number, (leader, value)) in values.into_iter().enumerate() {
         world.elect(leader, &[1, 2, 3]);
         world.produce(leader, NOBODY, Acks::Leader, value);
         world.node(leader).commit();
-        (1..=3).filter(|id| *id != leader).for_each(|id| world.catch_up(id));
+        let fetching = (1..=3).filter(|id| *id != leader && number < followers_have);
+        fetching.for_each(|id| world.catch_up(id));
     }
     let disk = world.node(1).disk.after_kill();
     disk.flip_bit(&segment_path(&disk, 0), 5_000, 0);
     world.nodes.insert(1, Node::new(1, disk));
-    assert!(world.node(1).core.reader(&TIP).unwrap().is_end_corrupt());
     let expected = world.node(2).bytes(Offset(0));
     let mut cluster = Cluster { world, isr: Vec::new(), expected, random: 1 };
+    assert_eq!(cluster.log_end(1), Offset(3));
     cluster.configure();
     cluster.elect(1, vec![1]);
+    cluster
+}
+
+/// The followers looked diverged, and truncated records that only the leader had lost.
+#[test]
+fn a_follower_that_has_all_records_takes_over_from_a_leader_with_a_corrupt_end() {
+    assert!(corrupt_end(3).run());
+    assert!(corrupt_end(4).run());
+}
+
+#[test]
+fn a_follower_that_is_behind_takes_over_only_if_it_is_eligible() {
+    let mut cluster = corrupt_end(2);
     assert!(!cluster.run());
     assert_eq!(cluster.world.node(2).bytes(Offset(0)), cluster.expected);
-    // The operator stops the leader, and an eligible replica takes over.
-    cluster.elect(2, vec![2]);
+    cluster.world.elr = vec![BrokerId(2)];
     assert!(cluster.run());
 }

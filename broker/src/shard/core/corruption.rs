@@ -74,6 +74,13 @@ impl<D: Disk, A> ShardCore<D, A> {
         let Some(record) = partition.corruption.as_mut() else { return };
         let is_due = record.retry_ms.is_none_or(|retry_ms| now.monotonic_ms >= retry_ms);
         let retry_ms = Some(now.monotonic_ms.saturating_add(RETRY_MS));
+        let rest = view.isr.iter().filter(|id| **id != broker);
+        let withdrawal = Effect::ProposeIsr(ProposedIsr {
+            partition: *tp,
+            leader_epoch: view.leader_epoch,
+            partition_epoch: view.partition_epoch,
+            isr: rest.map(|id| (*id, -1)).collect(),
+        });
         match view.name {
             ReplicaRole::Leader if view.isr.len() > 1 => {
                 if let Some(leader) = partition.leader_mut() {
@@ -83,6 +90,11 @@ impl<D: Disk, A> ShardCore<D, A> {
             }
             ReplicaRole::Leader if is_due && has_followers => {
                 record.retry_ms = retry_ms;
+                if log.reader().is_end_corrupt() {
+                    // Followers that are behind cannot catch up. The controller accepts this
+                    // request if it can elect an eligible replica.
+                    self.effects.push(withdrawal);
+                }
                 let was_fetching = record.step.is_some();
                 try_next_follower(log, partition, broker);
                 match fetch_position(partition, log) {
@@ -93,13 +105,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             }
             ReplicaRole::Follower if is_due && record.step.is_none() => {
                 record.retry_ms = retry_ms;
-                let rest = view.isr.iter().filter(|id| **id != broker);
-                self.effects.push(Effect::ProposeIsr(ProposedIsr {
-                    partition: *tp,
-                    leader_epoch: view.leader_epoch,
-                    partition_epoch: view.partition_epoch,
-                    isr: rest.map(|id| (*id, -1)).collect(),
-                }));
+                self.effects.push(withdrawal);
             }
             _ => {}
         }

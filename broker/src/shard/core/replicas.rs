@@ -8,7 +8,7 @@ use varve_replication::{
     FollowerFetch, FollowerReplica, FollowerStep, LeaderReplica, LeaderResponse,
     LeaderResponseError, RoleChange,
 };
-use varve_storage::{AppendBatchesError, Disk, LogSetError, TruncateError};
+use varve_storage::{AppendBatchesError, Disk, Log, LogSetError, TruncateError};
 
 use super::position::fetch_position;
 use super::repair::restart_repair;
@@ -244,6 +244,10 @@ impl<D: Disk, A> ShardCore<D, A> {
             if leader.epoch() != leader_epoch {
                 continue;
             }
+            // A follower may have more than a leader whose end is corrupt.
+            let corrupt = self.logs.log(&tp).filter(|log| log.corrupt_from().is_some());
+            let limit = corrupt.map_or(log_end.max(durable_end), Log::log_end);
+            let (log_end, durable_end) = (log_end.min(limit), durable_end.min(limit));
             let fetch = FollowerFetch { follower, broker_epoch, log_end, durable_end, log_start };
             if let Err(error) = leader.on_fetch(fetch, now.monotonic_ms) {
                 tracing::warn!(partition = %tp, %follower, %error, "rejected follower progress");

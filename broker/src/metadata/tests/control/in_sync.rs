@@ -62,6 +62,17 @@ fn a_replica_takes_itself_out_of_sync() {
 }
 
 #[test]
+fn the_last_in_sync_replica_can_hand_over_to_an_eligible_one() {
+    let mut image = world(&[&[1, 2, 3]], &[("min.insync.replicas", "2")]);
+    fence(&mut image, 3);
+    fence(&mut image, 2);
+    assert_eq!(alter_as(&mut image, BrokerId(1), 0, &[]), Err(ErrorCode::IneligibleReplica));
+    unfence(&mut image, 2);
+    assert_eq!(alter_as(&mut image, BrokerId(1), 0, &[]), Ok(()));
+    check(&image, 0, "2@1 2/");
+}
+
+#[test]
 fn fenced_and_stopping_brokers_do_not_join_the_isr() {
     let mut image = world(&[&[1, 2, 3]], &[]);
     fence(&mut image, 2);
