@@ -114,7 +114,10 @@ impl<D: Disk> Recovery<'_, D> {
     /// The seal of a closed segment: the stored one, or one from its batches or its index. `limit`
     /// is the offset at which the next segment starts.
     pub(super) fn find_seal(&mut self, number: usize, limit: i64) -> io::Result<Seal> {
-        if let Some(seal) = self.live[number].seal.filter(|seal| seal.next_offset <= limit) {
+        // The file may be shorter, but no segment is longer than its index can address.
+        let is_sound =
+            |seal: &Seal| seal.next_offset <= limit && u32::try_from(seal.end_position).is_ok();
+        if let Some(seal) = self.live[number].seal.filter(is_sound) {
             return Ok(seal);
         }
         let empty = Seal::empty(self.live[number].identity.base_offset);
@@ -122,7 +125,7 @@ impl<D: Disk> Recovery<'_, D> {
         if scanned.next_offset == limit {
             return Ok(scanned);
         }
-        let indexed = self.seal_from_index(number, limit)?;
+        let indexed = self.seal_from_index(number, limit)?.filter(is_sound);
         Ok(indexed.filter(|seal| seal.end_position > scanned.end_position).unwrap_or(scanned))
     }
 
@@ -154,7 +157,7 @@ impl<D: Disk> Recovery<'_, D> {
         let at_last = Seal {
             end_position: last.position.into(),
             headers_crc: last.headers_crc_before,
-            ..Seal::empty(base_offset + i64::from(last.relative_offset))
+            ..Seal::empty(base_offset.saturating_add(last.relative_offset.into()))
         };
         let scanned = self.scan_to(number, at_last, i64::MAX)?;
         let (end_position, headers_crc) = index.end();
@@ -164,8 +167,7 @@ impl<D: Disk> Recovery<'_, D> {
             if is_end_intact { scanned.next_offset } else { self.next_file_base(number, limit) };
         let max_timestamp = index.max_timestamp();
         let seal = Seal { end_position, max_timestamp, headers_crc, ..Seal::empty(next_offset) };
-        let is_sound = at_last.next_offset < next_offset && next_offset <= limit;
-        Ok(Some(seal).filter(|_| is_sound && next_offset < i64::MAX))
+        Ok((at_last.next_offset < next_offset && next_offset < i64::MAX).then_some(seal))
     }
 
     /// The base offset of the next segment file, whether its header is valid or not.
