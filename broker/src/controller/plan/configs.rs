@@ -4,7 +4,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::BrokerId;
 
 use super::broker_state::plan_maintenance;
-use super::partition_changes::clear_eligible_replicas;
+use super::partition_changes::{UNCLEAN_ELECTION, apply_topic_rules};
 use crate::metadata::MetadataImage;
 use crate::metadata::record::{ConfigRecord, ConfigTarget, MetadataRecord};
 use crate::metadata::{InvalidTopicName, check_topic_name};
@@ -137,7 +137,7 @@ pub fn plan_config_change(
 }
 
 /// What follows from configuration values that were applied: maintenance begins or ends,
-/// eligibility ends where fewer replicas commit.
+/// eligibility ends where fewer replicas commit, and unclean elections take place.
 #[must_use]
 pub fn plan_config_effects(
     image: &MetadataImage,
@@ -149,16 +149,16 @@ pub fn plan_config_effects(
         _ => None,
     });
     let mut records = Vec::new();
-    let mut may_commit_more = false;
+    let mut changes_rules = false;
     for config in configs {
-        may_commit_more |= config.name == MIN_INSYNC_REPLICAS;
+        changes_rules |= [MIN_INSYNC_REPLICAS, UNCLEAN_ELECTION].contains(&config.name.as_str());
         if let (MAINTENANCE, ConfigTarget::Broker(id)) = (config.name.as_str(), config.target) {
             let is_draining = config.value.as_deref() == Some("true");
             records.extend(plan_maintenance(image, fixed, id, is_draining));
         }
     }
-    if may_commit_more {
-        records.extend(clear_eligible_replicas(image, fixed));
+    if changes_rules {
+        records.extend(apply_topic_rules(image, fixed));
     }
     records
 }

@@ -19,6 +19,8 @@ use crate::metadata::record::{MetadataRecord, PartitionChangeRecord};
 use crate::metadata::{PartitionImage, TopicImage};
 use crate::topic_config::{ConfigLayers, StaticConfig};
 
+pub(super) const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
+
 /// Whether a broker can lead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum BrokerState {
@@ -87,7 +89,7 @@ impl<'a> PartitionChangePlanner<'a> {
         TopicRule {
             min_insync_replicas: values.min_insync_replicas(),
             is_cached: values.boolean("write.caching"),
-            is_unclean: values.boolean("unclean.leader.election.enable"),
+            is_unclean: values.boolean(UNCLEAN_ELECTION),
         }
     }
 
@@ -238,19 +240,22 @@ pub(super) fn for_each_partition(
     }
 }
 
-/// Clears the eligible replicas of partitions whose in-sync set is large enough after
-/// `min.insync.replicas` was lowered. These partitions commit records that the eligible replicas do
-/// not have.
-pub(in super::super) fn clear_eligible_replicas(
+/// Applies a changed [`TopicRule`]. With a lower `min.insync.replicas`, a partition may commit
+/// records that its eligible replicas do not have. With unclean elections, a partition may get a
+/// leader.
+pub(in super::super) fn apply_topic_rules(
     image: &MetadataImage,
     fixed: &StaticConfig,
 ) -> Vec<MetadataRecord> {
     let planner = PartitionChangePlanner::new(image, fixed);
     let mut records = Vec::new();
     for_each_partition(image, &planner, |name, old, rule| {
-        if !old.elr.is_empty() {
+        if !old.elr.is_empty() || old.leader.is_none() {
             let mut next = old.clone();
             planner.clear_eligible_if_isr_commits(&mut next, rule);
+            if old.leader.is_none() {
+                planner.elect(&mut next, rule);
+            }
             records.extend(change(name, old, &next, false));
         }
     });

@@ -78,6 +78,20 @@ fn a_lower_min_insync_replicas_ends_eligibility() {
     check(&image, 0, "1@0 1/");
 }
 
+/// The setting had no effect until the next broker started.
+#[test]
+fn allowing_unclean_elections_elects_a_leader() {
+    let mut image = world(&[&[1, 2]], &[]);
+    fence(&mut image, 2);
+    fence(&mut image, 1);
+    unfence(&mut image, 2);
+    let allow = [topic_config("unclean.leader.election.enable", "true")];
+    apply(&mut image, &allow);
+    let records = plan_config_effects(&image, &fixed(), &allow);
+    apply(&mut image, &records);
+    check(&image, 0, "2@2 2/");
+}
+
 #[test]
 fn a_topic_may_prefer_a_leader_that_lost_records() {
     let mut image = world(&[&[1, 2]], &[("unclean.leader.election.enable", "true")]);
