@@ -9,7 +9,7 @@
 //! reads the records again, where no concurrent truncation can interfere. A repair may have to
 //! truncate the log, which a replica that can be elected must not do. So it leaves the ISR and the
 //! ELR first, and the new leader epoch resets the progress that the leader knows. The only in-sync
-//! replica cannot leave. It fetches the batches from its followers, and never truncates.
+//! replica fetches the batches from its followers instead, and never truncates.
 
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 use varve_storage::{Corruption, Disk};
