@@ -92,7 +92,7 @@ pub struct LogShard<D: Disk> {
     is_commit_in_flight: bool,
     /// To be written with the next commit.
     marks: Vec<DurableMark>,
-    /// No append has followed the marks for a while, so they get a commit of their own.
+    /// The marks must be committed now, even if nothing was appended.
     are_marks_due: bool,
     clock: ShardClock,
     checkpoints: Checkpoints,

@@ -575,23 +575,3 @@ async fn fetchers_run_on_the_thread_of_their_shard() {
     }
     one.stop().await;
 }
-
-/// A measurement, not a check: `cargo test --release -- --ignored --nocapture acknowledged`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a measurement"]
-async fn how_long_until_a_record_is_acknowledged() {
-    let world = World::new();
-    let nodes = [world.start(1, 11).await, world.start(2, 12).await, world.start(3, 13).await];
-    world.metadata.publish().await;
-    let mut took = Vec::new();
-    for number in 0..2_000 {
-        let began = crate::clock::now();
-        nodes[0].append(0, number, Acks::All).await;
-        took.push(began.elapsed());
-    }
-    took.sort_unstable();
-    println!("p50 {:?} p99 {:?}", took[took.len() / 2], took[took.len() * 99 / 100]);
-    for node in nodes {
-        node.stop().await;
-    }
-}

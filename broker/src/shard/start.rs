@@ -170,7 +170,7 @@ fn log_recovery(report: &RecoveryReport, logs: &LogShard<RealDisk>) {
     for file in &report.rebuilt {
         tracing::error!(
             file,
-            "replaced corrupt segment header. Replace the disk if this happens again"
+            "rebuilt corrupt segment header. Replace the disk if this happens again"
         );
     }
     for corrupt in &report.corrupt {
@@ -179,8 +179,7 @@ fn log_recovery(report: &RecoveryReport, logs: &LogShard<RealDisk>) {
             %partition, offset = %corrupt_from, reason,
             "log corrupt, rejecting new records; records before the offset stay available. If \
              another replica has all records, the log is copied from it. If the partition stays \
-             unavailable, see \"Recover from corrupt data\" in docs/operations.md: restore its files \
-             from a backup, or delete its records with `varve topic trim-prefix --offset end`"
+             unavailable, see \"Recover from corrupt data\" in docs/operations.md"
         );
     }
 }

@@ -87,7 +87,7 @@ fn corruption_after_the_checkpoint_stops_the_log_and_stays() {
     assert_eq!(read_all(&shard.log(&partition(0)).unwrap().reader()).len(), 2);
 }
 
-/// The last commit had no mark until the next append or checkpoint.
+/// The last commit gets its mark without another append or a checkpoint.
 #[test]
 fn corruption_of_the_last_commit_is_not_taken_for_a_torn_write() {
     let mut world = world();

@@ -203,7 +203,6 @@ fn repairs_after_start(world: &World, path: &str, change: impl Fn(&mut Vec<u8>))
     repair(world, (&disk, &mut shard), path)
 }
 
-/// The log ended at such a segment, and a follower deleted all later ones.
 #[test]
 fn a_start_keeps_the_log_if_a_segment_has_lost_its_header_or_its_end() {
     let world = World::filled();
@@ -257,7 +256,7 @@ fn corrupt_batches_are_replaced_with_copies() {
     }
 }
 
-/// The truncation read the header after its new end, failed, and the follower deleted its whole log.
+/// A truncation must not depend on the header after its new end.
 #[test]
 fn a_truncation_at_a_corrupt_header_keeps_the_earlier_records() {
     let disk = World::filled().disk.after_kill();

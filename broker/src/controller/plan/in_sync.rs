@@ -87,8 +87,8 @@ pub fn plan_alter_partition(
 
 /// A replica with a corrupt log leaves the in-sync set, to truncate its log and copy the rest
 /// again. If it was the leader, another in-sync replica leads. A new leader epoch starts in any
-/// case, so that the leader forgets the progress of the replica. The last in-sync replica only asks
-/// if its log accepts no records. It stays, unless an eligible replica can lead.
+/// case, so that the leader forgets the progress of the replica. The last in-sync replica stays,
+/// unless an eligible replica can lead. It sends this request only if its log accepts no records.
 fn plan_withdrawal(
     planner: &PartitionChangePlanner<'_>,
     rule: TopicRule,

@@ -253,7 +253,7 @@ fn corrupt_end(followers_have: usize) -> Cluster {
     cluster
 }
 
-/// The followers looked diverged, and truncated records that only the leader had lost.
+/// The followers look diverged, but must keep the records that only the leader has lost.
 #[test]
 fn a_follower_that_has_all_records_takes_over_from_a_leader_with_a_corrupt_end() {
     assert!(corrupt_end(3).run());

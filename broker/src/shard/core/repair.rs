@@ -198,7 +198,7 @@ impl<D: Disk> Repair<'_, D> {
         match (replacement, is_corrupt(self.log)) {
             (Replacement::Partial { offset: next, .. } | Replacement::Complete(next), false) => {
                 let tp = self.log.partition();
-                tracing::warn!(partition = %tp, %offset, "replaced corrupt records with another replica's copy");
+                tracing::warn!(partition = %tp, %offset, "repaired corrupt records from another replica");
                 // Corruption often covers several batches.
                 self.on_progress().add(next);
                 choose_step(self.log, self.partition, offset);

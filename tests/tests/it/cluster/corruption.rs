@@ -43,6 +43,15 @@ fn segments(folder: &Path) -> Vec<PathBuf> {
     files.filter(|path| path.extension().is_some_and(|extension| extension == "log")).collect()
 }
 
+/// Three brokers and a topic with [`RECORDS`] records.
+fn filled_cluster(folder: &Path) -> Cluster {
+    let cluster = start(folder, TOPIC, 3, &[("min.insync.replicas", "2")]);
+    for number in 0..RECORDS {
+        produce(&cluster, TOPIC, None, number);
+    }
+    cluster
+}
+
 fn expected(count: usize) -> Vec<String> {
     (0..count).map(|number| format!("record {number}")).collect()
 }
@@ -88,10 +97,7 @@ fn check_repaired(mut cluster: Cluster, count: usize) {
 #[test]
 fn a_corrupt_leader_steps_down_and_is_repaired() {
     let folder = tempfile::tempdir().unwrap();
-    let cluster = start(folder.path(), TOPIC, 3, &[("min.insync.replicas", "2")]);
-    for number in 0..RECORDS {
-        produce(&cluster, TOPIC, None, number);
-    }
+    let cluster = filled_cluster(folder.path());
     let corrupt = cluster.leader(TOPIC, 0);
     corruption(&cluster, corrupt, 10);
     let mut connection = connect_to(&cluster, corrupt);
@@ -109,14 +115,10 @@ fn a_corrupt_leader_steps_down_and_is_repaired() {
     check_repaired(cluster, RECORDS);
 }
 
-/// Reads failed with an I/O error, which started no repair.
 #[test]
 fn a_segment_that_has_lost_its_end_is_repaired() {
     let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 3, &[("min.insync.replicas", "2")]);
-    for number in 0..RECORDS {
-        produce(&cluster, TOPIC, None, number);
-    }
+    let mut cluster = filled_cluster(folder.path());
     let leader = cluster.leader(TOPIC, 0);
     for path in segments(&cluster.broker(leader).folder().join("data/p")) {
         File::options().write(true).open(path).unwrap().set_len(5_000).unwrap();
@@ -126,15 +128,11 @@ fn a_segment_that_has_lost_its_end_is_repaired() {
     check_repaired(cluster, RECORDS);
 }
 
-/// Each replica truncated its log at its own corruption, and so deleted the last good copies of the
-/// batch that was corrupt on the next leader.
+/// A truncation would delete the last good copies of the batch that is corrupt on the next leader.
 #[test]
 fn replicas_that_are_corrupt_in_different_places_are_repaired() {
     let folder = tempfile::tempdir().unwrap();
-    let cluster = start(folder.path(), TOPIC, 3, &[("min.insync.replicas", "2")]);
-    for number in 0..RECORDS {
-        produce(&cluster, TOPIC, None, number);
-    }
+    let cluster = filled_cluster(folder.path());
     let mut replicas = [1, 2, 3];
     let leader = cluster.leader(TOPIC, 0);
     // The replicas lead in this order.
@@ -163,10 +161,7 @@ fn replicas_that_are_corrupt_in_different_places_are_repaired() {
 #[test]
 fn a_corrupt_follower_is_repaired() {
     let folder = tempfile::tempdir().unwrap();
-    let cluster = start(folder.path(), TOPIC, 3, &[("min.insync.replicas", "2")]);
-    for number in 0..RECORDS {
-        produce(&cluster, TOPIC, None, number);
-    }
+    let cluster = filled_cluster(folder.path());
     let leader = cluster.leader(TOPIC, 0);
     let follower = leader % 3 + 1;
     let fetch = || read_in_rack(&cluster, follower, 0);
@@ -186,10 +181,7 @@ fn a_corrupt_follower_is_repaired() {
 #[test]
 fn the_scrub_finds_corruption_in_unread_records() {
     let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 3, &[("min.insync.replicas", "2")]);
-    for number in 0..RECORDS {
-        produce(&cluster, TOPIC, None, number);
-    }
+    let mut cluster = filled_cluster(folder.path());
     let corrupt = cluster.leader(TOPIC, 0) % 3 + 1;
     // A clean shutdown, so that the next start has no reason to check the logs.
     assert!(cluster.broker(corrupt).terminate().success());
@@ -242,10 +234,7 @@ fn only_replica_rejects_reads_of_corrupt_records() {
 
 /// Three brokers that have all records, and are stopped.
 fn stopped_cluster(folder: &Path) -> Cluster {
-    let mut cluster = start(folder, TOPIC, 3, &[("min.insync.replicas", "2")]);
-    for number in 0..RECORDS {
-        produce(&cluster, TOPIC, None, number);
-    }
+    let mut cluster = filled_cluster(folder);
     for broker in 1..=3 {
         let has_all = || read_in_rack(&cluster, broker, 0).1.len() == RECORDS;
         wait_for("the high watermark", PATIENCE, || has_all().then_some(()));
@@ -254,8 +243,7 @@ fn stopped_cluster(folder: &Path) -> Cluster {
     cluster
 }
 
-/// Each batch is intact on only one replica. Followers copied only from the leader, so the ISR stayed
-/// at one replica.
+/// Each batch is intact on only one replica.
 #[test]
 fn the_last_in_sync_replica_copies_batches_from_its_followers() {
     let folder = tempfile::tempdir().unwrap();
@@ -271,7 +259,6 @@ fn the_last_in_sync_replica_copies_batches_from_its_followers() {
     check_repaired(cluster, RECORDS);
 }
 
-/// Each follower deleted its log, although the leader could not read its own.
 #[test]
 fn corrupt_segment_headers_on_all_replicas_lose_no_records() {
     let folder = tempfile::tempdir().unwrap();
@@ -286,7 +273,7 @@ fn corrupt_segment_headers_on_all_replicas_lose_no_records() {
     check_repaired(cluster, RECORDS);
 }
 
-/// The last in-sync replica led with a log that accepted no records, although the others were intact.
+/// The leader is the last in-sync replica, and the others are intact.
 #[test]
 fn a_leader_that_has_lost_its_segments_steps_down() {
     let folder = tempfile::tempdir().unwrap();

@@ -78,7 +78,6 @@ fn a_lower_min_insync_replicas_ends_eligibility() {
     check(&image, 0, "1@0 1/");
 }
 
-/// The setting had no effect until the next broker started.
 #[test]
 fn allowing_unclean_elections_elects_a_leader() {
     let mut image = world(&[&[1, 2]], &[]);
