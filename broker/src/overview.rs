@@ -228,8 +228,7 @@ impl ClusterOverview {
         let brokers = brokers.collect();
         let mut partitions = Vec::with_capacity(image.partition_count());
         for topic in image.topics_by_name() {
-            let values = layers.topic_values(&topic.configs);
-            let (replicas, domains) = (values.min_insync_replicas(), values.min_insync_domains());
+            let least = layers.topic_values(&topic.configs).min_in_sync();
             partitions.extend((0..).zip(&topic.partitions).map(|(index, partition)| {
                 let numbers = |ids: &[varve_protocol::vocabulary::BrokerId]| {
                     ids.iter().map(|id| id.0).collect::<Vec<_>>()
@@ -243,8 +242,8 @@ impl ClusterOverview {
                     eligible: numbers(&partition.elr),
                     adding: numbers(&partition.adding),
                     removing: numbers(&partition.removing),
-                    min_insync_replicas: replicas,
-                    min_insync_domains: domains,
+                    min_insync_replicas: least.replicas(partition.replication_factor()),
+                    min_insync_domains: least.domains(),
                 }
             }));
         }

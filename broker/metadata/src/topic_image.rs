@@ -44,11 +44,10 @@ impl TopicImage {
             .map(move |index| TopicIdPartition { topic_id, partition: PartitionIndex(index) })
     }
 
-    /// The number of replicas of the first partition, as the wire counts them.
+    /// The replication factor of the first partition.
     #[must_use]
-    pub fn replication_factor(&self) -> i16 {
-        let replicas = self.partitions.first().map_or(0, |first| first.replicas.len());
-        i16::try_from(replicas).unwrap_or(i16::MAX)
+    pub fn replication_factor(&self) -> usize {
+        self.partitions.first().map_or(0, PartitionImage::replication_factor)
     }
 }
 
@@ -84,6 +83,12 @@ pub struct PartitionImage {
 }
 
 impl PartitionImage {
+    /// The number of replicas. Those that a reassignment adds count only when it is complete.
+    #[must_use]
+    pub fn replication_factor(&self) -> usize {
+        self.replicas.iter().filter(|id| !self.adding.contains(id)).count()
+    }
+
     /// Whether a reassignment is under way.
     #[must_use]
     pub fn is_reassigning(&self) -> bool {

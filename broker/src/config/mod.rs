@@ -25,7 +25,7 @@ pub use load::{Loaded, Origin, Sources, SourcesBuilder};
 pub use nearest::nearest;
 pub use problem::{ConfigError, Problem};
 pub use schema::*;
-pub use value::{ByteSize, ConfigValue, DurationMs, Raw};
+pub use value::{ByteSize, ConfigValue, DurationMs, Raw, ReplicaCount};
 pub use voter::Voter;
 
 /// The exit code for an invalid configuration (`EX_CONFIG` in sysexits.h).

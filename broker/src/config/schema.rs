@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use super::value::{ByteSize, ConfigValue, DurationMs, Raw};
+use super::value::{ByteSize, ConfigValue, DurationMs, Raw, ReplicaCount};
 use super::voter::Voter;
 
 /// A key, as described in the reference and in error messages.
@@ -378,8 +378,9 @@ settings! {
     /// Default configuration of topics. The names are Kafka's with `_` instead of `.`. To change
     /// the configuration of one topic, use `varve topic alter-config`.
     TopicDefaults {
-        /// Minimum number of in-sync replicas for a write with `acks=all`.
-        min_insync_replicas: i32 = 1;
+        /// Minimum number of in-sync replicas for a write with `acks=all`. "auto": 2 for partitions
+        /// with three or more replicas, otherwise 1.
+        min_insync_replicas: Option<ReplicaCount> = None;
         /// How long records are kept.
         retention_ms: Option<DurationMs> = Some(DurationMs::days(7));
         /// Maximum size of a partition before its oldest segments are deleted.

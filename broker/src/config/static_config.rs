@@ -54,7 +54,6 @@ impl BrokerConfig {
             ("max.connections", limits.connections_max.to_string()),
             ("max.incremental.fetch.session.cache.slots", limits.fetch_sessions_max.to_string()),
             ("message.max.bytes", defaults.max_message_bytes.0.to_string()),
-            ("min.insync.replicas", defaults.min_insync_replicas.to_string()),
             ("node.id", id),
             ("num.partitions", self.num_partitions.to_string()),
             ("offset.metadata.max.bytes", groups.offset_metadata_bytes_max.0.to_string()),
@@ -73,6 +72,9 @@ impl BrokerConfig {
         ];
         for (name, value) in values {
             fixed.set(name, value);
+        }
+        if let Some(count) = defaults.min_insync_replicas {
+            fixed.set("min.insync.replicas", count.0.to_string());
         }
         if let Some(rack) = &self.rack {
             fixed.set("broker.rack", rack.clone());

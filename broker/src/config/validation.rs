@@ -198,11 +198,6 @@ impl BrokerConfig {
             !(1..=1_000).contains(&self.transactions.state_partitions),
             "must be from 1 to 1000",
         );
-        found.add_if(
-            "topic_defaults.min_insync_replicas",
-            self.topic_defaults.min_insync_replicas < 1,
-            "must be at least 1",
-        );
     }
 
     /// Checks the limits for memory, requests and connections.

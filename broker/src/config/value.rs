@@ -269,6 +269,23 @@ integers! {
     i32 => "a 32-bit integer"
 }
 
+/// A number of replicas. An optional one is unset with "auto".
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicaCount(pub u16);
+
+impl ConfigValue for ReplicaCount {
+    const EXPECTED: &'static str = "a number from 1 to 32767, or \"auto\"";
+    const NONE_WORDS: &'static [&'static str] = &["auto"];
+
+    fn read(raw: &Raw) -> Option<Self> {
+        u16::read(raw).filter(|count| (1..=32_767).contains(count)).map(Self)
+    }
+
+    fn show(&self) -> String {
+        self.0.to_string()
+    }
+}
+
 impl ConfigValue for String {
     const EXPECTED: &'static str = "a string in quotes";
     const NONE_WORDS: &'static [&'static str] = &[""];

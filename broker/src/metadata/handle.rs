@@ -126,14 +126,11 @@ impl InternalTopic {
         };
         let setting = |name: &str| fixed.integer(&format!("{prefix}.{name}"));
         let config = |name: &str, value: String| (name.to_owned(), Some(value));
-        let mut configs = vec![
+        let configs = vec![
             config("cleanup.policy", "compact".to_owned()),
             config("compression.type", "producer".to_owned()),
             config("segment.bytes", setting("segment.bytes").to_string()),
         ];
-        if self == Self::TransactionState {
-            configs.push(config("min.insync.replicas", setting("min.isr").to_string()));
-        }
         NewTopic {
             partition_count: i32::try_from(setting("num.partitions")).ok(),
             replication_factor: i16::try_from(setting("replication.factor")).ok(),

@@ -8,7 +8,7 @@ use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
 use super::hosted::hosted_partitions;
 use crate::shard::{PartitionRole, ReplicaRack};
-use crate::topic_config::{ConfigLayers, StaticConfig};
+use crate::topic_config::{MinInSync, StaticConfig};
 
 /// The roles of all partitions of which `broker` has a replica.
 pub(super) fn all_roles(
@@ -19,7 +19,7 @@ pub(super) fn all_roles(
     let layers = image.config_layers(Some(broker), fixed);
     let mut roles = Vec::new();
     for topic in image.topics() {
-        let rule = AckRule::of(topic, &layers);
+        let rule = layers.topic_values(&topic.configs).min_in_sync();
         let here = hosted_partitions(topic, broker);
         roles.extend(here.map(|(name, partition)| role(image, name, partition, rule)));
     }
@@ -48,7 +48,7 @@ pub(super) fn changed_roles(
     }
     let mut roles = Vec::new();
     // Names are ordered by topic, so that each topic's rule is looked up once.
-    let mut known: Option<(&Arc<TopicImage>, AckRule)> = None;
+    let mut known: Option<(&Arc<TopicImage>, MinInSync)> = None;
     for name in names {
         let Some(topic) = image.topic_by_id(name.topic_id) else { continue };
         let Some(partition) = topic.partition(name.partition) else { continue };
@@ -57,7 +57,7 @@ pub(super) fn changed_roles(
         }
         let rule = match known {
             Some((of, rule)) if of.id == topic.id => rule,
-            _ => AckRule::of(topic, &layers),
+            _ => layers.topic_values(&topic.configs).min_in_sync(),
         };
         known = Some((topic, rule));
         roles.push(role(image, name, partition, rule));
@@ -78,28 +78,11 @@ fn held_by<'a>(
     partitions.filter(is_held).map(|(name, _)| name)
 }
 
-/// What a topic demands of acknowledgements.
-#[derive(Clone, Copy)]
-struct AckRule {
-    replicas_min: usize,
-    domains_min: usize,
-}
-
-impl AckRule {
-    fn of(topic: &TopicImage, layers: &ConfigLayers<'_>) -> Self {
-        let values = layers.topic_values(&topic.configs);
-        Self {
-            replicas_min: values.min_insync_replicas(),
-            domains_min: values.min_insync_domains(),
-        }
-    }
-}
-
 fn role(
     image: &MetadataImage,
     name: TopicIdPartition,
     partition: &PartitionImage,
-    rule: AckRule,
+    rule: MinInSync,
 ) -> PartitionRole {
     let place = |id: &BrokerId| ReplicaRack {
         id: *id,
@@ -113,8 +96,8 @@ fn role(
         replicas: partition.replicas.iter().map(place).collect(),
         isr: partition.isr.clone(),
         elr: partition.elr.clone(),
-        min_insync_replicas: rule.replicas_min,
-        min_insync_domains: rule.domains_min,
+        min_insync_replicas: rule.replicas(partition.replication_factor()),
+        min_insync_domains: rule.domains(),
     }
 }
 
@@ -125,6 +108,23 @@ mod tests {
     use crate::metadata::record::{MetadataRecord, PartitionChangeRecord};
     use crate::metadata::tests::{apply, image_with, registration};
     use varve_protocol::vocabulary::{PartitionIndex, TopicId};
+
+    /// The leader must use the same minimum as the controller. A replica that is being added does
+    /// not raise it, or a move would stop the producers of a topic with one replica.
+    #[test]
+    fn added_replicas_raise_the_minimum_when_the_move_is_complete() {
+        let mut image = image_with(3, &[("t", 1)]);
+        let mut minimum_after = |adding: &[i32]| {
+            let mut record = PartitionChangeRecord::new(TopicId(1), PartitionIndex(0));
+            record.replicas = Some((1..=3).map(|id| (BrokerId(id), 0)).collect());
+            record.adding = Some(adding.iter().copied().map(BrokerId).collect());
+            let delta = apply(&mut image, &[MetadataRecord::PartitionChange(record)]);
+            let roles = changed_roles(&image, &delta, BrokerId(1), &StaticConfig::default());
+            roles[0].min_insync_replicas
+        };
+        assert_eq!(minimum_after(&[2, 3]), 1);
+        assert_eq!(minimum_after(&[]), 2);
+    }
 
     /// A broker that restarts in another rack changes no partition record. The leaders of its
     /// partitions must still receive the new rack.

@@ -25,7 +25,6 @@ public final class StreamsJob {
         config.put(StreamsConfig.PROCESSING_GUARANTEE_CONFIG, StreamsConfig.EXACTLY_ONCE_V2);
         config.put(StreamsConfig.NUM_STANDBY_REPLICAS_CONFIG, 1);
         // For the topics that Kafka Streams creates.
-        config.put(StreamsConfig.topicPrefix("min.insync.replicas"), 2);
         config.put(StreamsConfig.DEFAULT_KEY_SERDE_CLASS_CONFIG, Serdes.StringSerde.class);
         config.put(StreamsConfig.DEFAULT_VALUE_SERDE_CLASS_CONFIG, Serdes.StringSerde.class);
         // Without the cache, every change of a count is a record.

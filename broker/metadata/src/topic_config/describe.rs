@@ -3,6 +3,7 @@
 use super::ConfigMap;
 use super::broker::{BROKER_CONFIGS, broker_config};
 use super::definition::{ConfigDefinition, ConfigScope};
+use super::min_in_sync::{MIN_INSYNC_REPLICAS, MinInSync};
 use super::static_config::StaticConfig;
 use super::topic::{INTERNAL_SEGMENT_BYTES, TOPIC_CONFIGS, topic_config};
 
@@ -107,10 +108,16 @@ impl<'a> ConfigLayers<'a> {
     /// Describes all keys of a topic with these overrides, sorted by name. The hidden key for small
     /// segments is included only if it is set.
     #[must_use]
-    pub fn describe_topic(&self, overrides: &ConfigMap) -> Vec<ConfigEntry> {
+    pub fn describe_topic(
+        &self,
+        overrides: &ConfigMap,
+        replication_factor: usize,
+    ) -> Vec<ConfigEntry> {
         let hidden = overrides.contains_key(INTERNAL_SEGMENT_BYTES);
         let hidden = hidden.then(|| topic_config(INTERNAL_SEGMENT_BYTES)).flatten();
-        let entry = |definition: &'static ConfigDefinition| self.topic_entry(definition, overrides);
+        let entry = |definition: &'static ConfigDefinition| {
+            self.topic_entry(definition, overrides, default_of(definition, replication_factor))
+        };
         TOPIC_CONFIGS.iter().chain(hidden).map(entry).collect()
     }
 
@@ -132,6 +139,7 @@ impl<'a> ConfigLayers<'a> {
         &self,
         definition: &'static ConfigDefinition,
         overrides: &ConfigMap,
+        default: Option<String>,
     ) -> ConfigEntry {
         let mut synonyms = Vec::new();
         if let Some(value) = overrides.get(definition.name) {
@@ -142,27 +150,26 @@ impl<'a> ConfigLayers<'a> {
             });
         }
         if let Some(synonym) = definition.synonym {
-            self.push_broker_synonyms(synonym, definition.default, &mut synonyms);
+            self.push_broker_synonyms(synonym, default.as_deref(), &mut synonyms);
         }
-        let (value, source) = self
-            .topic_value(definition, overrides)
-            .map_or((None, ConfigSource::Default), |(value, source)| (Some(value), source));
-        ConfigEntry {
-            definition,
-            value: value.map(str::to_owned),
-            source,
-            is_read_only: false,
-            synonyms,
-        }
+        let (value, source) = match self.topic_value(definition, overrides) {
+            Some((value, source)) => (Some(value.to_owned()), source),
+            None => (default, ConfigSource::Default),
+        };
+        ConfigEntry { definition, value, source, is_read_only: false, synonyms }
     }
 
     fn broker_entry(&self, definition: &'static ConfigDefinition) -> ConfigEntry {
         let mut synonyms = Vec::new();
-        self.push_broker_synonyms(definition.name, definition.default, &mut synonyms);
-        let (value, source) = self
-            .broker_value(definition.name)
-            .map_or((None, ConfigSource::Default), |(value, source)| (Some(value), source));
-        let value = value.filter(|_| !definition.is_sensitive).map(str::to_owned);
+        let factor = self.broker_value("default.replication.factor");
+        let factor = factor.and_then(|(text, _)| text.parse().ok()).unwrap_or(1);
+        let default = default_of(definition, factor);
+        self.push_broker_synonyms(definition.name, default.as_deref(), &mut synonyms);
+        let (value, source) = match self.dynamic_or_fixed(definition.name) {
+            Some((value, source)) => (Some(value.to_owned()), source),
+            None => (default, ConfigSource::Default),
+        };
+        let value = value.filter(|_| !definition.is_sensitive);
         ConfigEntry {
             definition,
             value,
@@ -175,7 +182,7 @@ impl<'a> ConfigLayers<'a> {
     fn push_broker_synonyms(
         &self,
         name: &'static str,
-        default: Option<&'static str>,
+        default: Option<&str>,
         into: &mut Vec<ConfigSynonym>,
     ) {
         let layers = [
@@ -196,5 +203,13 @@ impl<'a> ConfigLayers<'a> {
             || self.cluster.get(name).map(|value| (value.as_str(), ConfigSource::Cluster));
         let fixed = || self.fixed.get(name).map(|value| (value, ConfigSource::Static));
         broker.or_else(cluster).or_else(fixed)
+    }
+}
+
+/// The value of a key that no layer sets, for topics with this replication factor.
+fn default_of(definition: &ConfigDefinition, replication_factor: usize) -> Option<String> {
+    match definition.name {
+        MIN_INSYNC_REPLICAS => Some(MinInSync::default_replicas(replication_factor).to_string()),
+        _ => definition.default.map(str::to_owned),
     }
 }

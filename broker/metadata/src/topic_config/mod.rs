@@ -13,6 +13,7 @@ mod broker;
 mod definition;
 mod describe;
 mod log_config;
+mod min_in_sync;
 mod static_config;
 mod topic;
 mod topic_values;
@@ -27,6 +28,7 @@ pub use alter::{
 pub use broker::{BROKER_CONFIGS, FOLLOWER_THROTTLE, LEADER_THROTTLE, MAINTENANCE, broker_config};
 pub use definition::{ConfigDefinition, ConfigKind, ConfigScope, Support, Validator};
 pub use describe::{ConfigEntry, ConfigLayers, ConfigSource, ConfigSynonym};
+pub use min_in_sync::{MIN_INSYNC_REPLICAS, MinInSync};
 pub use static_config::StaticConfig;
 pub use topic::{INTERNAL_SEGMENT_BYTES, TOPIC_CONFIGS, topic_config};
 pub use topic_values::TopicValues;

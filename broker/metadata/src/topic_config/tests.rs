@@ -151,7 +151,7 @@ fn the_source_with_the_highest_priority_wins() {
     world.broker = map(&[("log.retention.ms", "2")]);
     world.cluster = map(&[("log.retention.ms", "3")]);
     world.fixed.set("log.retention.ms", "4");
-    let entries = world.layers().describe_topic(&overrides);
+    let entries = world.layers().describe_topic(&overrides, 1);
     let entry = entries.iter().find(|entry| entry.definition.name == "retention.ms").unwrap();
     assert_eq!((entry.value.as_deref(), entry.source), (Some("1"), ConfigSource::Topic));
     let synonyms: Vec<_> = entry
@@ -182,6 +182,28 @@ fn the_source_with_the_highest_priority_wins() {
     assert_eq!(value(&world), ("4".to_owned(), ConfigSource::Static));
     world.fixed.set("log.retention.ms", "604800000");
     assert_eq!(value(&world), ("604800000".to_owned(), ConfigSource::Default));
+}
+
+/// With a default of 1, the last in-sync replica of three acknowledged records that only its disk
+/// had.
+#[test]
+fn three_replicas_need_two_copies_unless_another_minimum_is_set() {
+    let check = |world: &World, overrides: &[(&str, &str)], expected: [usize; 4]| {
+        let (layers, overrides) = (world.layers(), map(overrides));
+        for (factor, expected) in (1..).zip(expected) {
+            assert_eq!(layers.topic_values(&overrides).min_in_sync().replicas(factor), expected);
+            let entries = layers.describe_topic(&overrides, factor);
+            let entry = entries.iter().find(|entry| entry.definition.name == MIN_INSYNC_REPLICAS);
+            assert_eq!(entry.unwrap().value, Some(expected.to_string()));
+        }
+    };
+    let mut world = World::new();
+    check(&world, &[], [1, 1, 2, 2]);
+    check(&world, &[(MIN_INSYNC_REPLICAS, "1")], [1; 4]);
+    world.fixed.set(MIN_INSYNC_REPLICAS, "1");
+    check(&world, &[], [1; 4]);
+    world.cluster = map(&[(MIN_INSYNC_REPLICAS, "2")]);
+    check(&world, &[], [2; 4]);
 }
 
 #[test]

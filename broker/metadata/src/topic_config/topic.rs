@@ -301,13 +301,17 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
         "Minimum number of failure domains (racks) that must have an in-sync replica for a write \
          with acks=all. Brokers without a rack count as one domain.",
     ),
-    int(
-        "min.insync.replicas",
-        "1",
-        1,
-        Some("min.insync.replicas"),
-        "Minimum number of in-sync replicas for a write with acks=all.",
-    ),
+    ConfigDefinition {
+        default: None,
+        ..int(
+            "min.insync.replicas",
+            "",
+            1,
+            Some("min.insync.replicas"),
+            "Minimum number of in-sync replicas for a write with acks=all. If unset, 2 for \
+             partitions with three or more replicas, otherwise 1.",
+        )
+    },
     ignored(
         boolean(
             "preallocate",

@@ -2,6 +2,7 @@
 
 use super::ConfigMap;
 use super::describe::ConfigLayers;
+use super::min_in_sync::{MIN_INSYNC_REPLICAS, MinInSync};
 use super::topic::topic_config;
 use super::value::ConfigValue;
 
@@ -25,16 +26,15 @@ impl<'a> ConfigLayers<'a> {
 }
 
 impl TopicValues<'_> {
-    /// The minimum number of in-sync replicas for a write with `acks=all`.
+    /// What a write with `acks=all` demands of the in-sync replicas.
     #[must_use]
-    pub fn min_insync_replicas(&self) -> usize {
-        self.unsigned("min.insync.replicas") as usize
-    }
-
-    /// The minimum number of failure domains with an in-sync replica for a write with `acks=all`.
-    #[must_use]
-    pub fn min_insync_domains(&self) -> usize {
-        self.unsigned("min.insync.domains") as usize
+    pub fn min_in_sync(&self) -> MinInSync {
+        let definition = topic_config(MIN_INSYNC_REPLICAS).expect("the table has the key");
+        let replicas = self.layers.topic_value(definition, self.overrides);
+        MinInSync {
+            replicas: replicas.and_then(|(text, _)| text.parse().ok()),
+            domains: self.unsigned("min.insync.domains") as usize,
+        }
     }
 
     /// The value of a boolean key.

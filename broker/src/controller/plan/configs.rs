@@ -9,11 +9,9 @@ use crate::metadata::MetadataImage;
 use crate::metadata::record::{ConfigRecord, ConfigTarget, MetadataRecord};
 use crate::metadata::{InvalidTopicName, check_topic_name};
 use crate::topic_config::{
-    AlterError, ConfigEdit, ConfigMap, MAINTENANCE, StaticConfig, alter_broker_configs,
-    alter_topic_configs,
+    AlterError, ConfigEdit, ConfigMap, MAINTENANCE, MIN_INSYNC_REPLICAS, StaticConfig,
+    alter_broker_configs, alter_topic_configs,
 };
-
-const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
 /// What a configuration value belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

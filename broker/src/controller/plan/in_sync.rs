@@ -147,9 +147,10 @@ fn check_members(
 
 /// The state of a partition after `next` has been applied to `old`.
 fn altered(old: &PartitionImage, next: &PartitionImage) -> AlteredPartition {
+    let is_new_epoch = next.leader != old.leader || next.replicas.len() < old.replicas.len();
     AlteredPartition {
         leader: next.leader,
-        leader_epoch: LeaderEpoch(old.leader_epoch.0 + i32::from(next.leader != old.leader)),
+        leader_epoch: LeaderEpoch(old.leader_epoch.0 + i32::from(is_new_epoch)),
         isr: next.isr.clone(),
         partition_epoch: old.partition_epoch + i32::from(next != old),
     }

@@ -15,6 +15,7 @@ mod partition_changes;
 mod partitions;
 mod producer_ids;
 mod reassign;
+mod remaining_copies;
 mod topics;
 
 pub use broker_state::{

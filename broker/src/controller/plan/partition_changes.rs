@@ -13,11 +13,12 @@ use varve_replication::sabotage::{self, Sabotage};
 use varve_replication::{choose_leader, choose_unclean_leader, eligible_after};
 
 use super::DIRECTORY_UNASSIGNED;
+use super::remaining_copies::may_finish;
 use crate::metadata::BrokerImage;
 use crate::metadata::MetadataImage;
 use crate::metadata::record::{MetadataRecord, PartitionChangeRecord};
 use crate::metadata::{PartitionImage, TopicImage};
-use crate::topic_config::{ConfigLayers, StaticConfig};
+use crate::topic_config::{ConfigLayers, MinInSync, StaticConfig};
 
 pub(super) const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
 
@@ -54,6 +55,7 @@ impl BrokerStates {
 
 /// The rules, on one image and with the state of each broker after the change.
 pub(super) struct PartitionChangePlanner<'a> {
+    image: &'a MetadataImage,
     layers: ConfigLayers<'a>,
     broker_states: BrokerStates,
 }
@@ -61,7 +63,7 @@ pub(super) struct PartitionChangePlanner<'a> {
 /// A topic's values that the rules depend on.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct TopicRule {
-    min_insync_replicas: usize,
+    pub(super) min_in_sync: MinInSync,
     /// Whether what is committed may be in a page cache only, and so be lost with a process.
     pub(super) is_cached: bool,
     /// Whether the topic's leaders are elected though records may be lost by it.
@@ -71,7 +73,7 @@ pub(super) struct TopicRule {
 impl<'a> PartitionChangePlanner<'a> {
     pub(super) fn new(image: &'a MetadataImage, fixed: &'a StaticConfig) -> Self {
         let broker_states = BrokerStates::of(image);
-        Self { layers: image.config_layers(None, fixed), broker_states }
+        Self { image, layers: image.config_layers(None, fixed), broker_states }
     }
 
     /// The same rules, with another state of this broker.
@@ -87,7 +89,7 @@ impl<'a> PartitionChangePlanner<'a> {
     pub(super) fn rule(&self, topic: &TopicImage) -> TopicRule {
         let values = self.layers.topic_values(&topic.configs);
         TopicRule {
-            min_insync_replicas: values.min_insync_replicas(),
+            min_in_sync: values.min_in_sync(),
             is_cached: values.boolean("write.caching"),
             is_unclean: values.boolean(UNCLEAN_ELECTION),
         }
@@ -95,14 +97,14 @@ impl<'a> PartitionChangePlanner<'a> {
 
     /// Another in-sync set.
     pub(super) fn set_isr(&self, next: &mut PartitionImage, isr: Vec<BrokerId>, rule: TopicRule) {
-        let least = effective_min_isr(rule, next.replicas.len());
+        let least = effective_min_isr(rule, next);
         next.elr = eligible_after(&next.isr, &next.elr, &isr, least);
         next.isr = isr;
     }
 
     /// No other replica is eligible if the in-sync set can commit by itself.
     pub(super) fn clear_eligible_if_isr_commits(&self, next: &mut PartitionImage, rule: TopicRule) {
-        if next.isr.len() >= effective_min_isr(rule, next.replicas.len()) {
+        if next.isr.len() >= effective_min_isr(rule, next) {
             next.elr.clear();
         }
     }
@@ -144,8 +146,8 @@ impl<'a> PartitionChangePlanner<'a> {
 }
 
 /// As `Assignment::effective_min_isr` of the leader: so many in-sync replicas commit by themselves.
-fn effective_min_isr(rule: TopicRule, replicas: usize) -> usize {
-    rule.min_insync_replicas.min(replicas).max(1)
+fn effective_min_isr(rule: TopicRule, partition: &PartitionImage) -> usize {
+    rule.min_in_sync.replicas(partition.replication_factor()).min(partition.replicas.len()).max(1)
 }
 
 /// This one leads. One from outside the in-sync set is alone in sync at first; if it was eligible,
@@ -161,7 +163,7 @@ pub(super) fn lead(next: &mut PartitionImage, leader: Option<BrokerId>) {
     next.isr = vec![leader];
 }
 
-/// Finishes a reassignment once all replicas that it adds are in sync (KIP-455).
+/// Finishes a reassignment once enough of its target replicas are in sync (KIP-455).
 pub(super) fn finish_reassignment(
     next: &mut PartitionImage,
     planner: &PartitionChangePlanner<'_>,
@@ -169,8 +171,7 @@ pub(super) fn finish_reassignment(
 ) {
     let isr: Vec<_> =
         next.isr.iter().copied().filter(|member| !next.removing.contains(member)).collect();
-    let is_done = !isr.is_empty() && next.adding.iter().all(|added| isr.contains(added));
-    if !next.is_reassigning() || !is_done {
+    if !next.is_reassigning() || !may_finish(planner.image, next, rule.min_in_sync) {
         return;
     }
     let removing = std::mem::take(&mut next.removing);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! asked ─► replicas = target + those to be removed; adding, removing ─► (the added ones catch up)
-//!       ─► all of them in sync: replicas = target
+//!       ─► all of them in sync, and enough in-sync copies remain: replicas = target
 //!   cancelled before that: replicas = those of before
 //! ```
 
@@ -12,10 +12,11 @@ use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicIdPartition};
 use super::partition_changes::{
     PartitionChangePlanner, change, drop_replicas, finish_reassignment, set_replicas,
 };
+use super::remaining_copies::may_cancel;
 use crate::metadata::MetadataImage;
 use crate::metadata::PartitionImage;
 use crate::metadata::record::MetadataRecord;
-use crate::topic_config::StaticConfig;
+use crate::topic_config::{MinInSync, StaticConfig};
 
 /// A request to reassign one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,9 +70,23 @@ pub enum ReassignmentRefused {
     /// There is nothing to cancel.
     #[error("No partition reassignment is in progress.")]
     NotInProgress,
-    /// Only the added replicas are in sync.
-    #[error("The reassignment cannot be cancelled: only brokers that it adds are in sync.")]
-    OnlyAddedInSync,
+    /// The partition could never have enough in-sync replicas again.
+    #[error(
+        "The reassignment would leave {wanted} replica(s), but min.insync.replicas is {min}. \
+         Lower min.insync.replicas first."
+    )]
+    BelowMinimum {
+        /// The requested replication factor.
+        wanted: usize,
+        /// The `min.insync.replicas` of the topic.
+        min: usize,
+    },
+    /// The added replicas are needed, because too few of the others are in sync.
+    #[error(
+        "The reassignment cannot be cancelled: too few of the original replicas are in sync. \
+         Start their brokers, or reassign the partition to brokers that are running."
+    )]
+    TooFewInSync,
 }
 
 impl ReassignmentRefused {
@@ -82,10 +97,12 @@ impl ReassignmentRefused {
             Self::UnknownTopic(_) | Self::UnknownPartition { .. } => {
                 ErrorCode::UnknownTopicOrPartition
             }
-            Self::Empty | Self::UnknownBroker(_) | Self::BrokerTwice(_) | Self::OnlyAddedInSync => {
+            Self::Empty | Self::UnknownBroker(_) | Self::BrokerTwice(_) | Self::TooFewInSync => {
                 ErrorCode::InvalidReplicaAssignment
             }
-            Self::FactorChange { .. } => ErrorCode::InvalidReplicationFactor,
+            Self::FactorChange { .. } | Self::BelowMinimum { .. } => {
+                ErrorCode::InvalidReplicationFactor
+            }
             Self::NotInProgress => ErrorCode::NoReassignmentInProgress,
         }
     }
@@ -112,14 +129,18 @@ pub fn plan_reassignment(
     let rule = planner.rule(topic);
     let mut next = old.clone();
     match replicas {
-        None => cancel(&mut next)?,
+        None => cancel(image, &mut next, rule.min_in_sync)?,
         Some(target) => {
-            let current = old.replicas.iter().filter(|id| !old.adding.contains(id)).count();
+            let current = old.replication_factor();
             let wanted = target.len();
             if !may_change_factor && current != wanted {
                 return Err(ReassignmentRefused::FactorChange { current, wanted });
             }
             begin(image, &mut next, target)?;
+            let min = rule.min_in_sync.replicas(wanted);
+            if wanted < min.min(current) {
+                return Err(ReassignmentRefused::BelowMinimum { wanted, min });
+            }
         }
     }
     finish_reassignment(&mut next, &planner, rule);
@@ -162,18 +183,21 @@ fn begin(
     Ok(())
 }
 
-fn cancel(next: &mut PartitionImage) -> Result<(), ReassignmentRefused> {
+fn cancel(
+    image: &MetadataImage,
+    next: &mut PartitionImage,
+    min: MinInSync,
+) -> Result<(), ReassignmentRefused> {
     if !next.is_reassigning() {
         return Err(ReassignmentRefused::NotInProgress);
     }
+    if !may_cancel(image, next, min) {
+        return Err(ReassignmentRefused::TooFewInSync);
+    }
     let added = std::mem::take(&mut next.adding);
     next.removing.clear();
-    let isr: Vec<_> = next.isr.iter().copied().filter(|id| !added.contains(id)).collect();
-    if isr.is_empty() {
-        return Err(ReassignmentRefused::OnlyAddedInSync);
-    }
     drop_replicas(next, &added);
-    next.isr = isr;
+    next.isr.retain(|id| !added.contains(id));
     next.elr.retain(|id| !added.contains(id));
     Ok(())
 }

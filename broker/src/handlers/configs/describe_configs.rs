@@ -77,7 +77,7 @@ fn describe_resource(
         ConfigResource::Topic(name) => {
             check_topic_name(&name).map_err(ConfigError::from)?;
             let topic = image.topic(&name).ok_or(ConfigError::UnknownTopic(name))?;
-            Ok(layers.describe_topic(&topic.configs))
+            Ok(layers.describe_topic(&topic.configs, topic.replication_factor()))
         }
         ConfigResource::Broker(_) => Ok(layers.describe_broker()),
         ConfigResource::Cluster => Ok(layers.describe_cluster_defaults()),

@@ -90,7 +90,8 @@ fn succeeded(
     created: &CreatedTopic,
 ) -> CreatableTopicResult {
     let image = metadata.load();
-    let entries = metadata.layers(&image).describe_topic(&created.configs);
+    let factor = usize::try_from(created.replication_factor).unwrap_or(0);
+    let entries = metadata.layers(&image).describe_topic(&created.configs, factor);
     CreatableTopicResult {
         name,
         topic_id: created.id,

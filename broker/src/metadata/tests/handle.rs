@@ -128,7 +128,7 @@ fn configs_reach_the_logs() {
         let least = || {
             let image = handle.image();
             let overrides = &image.topic("a").unwrap().configs;
-            handle.layers(&image).topic_values(overrides).min_insync_replicas()
+            handle.layers(&image).topic_values(overrides).min_in_sync().replicas(1)
         };
         assert_eq!(least(), 1);
         handle
@@ -185,7 +185,7 @@ fn ensuring_a_topic_twice_makes_it_once() {
         let transactions = handle.ensure_internal_topic(InternalTopic::TransactionState).await;
         let transactions = transactions.unwrap();
         assert!(transactions.is_internal);
-        assert_eq!(transactions.configs["min.insync.replicas"], "1");
+        assert!(!transactions.configs.contains_key("min.insync.replicas"));
     });
 }
 
@@ -378,7 +378,7 @@ fn a_default_broker_sets_nothing_that_topics_would_notice() {
     let unset = crate::topic_config::StaticConfig::default();
     let built_in = crate::topic_config::ConfigLayers { fixed: &unset, ..layers };
     assert_eq!(layers.log_config(&empty), built_in.log_config(&empty));
-    for entry in layers.describe_topic(&empty) {
+    for entry in layers.describe_topic(&empty, 1) {
         assert_eq!(entry.source.code(), 5, "{}", entry.definition.name);
     }
 }

@@ -474,7 +474,7 @@ mod wild {
                 prop_assert!(config.segment_ms >= 1);
                 prop_assert!(config.min_compaction_lag_ms <= config.max_compaction_lag_ms);
                 prop_assert!((0.0..=1.0).contains(&config.min_cleanable_dirty_ratio));
-                for entry in layers.describe_topic(&configs) {
+                for entry in layers.describe_topic(&configs, 1) {
                     if let Some(value) = &entry.value {
                         prop_assert!(entry.definition.parse(value).is_ok(), "{}", entry.definition.name);
                     }

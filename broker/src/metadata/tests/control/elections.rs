@@ -20,7 +20,7 @@ fn a_controlled_shutdown_moves_leadership() {
     // The other brokers shut down too. The last in-sync replica stays the leader.
     shut_down(&mut image, 2);
     shut_down(&mut image, 3);
-    check(&image, 0, "3@2 3/");
+    check(&image, 0, "3@2 3/2");
 }
 
 #[test]

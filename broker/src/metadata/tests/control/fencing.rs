@@ -31,7 +31,7 @@ fn all_partitions_of_a_dead_broker_move_in_one_commit() {
 
 #[test]
 fn the_last_in_sync_replica_dies_and_comes_back() {
-    let mut image = world(&[&[1, 2, 3]], &[]);
+    let mut image = world(&[&[1, 2, 3]], &[("min.insync.replicas", "1")]);
     fence(&mut image, 2);
     fence(&mut image, 1);
     check(&image, 0, "3@1 3/");
@@ -48,7 +48,7 @@ fn the_last_in_sync_replica_dies_and_comes_back() {
 
 #[test]
 fn a_replica_that_leaves_an_isr_below_the_minimum_stays_eligible() {
-    let mut image = world(&[&[1, 2, 3]], &[("min.insync.replicas", "2")]);
+    let mut image = world(&[&[1, 2, 3]], &[]);
     fence(&mut image, 3);
     check(&image, 0, "1@0 1,2/");
     fence(&mut image, 2);
