@@ -4,6 +4,7 @@
 pub mod broker;
 mod clock;
 pub mod cluster;
+mod cluster_clock;
 pub mod config;
 pub mod controller;
 pub mod coordinator;

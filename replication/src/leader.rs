@@ -358,6 +358,20 @@ impl LeaderReplica {
         Ok(())
     }
 
+    /// A follower has compacted its log up to this offset.
+    pub fn on_compacted(&mut self, follower: BrokerId, compacted_end: Offset) {
+        if let Some(progress) = self.followers.get_mut(&follower) {
+            progress.compacted_end = compacted_end;
+        }
+    }
+
+    /// The offset up to which all replicas have compacted their logs, whether they are in sync or
+    /// not. `own` is the offset of this replica.
+    #[must_use]
+    pub fn compacted_end_of_all(&self, own: Offset) -> Offset {
+        self.followers.values().map(|progress| progress.compacted_end).fold(own, Offset::min)
+    }
+
     /// Whether the logs of all current and proposed in-sync replicas start at `log_start` or later,
     /// so that no next leader returns deleted records. While the ISR is too small to commit, this
     /// is false: a replica that has left it may be elected (KIP-966), and its log may start

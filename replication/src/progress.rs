@@ -19,6 +19,8 @@ pub struct Progress {
     broker_epoch: i64,
     /// The log start that it reported; −1 before that.
     log_start: Offset,
+    /// The offset up to which it has compacted its log; 0 before it has reported that.
+    pub(crate) compacted_end: Offset,
 }
 
 impl Progress {
@@ -35,6 +37,7 @@ impl Progress {
             caught_up_ms: is_in_sync.then_some(now_ms),
             broker_epoch: -1,
             log_start: Offset(-1),
+            compacted_end: Offset(0),
         }
     }
 

@@ -12,8 +12,11 @@
 //!   batch of a rewritten file. So there is never a gap at the end of a log, or one that is larger
 //!   than a segment, and followers reach the leader's log end.
 //! - Records of aborted transactions are removed, and do not make other records obsolete. Those of
-//!   committed transactions are compacted like all others.
-//! - Transaction markers stay as long as a replica or a consumer may need them ([`markers`]).
+//!   committed transactions are compacted like all others, and their batches lose the transactional
+//!   bit. So the compacted part of a log needs no markers.
+//! - A marker gets a delete horizon like a tombstone. The last marker of each producer stays, because
+//!   it has the producer's epoch.
+//! - Tombstones and markers are removed only below the cleaned end ([`Log::cleaned_end`]).
 //!
 //! All rounds share a memory limit ([`CompactionMemory`]). If the keys do not fit, the round ends
 //! within a segment, and rewrites that segment only up to there. The segment's header contains the
@@ -22,13 +25,12 @@
 
 mod aborted;
 mod key_map;
-mod markers;
 mod memory;
 mod pacing;
 mod rewrite;
 mod source;
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -43,7 +45,6 @@ use crate::reader::LogReader;
 use crate::segment::Segment;
 use crate::segment_header::HEADER_PAGE_BYTES;
 use crate::shard_context::ShardContext;
-use crate::transactions::read_marker;
 
 use aborted::AbortedBatches;
 use key_map::{KeyMap, table_bytes};
@@ -98,9 +99,10 @@ pub(crate) struct CompactedLog<D: Disk> {
     pub(crate) failure: Option<String>,
 }
 
-/// The share of a compacted log's bytes that were never compacted. The log with the highest ratio
-/// is compacted first. `None` if there is nothing to do.
-pub(crate) fn dirty_ratio<D: Disk>(log: &Log<D>, config: &LogConfig, now_ms: i64) -> Option<f64> {
+/// The share of a compacted log's bytes that were never compacted, plus 1 if the log has exceeded
+/// `max.compaction.lag.ms`. The log with the highest priority is compacted first. `None` if there is
+/// nothing to do.
+pub(crate) fn priority<D: Disk>(log: &Log<D>, config: &LogConfig, now_ms: i64) -> Option<f64> {
     let segments = eligible(log, config, now_ms);
     let first_dirty = segments.iter().position(|segment| segment.dirty_from.is_some())?;
     let bytes = |segments: &[Arc<Segment<D>>]| -> u64 {
@@ -113,10 +115,13 @@ pub(crate) fn dirty_ratio<D: Disk>(log: &Log<D>, config: &LogConfig, now_ms: i64
     }
     #[expect(clippy::cast_precision_loss, reason = "a ratio needs no more than a double has")]
     let ratio = dirty as f64 / total as f64;
-    let is_late = segments[first_dirty]
-        .newest_ms()
-        .is_some_and(|newest_ms| now_ms.saturating_sub(newest_ms) > config.max_compaction_lag_ms);
-    (ratio >= config.min_cleanable_dirty_ratio || is_late).then_some(ratio)
+    let oldest = &segments[first_dirty];
+    // If the time of the first append is unknown, the deadline may have passed.
+    let oldest_ms = oldest.first_append_ms().min(oldest.newest_ms()).unwrap_or(i64::MIN);
+    if now_ms.saturating_sub(oldest_ms) > config.max_compaction_lag_ms {
+        return Some(ratio + 1.0);
+    }
+    (ratio >= config.min_cleanable_dirty_ratio).then_some(ratio)
 }
 
 /// The oldest segments, up to the first one that must not be rewritten.
@@ -165,6 +170,7 @@ impl<D: Disk> CompactionJob<D> {
                 delete_retention_ms: config.delete_retention_ms,
                 segment_bytes: u64::from(config.segment_bytes_max()),
                 log_start: log.log_start().0,
+                cleaned_end: log.cleaned_end().0,
                 last_of_producers: log.last_offsets_of_producers(),
                 mapped_end: None,
                 decompress: DecompressLimits {
@@ -172,7 +178,6 @@ impl<D: Disk> CompactionJob<D> {
                     ..DecompressLimits::STORED
                 },
                 has_unmapped: Cell::new(false),
-                markers: RefCell::default(),
             },
         })
     }
@@ -240,9 +245,6 @@ impl<D: Disk> CompactionJob<D> {
         each_batch(&self.context, segment, pacing, |file, scanned| {
             let header = &scanned.header;
             let attributes = header.attributes;
-            if attributes.is_control() && read_marker(file, scanned)?.is_some() {
-                rules.markers.get_mut().add(header);
-            }
             let is_known = header.next_offset().0 <= from || rules.mapped_end.is_some();
             if is_known || attributes.is_control() || aborted.contains(header) {
                 return Ok(());

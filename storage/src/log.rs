@@ -8,6 +8,7 @@
 mod append;
 mod append_error;
 mod appended_range;
+mod cleaned_end;
 mod commit;
 mod parts;
 mod prepared;
@@ -160,6 +161,8 @@ pub struct Log<D: Disk> {
     pub(crate) is_changed: bool,
     /// See [`Self::set_cleanup_limit`].
     cleanup_limit: Option<Offset>,
+    /// See [`Self::set_leader`].
+    pub(crate) is_leader: bool,
     /// The high watermark that the caller set last.
     high_watermark: Option<i64>,
     recovered_high_watermark: Offset,
@@ -255,6 +258,21 @@ impl<D: Disk> Log<D> {
     /// transactions alone, which the log knows itself.
     pub fn set_cleanup_limit(&mut self, limit: Offset) {
         self.cleanup_limit = Some(limit);
+    }
+
+    /// Only a leader applies `retention.ms` and `retention.bytes`. Other logs delete only what is
+    /// below their start. A log counts as a leader until this is called.
+    pub fn set_leader(&mut self, is_leader: bool) {
+        if std::mem::replace(&mut self.is_leader, is_leader) != is_leader {
+            self.retention_not_before = None;
+        }
+    }
+
+    /// The wall clock was wrong or unchecked, and is right now.
+    pub(crate) fn on_clock_trusted(&mut self, now_ms: i64) {
+        self.retention_not_before = None;
+        // A time in the future would delay the next roll.
+        self.active.first_append_ms = self.active.first_append_ms.map(|first| first.min(now_ms));
     }
 
     /// Stores the partition's high watermark for the next checkpoint. It is never synced by itself,

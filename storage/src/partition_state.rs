@@ -1,8 +1,8 @@
-//! The file `partition.state`: the log start and the leader epochs of one partition. It is always
-//! replaced as a whole.
+//! The file `partition.state`: the log start, the leader epochs and the cleaned end of one
+//! partition. It is always replaced as a whole.
 //!
-//! It is written when the log start moves (DeleteRecords, retention), and when the checkpoint would
-//! otherwise contain many epochs. Other partitions do not have this file.
+//! It is written when the log start or the cleaned end moves, and when the checkpoint would otherwise
+//! contain many epochs. Other partitions do not have this file.
 
 use std::io;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::layout::{STATE_FILE, parent};
 use crate::small_file::{read_file, replace_file};
 
 const MAGIC: [u8; 8] = *b"VRVPSTAT";
-const VERSION: u32 = 1;
+/// Version 1 has no cleaned end.
+const VERSION: u32 = 2;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// The content of the file.
@@ -28,6 +29,8 @@ pub(crate) struct PartitionState {
     pub(crate) generation: u32,
     pub(crate) log_start: i64,
     pub(crate) epochs: Vec<EpochStart>,
+    /// See [`Log::cleaned_end`](crate::Log::cleaned_end).
+    pub(crate) cleaned_end: i64,
 }
 
 /// Why the file could not be read.
@@ -44,15 +47,21 @@ impl PartitionState {
         let mut body = FieldWriter::with_capacity(64 + self.epochs.len() * 12);
         body.u32(self.generation).i64(self.log_start);
         EpochCache::encode(&self.epochs, &mut body);
+        body.i64(self.cleaned_end);
         seal_envelope(MAGIC, VERSION, &body.bytes)
     }
 
     fn decode(file: &[u8]) -> Result<Self, EnvelopeError> {
-        let mut reader = FieldReader::new(open_envelope(MAGIC, VERSION, file)?);
+        let (body, has_cleaned_end) = match open_envelope(MAGIC, VERSION, file) {
+            Err(EnvelopeError::Version { found: 1, .. }) => (open_envelope(MAGIC, 1, file)?, false),
+            body => (body?, true),
+        };
+        let mut reader = FieldReader::new(body);
         let state = Self {
             generation: reader.generation()?,
             log_start: reader.i64()?,
             epochs: EpochCache::decode(&mut reader)?,
+            cleaned_end: if has_cleaned_end { reader.i64()? } else { 0 },
         };
         reader.end()?;
         Ok(state)
@@ -147,6 +156,12 @@ impl StateWriter {
 }
 
 impl StateWrite {
+    /// Returns the same write with another cleaned end.
+    pub(crate) fn with_cleaned_end(mut self, cleaned_end: i64) -> Self {
+        self.state.cleaned_end = cleaned_end;
+        self
+    }
+
     /// Writes the state. It is durable on return, or a newer state already is.
     pub(crate) fn run<D: Disk>(&self, disk: &D) -> io::Result<()> {
         let mut written = self.written.lock();
@@ -164,5 +179,21 @@ impl StateWrite {
             written.epoch = written.epoch.min(written.cut.1);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Existing data directories have files of version 1.
+    #[test]
+    fn both_versions_are_read() {
+        let mut body = FieldWriter::default();
+        body.u32(3).i64(70).u32(0);
+        let state = PartitionState::decode(&seal_envelope(MAGIC, 1, &body.bytes)).unwrap();
+        assert_eq!((state.generation, state.log_start, state.cleaned_end), (3, 70, 0));
+        let state = PartitionState { cleaned_end: 90, ..state };
+        assert_eq!(PartitionState::decode(&state.encode()).unwrap(), state);
     }
 }

@@ -433,10 +433,29 @@ impl ProducerStates {
         self.producers.len() > INLINE_PRODUCERS_MAX || self.aborted.len() > INLINE_ABORTED_MAX
     }
 
-    /// The last offset of each producer's last batch.
+    /// Forgets the open transactions of a snapshot at `offset`, if the log is compacted up to there.
+    /// Their earlier batches are no longer transactional, and their markers may be gone. `segments`
+    /// has the base offset and the first uncompacted offset of each segment.
+    pub(crate) fn forget_compacted_transactions(
+        &mut self,
+        offset: i64,
+        mut segments: impl Iterator<Item = (i64, Option<i64>)> + Clone,
+    ) {
+        let first_base = segments.clone().next().map(|(base_offset, _)| base_offset);
+        let dirty_from = segments.find_map(|(_, dirty_from)| dirty_from);
+        if dirty_from <= first_base || dirty_from < Some(offset) {
+            return;
+        }
+        for entry in self.producers.values_mut() {
+            self.unstable.forget(std::mem::replace(&mut entry.open_transaction, -1));
+        }
+    }
+
+    /// The last offset of each producer's last batch, and of its last marker.
     pub(crate) fn last_offsets(&self) -> std::collections::BTreeSet<i64> {
         let last = self.producers.values().filter_map(|entry| entry.batches().last());
-        last.map(|batch| batch.last_offset).collect()
+        let markers = self.producers.values().filter_map(|entry| entry.last_marker);
+        last.map(|batch| batch.last_offset).chain(markers.map(|marker| marker.offset)).collect()
     }
 
     pub(crate) fn summaries(&self) -> Vec<ProducerSummary> {

@@ -8,6 +8,7 @@
 mod aborted;
 mod behind;
 mod checked;
+mod compacted;
 mod headers;
 mod shared;
 mod timestamps;

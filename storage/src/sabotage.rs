@@ -27,6 +27,12 @@ pub enum Sabotage {
     DropLatestRecord,
     /// Aborted transactions are missing in the list for `read_committed` consumers.
     ForgetAbortedTransactions,
+    /// Compaction removes old tombstones and markers without regard to other replicas.
+    RemoveTombstonesAlone,
+    /// Followers apply `retention.ms` and `retention.bytes` themselves.
+    RetainOnFollowers,
+    /// Records expire by a clock that disagrees with the majority of the brokers.
+    TrustOwnClock,
 }
 
 #[cfg(feature = "sabotage")]

@@ -58,6 +58,8 @@ pub(crate) struct Segment<D: Disk> {
     published: PublishedEnd,
     /// [`Self::newest_ms`] in the form of [`encode_optional`]. Only the log's thread uses it.
     newest_ms: AtomicI64,
+    /// [`Self::first_append_ms`] in the same form.
+    first_append_ms: AtomicI64,
     /// Everything below this position is synced.
     synced_position: AtomicU64,
     /// The write-back of everything below this position was started; see [`crate::write_back`].
@@ -177,6 +179,7 @@ impl<D: Disk> Segment<D> {
                 start.max_timestamp.stored(),
             ),
             newest_ms: AtomicI64::new(encode_optional(start.newest_ms)),
+            first_append_ms: AtomicI64::new(encode_optional(None)),
             synced_position: AtomicU64::new(0),
             write_back_position: AtomicU64::new(start.end_position),
             released_position: AtomicU64::new(0),
@@ -248,6 +251,15 @@ impl<D: Disk> Segment<D> {
     /// A batch with the time `written_ms` was appended.
     pub(crate) fn note_written(&self, written_ms: i64) {
         self.newest_ms.fetch_max(written_ms, Ordering::Relaxed);
+    }
+
+    /// When a closed segment got its first batch, by the broker's clock. `None` if it is unknown.
+    pub(crate) fn first_append_ms(&self) -> Option<i64> {
+        decode_optional(self.first_append_ms.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_first_append_ms(&self, first_append_ms: Option<i64>) {
+        self.first_append_ms.store(encode_optional(first_append_ms), Ordering::Relaxed);
     }
 
     /// The size of all batches.

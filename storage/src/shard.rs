@@ -95,6 +95,8 @@ pub struct LogShard<D: Disk> {
     /// The marks must be committed now, even if nothing was appended.
     are_marks_due: bool,
     clock: ShardClock,
+    /// See [`Self::set_clock_trusted`].
+    is_clock_trusted: bool,
     checkpoints: Checkpoints,
     compactions: Compactions<D>,
     write_backs: WriteBacks,
@@ -123,6 +125,7 @@ impl<D: Disk> LogShard<D> {
             logs: logs.into_iter().collect(),
             visits: Visits::default(),
             advanced: Vec::new(),
+            is_clock_trusted: true,
             cached: BTreeSet::new(),
             journal,
             dirty: Vec::new(),

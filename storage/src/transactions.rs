@@ -63,6 +63,11 @@ impl UnstableTransactions {
         self.open.insert(first_offset);
     }
 
+    /// Removes an open transaction that needs no marker.
+    pub(crate) fn forget(&mut self, first_offset: i64) {
+        self.open.remove(&first_offset);
+    }
+
     /// The marker at offset `marker` has ended a transaction. Markers are added in order.
     pub(crate) fn complete(&mut self, first_offset: i64, marker: i64) {
         self.open.remove(&first_offset);

@@ -13,7 +13,7 @@ use crate::http::{
     self, CommittedGauge, Detail, FollowerGauge, Gauges, GroupGauges, Health, MonitoredBroker,
     PartitionGauges,
 };
-use crate::metrics::{Exposition, Metrics};
+use crate::metrics::{Exposition, Kind, Metrics};
 use crate::overview::ClusterOverview;
 use crate::shard::FollowerLag;
 
@@ -82,6 +82,7 @@ impl MonitoredBroker for BrokerMonitor {
         if detail == Detail::Topics {
             broker.memory.write(&mut out);
             broker.metadata.write_quorum(&mut out);
+            broker.write_clock(&mut out);
             if let Some(overview) = self.overview() {
                 http::write_cluster(&overview, &mut out);
             }
@@ -92,6 +93,15 @@ impl MonitoredBroker for BrokerMonitor {
 }
 
 impl Broker {
+    fn write_clock(&self, out: &mut Exposition) {
+        let is_wrong = self.metadata.clock().is_wrong(clock::wall(), clock::monotonic_ms());
+        let name = "varve_clock_alert";
+        let help = "1 while the clock does not agree with a majority of the brokers, so nothing \
+                    expires.";
+        out.family(name, Kind::Gauge, help);
+        out.count(name, &[], u64::from(is_wrong));
+    }
+
     fn gauges(&self, lags: Vec<FollowerLag>) -> Gauges {
         let image = self.metadata.image();
         let mut followers: HashMap<TopicIdPartition, Vec<FollowerGauge>> = HashMap::new();

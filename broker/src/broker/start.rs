@@ -99,6 +99,7 @@ pub fn start(config: Arc<BrokerConfig>) -> Result<RunningBroker, StartError> {
     drop(entered);
     let membership = membership.transpose()?;
     if let Some(membership) = &membership {
+        metadata.clock().require_majority();
         runtime.block_on(membership.register(&registration))?;
     }
     health.set_registered(true);
@@ -261,6 +262,7 @@ fn shard_settings(
     ShardSettings {
         broker: BrokerId(config.node.id),
         disk: data_dir.disk(),
+        clock: Arc::clone(metadata.clock()),
         options: ShardOptions {
             shard_count: data_dir.shard_count(),
             cluster_id,

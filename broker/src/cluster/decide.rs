@@ -14,6 +14,7 @@ use varve_protocol::vocabulary::{
     BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition,
 };
 
+use crate::cluster_clock::time_in_message;
 use crate::controller::{
     AlterPartitions, AlteredPartition, BrokerRegistration, Heartbeat, IsrChange, RegisterMember,
 };
@@ -57,10 +58,11 @@ pub(crate) async fn register(
     response
 }
 
-/// Handles a heartbeat.
+/// Handles a heartbeat that has arrived at `now_ms` of the monotonic clock.
 pub(crate) async fn heartbeat(
     metadata: &MetadataHandle,
     request: &BrokerHeartbeatRequest,
+    now_ms: i64,
 ) -> BrokerHeartbeatResponse {
     let heartbeat = Heartbeat {
         broker: BrokerId(request.broker_id),
@@ -74,6 +76,7 @@ pub(crate) async fn heartbeat(
             is_caught_up: answer.is_caught_up,
             is_fenced: answer.is_fenced,
             should_shut_down: answer.may_end,
+            cluster_time_ms: cluster_time_ms(metadata, request, now_ms),
             ..BrokerHeartbeatResponse::default()
         },
         Err(error) => BrokerHeartbeatResponse {
@@ -81,6 +84,20 @@ pub(crate) async fn heartbeat(
             ..BrokerHeartbeatResponse::default()
         },
     }
+}
+
+/// The time on which a majority of the brokers agrees; -1 if there is none.
+fn cluster_time_ms(
+    metadata: &MetadataHandle,
+    request: &BrokerHeartbeatRequest,
+    now_ms: i64,
+) -> i64 {
+    // The voters count even while they are down. Otherwise the first broker that starts would be a
+    // majority.
+    let alive = metadata.load().brokers().filter(|broker| !broker.is_fenced).count();
+    let broker_count = alive.max(metadata.quorum_status().membership.voters.len());
+    let sample = (BrokerId(request.broker_id), time_in_message(request.wall_ms));
+    metadata.clock().on_heartbeat(sample, broker_count, now_ms).map_or(-1, |time| time.0)
 }
 
 /// Decides a leader's proposals for in-sync replicas (KIP-497).

@@ -12,6 +12,7 @@ use super::decide;
 use super::registration::{REQUEST_TIMEOUT, ask_registration};
 use crate::broker::Broker;
 use crate::clock;
+use crate::cluster_clock::{ClusterClock, time_in_message};
 use crate::metadata::MetadataHandle;
 use crate::peers::Peers;
 
@@ -34,6 +35,7 @@ pub(super) async fn send_heartbeats(
     let metadata = &broker.metadata;
     let mut controllers = metadata.watch_controller();
     let mut is_fenced = false;
+    let mut is_clock_wrong = false;
     loop {
         tokio::select! {
             _ = beats.tick() => {}
@@ -49,11 +51,30 @@ pub(super) async fn send_heartbeats(
         let sent_ms = clock::monotonic_ms();
         let answer = send_heartbeat(metadata, &peers, false).await;
         let Some(answer) = answer.filter(|answer| answer.error_code == 0) else { continue };
+        let cluster_time = time_in_message(answer.cluster_time_ms);
+        metadata.clock().on_response(cluster_time, clock::monotonic_ms());
+        is_clock_wrong = log_clock_change(metadata.clock(), is_clock_wrong);
         is_fenced = answer.is_fenced;
         if !is_fenced {
             broker.lease.on_heartbeat_response(sent_ms);
         }
     }
+}
+
+/// Returns whether the wall clock is wrong, and logs it if that has changed.
+fn log_clock_change(cluster: &ClusterClock, was_wrong: bool) -> bool {
+    let (wall, now_ms) = (clock::wall(), clock::monotonic_ms());
+    let (is_wrong, skew_ms) = (cluster.is_wrong(wall, now_ms), cluster.skew_ms(wall, now_ms));
+    match (was_wrong, is_wrong) {
+        (false, true) => tracing::error!(
+            skew_ms,
+            "paused compaction and all expiry by time, because the clock does not agree with a \
+             majority of the brokers. Synchronize the clocks of all brokers"
+        ),
+        (true, false) => tracing::info!(skew_ms, "resumed compaction and expiry by time"),
+        _ => {}
+    }
+    is_wrong
 }
 
 /// Sends one heartbeat to the controller. Returns the response if there is one in time.
@@ -67,10 +88,11 @@ pub(super) async fn send_heartbeat(
         broker_epoch: peers.epoch(),
         current_metadata_offset: i64::try_from(metadata.applied_index()).unwrap_or(i64::MAX),
         want_shut_down,
+        wall_ms: clock::wall().0,
         ..BrokerHeartbeatRequest::default()
     };
     if metadata.is_controller() {
-        return Some(decide::heartbeat(metadata, &request).await);
+        return Some(decide::heartbeat(metadata, &request, clock::monotonic_ms()).await);
     }
     let controller = metadata.controller()?;
     peers.request(controller, &request, REQUEST_TIMEOUT).await.ok()

@@ -242,6 +242,7 @@ impl InternalService {
                     log_end: Offset(reported.log_end),
                     durable_end: Offset(reported.durable_end),
                     log_start: Offset(reported.log_start),
+                    compacted_end: Offset(reported.compacted_end),
                 }
             });
             partitions.follower_progress(peer.broker, request.broker_epoch, progress.collect());
@@ -353,7 +354,8 @@ impl InternalService {
             return Reply::Close("this broker has no metadata quorum".to_owned());
         };
         later(async move {
-            let response = decide::heartbeat(&metadata, &request).await;
+            let response =
+                decide::heartbeat(&metadata, &request, crate::clock::monotonic_ms()).await;
             answer::<BrokerHeartbeatRequest>(correlation_id, &response)
         })
     }

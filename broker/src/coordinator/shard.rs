@@ -286,7 +286,9 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
             inner.expiry_check_at = now.monotonic.after(EXPIRY_CHECK_MS);
             let image = self.context.metadata.image();
             let machine = inner.core.machine_mut();
-            machine.on_expiry_check(now, |name, id| is_live(&image, name, id));
+            if self.context.metadata.clock().is_trusted(now.wall, now.monotonic.0) {
+                machine.on_expiry_check(now, |name, id| is_live(&image, name, id));
+            }
         }
         self.drain(&mut inner);
         let check = inner.expiry_check_at;
@@ -305,7 +307,8 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         let Some(handle) = self.readable_log(epoch).await else { return };
         let (reader, end) = (handle.reader().clone(), handle.high_watermark());
         let began = now().monotonic;
-        let loaded = crate::spawn::blocking(move || load(&reader, end)).await;
+        let read = move || reader.read_consistently(|| load(&reader, end));
+        let loaded = crate::spawn::blocking(read).await;
         if self.on_read(epoch, &handle, loaded, began) {
             return;
         }

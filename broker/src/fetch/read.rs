@@ -188,12 +188,15 @@ fn records(
     if from >= upper && from <= log_end && from >= reader.log_start() {
         return Ok((RecordSet::default(), Vec::new()));
     }
-    let read = reader.read(from, bytes_max, upper, is_first)?;
-    let aborted = match bounds.is_read_committed {
-        true => aborted_transactions(reader, from, read.next_offset)?,
-        false => Vec::new(),
-    };
-    Ok((record_set(read), aborted))
+    let read = || reader.read(from, bytes_max, upper, is_first);
+    if !bounds.is_read_committed {
+        return Ok((record_set(read()?), Vec::new()));
+    }
+    reader.read_consistently(|| {
+        let read = read()?;
+        let aborted = aborted_transactions(reader, from, read.next_offset)?;
+        Ok((record_set(read), aborted))
+    })
 }
 
 /// Returns the aborted transactions with records or markers in `from..end`, which was just read.

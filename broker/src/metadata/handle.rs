@@ -20,6 +20,7 @@ use varve_replication::quorum::QuorumStatus;
 use super::gateway::ControllerGateway;
 use super::quorum_metrics::QuorumMetrics;
 use crate::clock;
+use crate::cluster_clock::ClusterClock;
 use crate::controller::plan::{NewTopic, ProducerIdBlock, TopicError};
 use crate::controller::queued_change::{QueuedChange, queued};
 use crate::controller::{
@@ -62,6 +63,7 @@ pub(super) struct Shared {
     pub(super) retry_due: Notify,
     /// Guards the list; held for a lookup.
     pub(super) fenced_since: Mutex<FencedSince>,
+    clock: Arc<ClusterClock>,
 }
 
 /// A new image, and its difference from the previous one.
@@ -189,6 +191,7 @@ impl MetadataHandle {
             priority_input: Mutex::default(),
             retry_due: Notify::new(),
             fenced_since: Mutex::default(),
+            clock: Arc::default(),
         };
         let shared = Arc::new(shared);
         (Self { shared: shared.clone(), commands }, receiver, shared)
@@ -215,6 +218,11 @@ impl MetadataHandle {
     /// Whether clients see this broker in the metadata: it is alive, or was until recently.
     pub(crate) fn is_listed(&self, broker: &BrokerImage) -> bool {
         self.shared.fenced_since.lock().is_listed(broker, clock::monotonic_ms())
+    }
+
+    /// The comparison of this broker's wall clock with those of the other brokers.
+    pub(crate) fn clock(&self) -> &Arc<ClusterClock> {
+        &self.shared.clock
     }
 
     /// This broker.

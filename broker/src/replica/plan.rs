@@ -329,6 +329,7 @@ pub(crate) fn read_answer(answer: ReplicaFetchedPartition) -> Option<Fetched> {
         records,
         high_watermark: Offset(answer.high_watermark),
         log_start: Offset(answer.log_start),
+        cleaned_end: Offset(answer.cleaned_end),
     })
 }
 
@@ -428,6 +429,7 @@ mod tests {
             log_end: Offset(5),
             durable_end: Offset(5),
             log_start: Offset(0),
+            compacted_end: Offset(0),
         };
         assert!(plan.on_progress(progress));
         assert_eq!(plan.on_connected(), [progress]);
@@ -445,6 +447,7 @@ mod tests {
             log_end: Offset(durable_end),
             durable_end: Offset(durable_end),
             log_start: Offset(0),
+            compacted_end: Offset(0),
         };
         for partition in 0..3 {
             plan.on_follow(at(partition, 3));

@@ -26,6 +26,7 @@ pub(crate) fn progress_request(
         log_end: progress.log_end.0,
         durable_end: progress.durable_end.0,
         log_start: progress.log_start.0,
+        compacted_end: progress.compacted_end.0,
     });
     Some(ReplicaProgressRequest { broker_epoch, partitions: partitions.collect() })
 }

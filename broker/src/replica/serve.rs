@@ -272,7 +272,8 @@ impl State {
 fn positions(handle: &PartitionHandle) -> LeaderPositions {
     // The log start first: it never passes a high watermark that is read later.
     let log_start = handle.log_start();
-    LeaderPositions { high_watermark: handle.high_watermark(), log_start }
+    let cleaned_end = handle.reader().cleaned_end();
+    LeaderPositions { high_watermark: handle.high_watermark(), log_start, cleaned_end }
 }
 
 /// Whether reading the target does not block. If there is nothing to read, it never does.
@@ -397,6 +398,11 @@ pub(crate) fn read_partition<D: Disk>(
             leader_positions,
         ),
         PositionCheck::Records => match read(view.log_end) {
+            // The records may lack tombstones after the cleaned end of the response. The change
+            // marks the partition, so it is read again.
+            Ok(_) if reader.cleaned_end() != leader_positions.cleaned_end => {
+                ReadOutcome::ResponseFull
+            }
             Ok(records) if records.is_empty() => ReadOutcome::ResponseFull,
             Ok(records) => ReadOutcome::Response(ReplicaFetchedPartition {
                 records,
@@ -426,6 +432,7 @@ pub(crate) fn positions_in(answer: &ReplicaFetchedPartition) -> Option<LeaderPos
     is_accepted.then_some(LeaderPositions {
         high_watermark: Offset(answer.high_watermark),
         log_start: Offset(answer.log_start),
+        cleaned_end: Offset(answer.cleaned_end),
     })
 }
 
@@ -452,6 +459,7 @@ pub(crate) fn accepted(
         leader_epoch: epoch.0,
         high_watermark: leader_positions.high_watermark.0,
         log_start: leader_positions.log_start.0,
+        cleaned_end: leader_positions.cleaned_end.0,
         ..ReplicaFetchedPartition::default()
     }
 }

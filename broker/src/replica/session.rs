@@ -37,6 +37,8 @@ pub(crate) struct FollowerPosition {
 pub(crate) struct LeaderPositions {
     pub(crate) high_watermark: Offset,
     pub(crate) log_start: Offset,
+    /// See [`varve_storage::Log::cleaned_end`].
+    pub(crate) cleaned_end: Offset,
 }
 
 #[derive(Clone, Debug)]
@@ -406,7 +408,11 @@ mod tests {
         assert_eq!(session.take_ready(), Some((0, position(5), false)));
         session.on_positions_sent(
             0,
-            LeaderPositions { high_watermark: Offset(4), log_start: Offset(0) },
+            LeaderPositions {
+                high_watermark: Offset(4),
+                log_start: Offset(0),
+                cleaned_end: Offset(0),
+            },
         );
         session.on_fetch_position(tp(0), position(5));
         assert_eq!(session.take_ready(), Some((0, position(5), true)));
@@ -433,7 +439,11 @@ mod tests {
         session.on_fetch_position(tp(0), position(0));
         ready(&mut session);
         assert_eq!(session.outdated(), [0]);
-        let leader_positions = LeaderPositions { high_watermark: Offset(4), log_start: Offset(0) };
+        let leader_positions = LeaderPositions {
+            high_watermark: Offset(4),
+            log_start: Offset(0),
+            cleaned_end: Offset(0),
+        };
         session.on_positions_sent(0, leader_positions);
         assert_eq!(session.outdated(), [0]);
         session.on_marked(0);
@@ -450,6 +460,7 @@ mod tests {
         let at = |high_watermark, log_start| LeaderPositions {
             high_watermark: Offset(high_watermark),
             log_start: Offset(log_start),
+            cleaned_end: Offset(0),
         };
         assert_eq!(session.update_positions(0, at(4, 0), Offset(5)), Some(tp(0)));
         assert_eq!(session.update_positions(0, at(4, 0), Offset(5)), None);

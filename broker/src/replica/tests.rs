@@ -223,6 +223,7 @@ impl Node {
         let data_dir = DataDir::lock(folder.join(id.to_string()), 2).unwrap();
         let metrics = Arc::new(Metrics::new());
         let settings = ShardSettings {
+            clock: Arc::default(),
             broker: BrokerId(id),
             disk: data_dir.disk(),
             options: ShardOptions {

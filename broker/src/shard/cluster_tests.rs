@@ -27,6 +27,7 @@ use crate::replica::serve::{LeaderPartition, ReadOutcome, read_partition};
 use crate::replica::session::{FollowerPosition, LeaderPositions};
 
 mod acknowledging;
+mod cleaning;
 mod corruption;
 mod deletions;
 mod epochs;
@@ -174,7 +175,11 @@ impl Node {
         let FetchPosition { leader_epoch, fetch_offset, last_fetched_epoch, .. } = position;
         let (role, reader) = (&self.core.role(&TIP).unwrap(), &self.core.reader(&TIP).unwrap());
         let high_watermark = self.core.high_watermark(&TIP).unwrap();
-        let leader_positions = LeaderPositions { high_watermark, log_start: reader.log_start() };
+        let leader_positions = LeaderPositions {
+            high_watermark,
+            log_start: reader.log_start(),
+            cleaned_end: reader.cleaned_end(),
+        };
         let partition = LeaderPartition { partition: TIP, role, reader, leader_positions };
         let position = FollowerPosition { leader_epoch, fetch_offset, last_fetched_epoch };
         let read = |_| self.read_and_report(fetch_offset, bytes_max, now_ms).map(RecordSet::from);

@@ -218,8 +218,8 @@ pub(crate) enum Effect<A> {
     RoleChanged { partition: TopicIdPartition },
     /// The log of a leader has grown. Mark the outboxes of its followers.
     Appended { partition: TopicIdPartition },
-    /// The start of a log has advanced. Mark the outboxes of its followers, then wake the waiting
-    /// tasks.
+    /// The start or the cleaned end of a log has advanced. Mark the outboxes of its followers, then
+    /// wake the waiting tasks.
     LogStartAdvanced { partition: TopicIdPartition },
     /// Start to fetch a partition from its leader, at this position.
     Follow(FetchPosition),

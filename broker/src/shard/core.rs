@@ -10,6 +10,7 @@
 //! poll_commit ─► CommitJob ─► on_committed ─► on_durable ─────┴─► high watermark ─► answers
 //! ```
 
+mod cleaning;
 mod corruption;
 mod deletions;
 mod pending_deletion;
@@ -250,15 +251,26 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.logs.take_prompt_job()
     }
 
+    /// See [`LogShard::set_clock_trusted`]. Call this before each [`Self::poll_maintenance`].
+    pub(crate) fn set_clock_trusted(&mut self, is_trusted: bool, now: Now) {
+        self.logs.set_clock_trusted(is_trusted, now.wall);
+    }
+
     /// Returns maintenance jobs, which run outside the append path. Call this about once a second.
     pub(crate) fn poll_maintenance(&mut self, now: Now) -> Vec<MaintenanceJob<D>> {
         self.note_changes();
         let mut changed = std::mem::take(&mut self.unmaintained);
+        for tp in self.logs.take_rewritten_logs() {
+            self.report_progress(&tp);
+            changed.insert(tp);
+        }
         for tp in &changed {
             if let (Some(partition), Some(log)) = (self.partitions.get(tp), self.logs.log_mut(tp)) {
                 log.set_cleanup_limit(partition.high_watermark());
                 log.note_high_watermark(partition.high_watermark());
+                log.set_leader(partition.leader().is_some());
             }
+            self.advance_cleaned_end(tp);
         }
         let jobs = self.logs.maintain(now.wall);
         changed.extend(self.logs.advanced_logs());

@@ -134,6 +134,8 @@ pub enum Fetched {
         high_watermark: Offset,
         /// The leader's log start offset.
         log_start: Offset,
+        /// The offset up to which all replicas have compacted their logs, according to the leader.
+        cleaned_end: Offset,
     },
     /// The follower's last epoch ends at another offset in the leader's log.
     Diverging {
@@ -204,6 +206,8 @@ pub struct FollowerProgress {
     pub durable_end: Offset,
     /// The follower's log start offset. It is reported after a restart, too.
     pub log_start: Offset,
+    /// The offset up to which the follower has compacted its log.
+    pub compacted_end: Offset,
 }
 
 /// The progress of this broker as a follower, and the leader that must receive it.

@@ -20,6 +20,7 @@ use super::queue_capacity::QueueCapacity;
 use super::responses::Responses;
 use super::thread::{SentJob, ShardThread, run_commits, run_compaction};
 use crate::clock;
+use crate::cluster_clock::ClusterClock;
 use crate::metrics::{CrcSource, Metrics};
 use crate::spawn;
 
@@ -42,6 +43,8 @@ pub enum ShardError {
 pub(crate) struct ShardSettings {
     pub(crate) broker: BrokerId,
     pub(crate) disk: RealDisk,
+    /// Decides whether records may expire by the wall clock.
+    pub(crate) clock: Arc<ClusterClock>,
     /// `shard_count` sets the number of shards.
     pub(crate) options: ShardOptions,
     /// The maximum record bytes from clients that wait for one shard.
@@ -112,6 +115,7 @@ impl Shards {
             own_queue,
             queue_capacity: QueueCapacity::new(settings.queue_bytes_max),
             partitions: partitions.clone(),
+            clock: Arc::clone(&settings.clock),
             metrics: Arc::clone(&settings.metrics),
             runtime: settings.runtime.clone(),
             responses: Some(Responses::start(&settings.runtime)?),

@@ -41,6 +41,7 @@ use super::replica::{
 use super::responses::{Response, Responses};
 use super::stamps::AppendStamps;
 use crate::clock;
+use crate::cluster_clock::ClusterClock;
 use crate::metrics::{CrcSource, Metrics};
 use crate::spawn::{self, AbortOnPanic};
 
@@ -64,6 +65,7 @@ pub(super) struct ShardThread {
     pub(super) own_queue: mpsc::Sender<Message>,
     pub(super) queue_capacity: Arc<QueueCapacity>,
     pub(super) partitions: Partitions,
+    pub(super) clock: Arc<ClusterClock>,
     pub(super) metrics: Arc<Metrics>,
     /// Its blocking threads run maintenance.
     pub(super) runtime: tokio::runtime::Handle,
@@ -240,6 +242,7 @@ impl ShardThread {
 
     fn maintain(&mut self, now: Now) {
         self.maintained_ms = now.monotonic_ms;
+        self.core.set_clock_trusted(self.clock.is_trusted(now.wall, now.monotonic_ms), now);
         for job in self.core.poll_maintenance(now) {
             self.start(job);
         }

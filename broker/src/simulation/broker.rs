@@ -257,6 +257,7 @@ impl SimulatedBroker {
             space: DiskSpaceMonitor::new(now_ms),
             outputs: VecDeque::new(),
         };
+        broker.metadata.clock().require_majority();
         broker.follow_addresses();
         broker.settle()?;
         Ok(broker)

@@ -225,8 +225,11 @@ fn leader_partition(
     tp: &TopicIdPartition,
 ) -> Option<(crate::shard::RoleView, LogReader<SimDisk>, LeaderPositions)> {
     let (role, reader) = (core.role(tp)?, core.reader(tp)?);
-    let leader_positions =
-        LeaderPositions { high_watermark: core.high_watermark(tp)?, log_start: reader.log_start() };
+    let leader_positions = LeaderPositions {
+        high_watermark: core.high_watermark(tp)?,
+        log_start: reader.log_start(),
+        cleaned_end: reader.cleaned_end(),
+    };
     Some((role, reader, leader_positions))
 }
 

@@ -10,6 +10,7 @@ use varve_storage::{
 };
 
 use super::view::ReplicaView;
+use crate::cluster_clock::ClusterClock;
 use crate::coordinator::AppendId;
 use crate::metadata::{HostError, HostFuture, HostedLog, PartitionHost};
 use crate::shard::{Command, CoreSettings, Effect, NewLog, Now, Outcome, PartitionRole, ShardCore};
@@ -106,10 +107,11 @@ impl SteppedShard {
         self.state.lock().core.poll_commit()
     }
 
-    pub(super) fn poll_maintenance(&self) -> Vec<MaintenanceJob<SimDisk>> {
+    pub(super) fn poll_maintenance(&self, clock: &ClusterClock) -> Vec<MaintenanceJob<SimDisk>> {
         let mut state = self.state.lock();
         state.version += 1;
         let now = state.now;
+        state.core.set_clock_trusted(clock.is_trusted(now.wall, now.monotonic_ms), now);
         state.core.poll_maintenance(now)
     }
 

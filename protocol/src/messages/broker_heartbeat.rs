@@ -15,6 +15,8 @@ message! {
         want_shut_down: bool = false, 0..;
     } tagged {
         0 => offline_log_dirs: Vec<TopicId> = Vec::new(), 1..;
+        // varve's own: the wall clock of the sender.
+        10001 => wall_ms: i64 = -1, 0..;
     }
 }
 
@@ -26,6 +28,9 @@ message! {
         is_caught_up: bool = false, 0..;
         is_fenced: bool = true, 0..;
         should_shut_down: bool = false, 0..;
+    } tagged {
+        // varve's own: the time on which a majority of the brokers agrees; -1 if there is none.
+        10001 => cluster_time_ms: i64 = -1, 0..;
     }
 }
 

@@ -57,6 +57,8 @@ message! {
         records: RecordSet = RecordSet::default(), 0..;
     } tagged {
         0 => diverging: Divergence = Divergence::default(), 0..;
+        // The offset up to which all replicas have compacted their logs.
+        1 => cleaned_end: i64 = 0, 0..;
     }
 
     /// The largest epoch that both logs may share, and its end offset in the leader's log. An epoch

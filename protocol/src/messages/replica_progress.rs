@@ -19,6 +19,9 @@ message! {
         log_end: i64 = 0, 0..;
         durable_end: i64 = 0, 0..;
         log_start: i64 = 0, 0..;
+    } tagged {
+        // The offset up to which the follower has compacted its log.
+        0 => compacted_end: i64 = 0, 0..;
     }
 }
 

@@ -275,6 +275,14 @@ impl BatchHeader {
         empty.encode()
     }
 
+    /// The header of the same batch without the transactional bit. The CRC is updated, so a wrong
+    /// CRC stays wrong.
+    pub fn without_transaction(&self) -> [u8; HEADER_BYTES] {
+        let mut plain = Self { attributes: self.attributes.with_transactional(false), ..*self };
+        plain.crc = crc_after_change(self, &plain.encode());
+        plain.encode()
+    }
+
     /// Whether the batch has a codec but no data to decompress; see [`Self::without_records`].
     pub const fn lacks_payload(&self) -> bool {
         self.record_count == 0

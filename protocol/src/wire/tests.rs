@@ -216,6 +216,7 @@ fn messages_between_brokers_return() {
         forgotten: vec![replica_fetch::ForgottenPartition { topic_id, partition: 8 }],
     });
     let fetched = replica_fetch::ReplicaFetchedPartition {
+        cleaned_end: 40,
         topic_id,
         partition: 4,
         error_code: 0,
@@ -235,6 +236,7 @@ fn messages_between_brokers_return() {
             log_end: 71,
             durable_end: 70,
             log_start: 3,
+            compacted_end: 40,
         }],
     });
     check(ForwardRequest {

@@ -1,6 +1,6 @@
 //! Writes the remaining records of a few adjacent segments to one new file.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -13,16 +13,16 @@ use varve_protocol::vocabulary::TimestampMs;
 
 use super::aborted::AbortedBatches;
 use super::key_map::KeyMap;
-use super::markers::Markers;
 use super::pacing::Pacing;
 use super::source::{CompactionError, each_batch, load, records_within};
 use crate::file::{Disk, DiskFile};
 use crate::reader::LogReader;
+use crate::sabotage::{self, Sabotage};
 use crate::scan::headers_crc_append;
 use crate::segment::{Segment, SegmentStart, create_segment_file};
 use crate::segment_header::{SEAL_POSITION, Seal, SegmentHeader, written_ms};
 use crate::shard_context::ShardContext;
-use crate::transactions::SegmentTransactions;
+use crate::transactions::{SegmentTransactions, marker_in};
 use crate::write_back::PacedWriteBack;
 
 /// The size of the write buffer.
@@ -51,7 +51,9 @@ pub(crate) struct Rules {
     pub(crate) delete_retention_ms: i64,
     pub(crate) segment_bytes: u64,
     pub(crate) log_start: i64,
-    /// The last offset of each producer's last batch.
+    /// See [`Log::cleaned_end`](crate::Log::cleaned_end).
+    pub(crate) cleaned_end: i64,
+    /// The last offset of each producer's last batch, and of its last marker.
     pub(crate) last_of_producers: BTreeSet<i64>,
     /// The keys of all records below this offset are in the map. `None` if the map has all keys.
     pub(crate) mapped_end: Option<i64>,
@@ -59,7 +61,16 @@ pub(crate) struct Rules {
     /// The rewrite has kept records without reading their keys. Later tombstones stay, because they
     /// may delete one of these records.
     pub(crate) has_unmapped: Cell<bool>,
-    pub(crate) markers: RefCell<Markers>,
+}
+
+impl Rules {
+    /// Whether neither consumers nor replicas need the tombstones or the marker of a batch.
+    fn is_expired(&self, header: &BatchHeader) -> bool {
+        let is_cleaned = header.next_offset().0 <= self.cleaned_end
+            || sabotage::is_on(Sabotage::RemoveTombstonesAlone);
+        let horizon_ms = header.attributes.has_delete_horizon().then_some(header.base_timestamp.0);
+        is_cleaned && horizon_ms.is_some_and(|horizon_ms| horizon_ms <= self.now_ms)
+    }
 }
 
 /// Writes a new segment file.
@@ -159,7 +170,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
                 headers_crc: self.seal.headers_crc,
                 newest_ms: self.seal.newest_ms,
             },
-            transactions: Segment::merged_transactions(sources),
+            transactions: Segment::merged_transactions(sources, self.rules.cleaned_end),
         }))
     }
 
@@ -194,12 +205,8 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         if !attributes.is_control() && header.record_count > 0 && self.aborted.contains(header) {
             return self.put_emptied(header);
         }
-        if attributes.is_control()
-            && self.rules.markers.borrow_mut().is_obsolete(batch)
-            && !self.retains_empty_batch(header)
-        {
-            // Not a reason to replace a segment that is the same otherwise.
-            return Ok(());
+        if marker_in(header, batch.bytes()).is_some() {
+            return self.take_marker(batch);
         }
         if attributes.is_control() || header.record_count == 0 {
             let stays = header.record_count > 0 || self.retains_empty_batch(header);
@@ -238,6 +245,21 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         self.put(&rebuilt)
     }
 
+    /// Gives a marker its delete horizon, or removes it after that.
+    fn take_marker(&mut self, batch: &RecordBatch) -> Result<(), CompactionError> {
+        let header = batch.header();
+        if !header.attributes.has_delete_horizon() {
+            self.has_changed = true;
+            let rebuilt = self.rebuild(batch, batch.records(&self.rules.decompress)?, true)?;
+            return self.put(&rebuilt);
+        }
+        if self.rules.is_expired(header) && !self.retains_empty_batch(header) {
+            self.has_changed = true;
+            return Ok(());
+        }
+        self.put(batch.bytes())
+    }
+
     /// Removes all records of a batch, and the batch itself unless it must stay.
     fn put_emptied(&mut self, header: &BatchHeader) -> Result<(), CompactionError> {
         self.has_changed = true;
@@ -262,9 +284,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         if !self.keys.is_newest(key, batch.offset_of(record).0) {
             return false;
         }
-        let header = batch.header();
-        let is_expired =
-            header.attributes.has_delete_horizon() && header.base_timestamp.0 <= self.rules.now_ms;
+        let is_expired = self.rules.is_expired(batch.header());
         record.value.is_some() || !is_expired || self.rules.has_unmapped.get()
     }
 
@@ -281,6 +301,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
             .set_leader_epoch(header.partition_leader_epoch)
             .set_producer(header.producer_id, header.producer_epoch, header.base_sequence)
             .set_transactional(header.attributes.is_transactional())
+            .set_control(header.attributes.is_control())
             .set_last_offset_delta(header.last_offset_delta);
         if wants_horizon {
             let horizon = self.rules.now_ms.saturating_add(self.rules.delete_retention_ms);
@@ -307,9 +328,11 @@ impl<'a, D: Disk> Rewriter<'a, D> {
 
     fn put(&mut self, batch: &[u8]) -> Result<(), CompactionError> {
         let header = BatchHeader::parse(batch)?;
-        self.rules.markers.borrow_mut().on_kept(&header);
-        let mut head = [0; HEADER_BYTES];
-        head.copy_from_slice(&batch[..HEADER_BYTES]);
+        // The remaining records are committed. Without the bit, they need no marker.
+        let is_in_transaction =
+            header.attributes.is_transactional() && !header.attributes.is_control();
+        self.has_changed |= is_in_transaction;
+        let head = if is_in_transaction { header.without_transaction() } else { header.encode() };
         let seal = &mut self.seal;
         seal.headers_crc = headers_crc_append(seal.headers_crc, &head);
         seal.end_position += batch.len() as u64;
@@ -321,7 +344,8 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         let written_ms = written_ms(&header, self.appended_ms.unwrap_or(header.max_timestamp.0));
         seal.newest_ms = seal.newest_ms.max(Some(written_ms));
         seal.first_append_ms.get_or_insert(written_ms);
-        self.buffer.extend_from_slice(batch);
+        self.buffer.extend_from_slice(&head);
+        self.buffer.extend_from_slice(&batch[HEADER_BYTES..]);
         if self.buffer.len() >= WRITE_BYTES { self.flush() } else { Ok(()) }
     }
 

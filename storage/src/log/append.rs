@@ -90,6 +90,9 @@ impl<D: Disk> Log<D> {
         if is_space_low {
             return Err(AppendError::SpaceLow);
         }
+        if origin != AppendOrigin::Follower {
+            self.limit_cleaned_end()?;
+        }
         let stamped = self.stamp(batch, &config, (leader_epoch, origin), now)?;
         self.write((batch, marker), &stamped, &config, now)?;
         let header = &stamped.header;
@@ -351,6 +354,7 @@ impl<D: Disk> Log<D> {
         };
         let old = Arc::clone(&self.active.segment);
         old.seal();
+        old.set_first_append_ms(self.active.first_append_ms);
         // Before there is a next segment: it tells readers whether they need that one too.
         old.set_transactions(self.producers.segment_transactions());
         self.rolled.push(RolledSegment {

@@ -36,6 +36,8 @@ pub(crate) struct LogParts<D: Disk> {
     pub(crate) first_append_ms: Option<i64>,
     pub(crate) log_start: i64,
     pub(crate) log_end: i64,
+    /// See [`Log::cleaned_end`].
+    pub(crate) cleaned_end: i64,
     /// See [`CorruptRange`].
     pub(crate) corrupt_range: Option<Range<i64>>,
     /// See [`Log::record`].
@@ -72,6 +74,7 @@ impl<D: Disk> LogParts<D> {
             first_append_ms: None,
             log_start: base_offset,
             log_end: base_offset,
+            cleaned_end: 0,
             corrupt_range: None,
             corrupt_record: None,
             epochs: EpochCache::default(),
@@ -102,6 +105,7 @@ impl<D: Disk> Log<D> {
             log_start: AtomicI64::new(parts.log_start),
             durable_end: AtomicI64::new(parts.log_end),
             log_end: AtomicI64::new(parts.log_end),
+            cleaned_end: AtomicI64::new(parts.cleaned_end),
             corrupt_range: CorruptRange::new(parts.corrupt_range),
             segments: RwLock::new(parts.segments.into()),
             epochs: RwLock::new(parts.epochs),
@@ -142,6 +146,7 @@ impl<D: Disk> Log<D> {
             state_writer: StateWriter::new(parts.epochs_saved),
             is_changed: parts.checkpointed.is_none(),
             cleanup_limit: None,
+            is_leader: true,
             high_watermark: parts.high_watermark,
             recovered_high_watermark: recovered
                 .map_or(log_start, |offset| offset.clamp(log_start, Offset(parts.log_end))),

@@ -26,6 +26,10 @@ pub(crate) fn producers_at<D: Disk>(
         later.all(|segment| offset <= segment.base_offset)
     };
     let (mut producers, from) = newest_snapshot(disk, dir, end_offset, is_valid);
+    if let Some(from) = from.filter(|from| *from < end_offset) {
+        let segments = segments.iter().map(|segment| (segment.base_offset, segment.dirty_from));
+        producers.forget_compacted_transactions(from, segments);
+    }
     let is_after_snapshot = |end_offset| from.is_none_or(|from| end_offset > from);
     for segment in segments {
         if !is_after_snapshot(segment.next_offset()) || segment.base_offset >= end_offset {

@@ -54,7 +54,12 @@ impl<D: Disk> Log<D> {
         let mut epochs = self.shared.epochs.read().clone();
         epochs.truncate_from_start(log_start);
         let epochs = epochs.starts().to_vec();
-        let state = PartitionState { generation: self.generation, log_start: log_start.0, epochs };
+        let state = PartitionState {
+            generation: self.generation,
+            log_start: log_start.0,
+            epochs,
+            cleaned_end: self.cleaned_end().0,
+        };
         // The first sync of a segment's name also syncs the name of the directory.
         let is_dir_new = !self.segments().iter().any(|segment| segment.is_name_synced());
         self.state_writer.prepare(&self.dir, state, is_dir_new)

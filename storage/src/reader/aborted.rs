@@ -14,6 +14,9 @@ impl<D: Disk> LogReader<D> {
     /// The aborted transactions that have records or their marker in `from..to`, ordered by their
     /// first offset. `to` is at most the last stable offset.
     ///
+    /// Omits those whose marker is below [`Self::compacted_end`]. They have no records, and their
+    /// marker may be gone. So call this and the read of the records in [`Self::read_consistently`].
+    ///
     /// Waits for the disk when a closed segment is asked for the first time after a start. A range
     /// in the active segment is always in memory.
     ///
@@ -49,11 +52,12 @@ impl<D: Disk> LogReader<D> {
     ) -> Result<Vec<AbortedTransaction>, (&'a Arc<Segment<D>>, ScanError)> {
         let log = (segments, self.log_start().0);
         let holder = segments.partition_point(|segment| segment.base_offset <= from.0);
+        let compacted_end = self.compacted_end().0;
         let mut found = Vec::new();
         for segment in &segments[holder.saturating_sub(1)..] {
             let end_offset = segment.next_offset();
             let visited = segment.with_transactions(log, |transactions| {
-                let offsets = segment.base_offset..end_offset;
+                let offsets = segment.base_offset.max(compacted_end)..end_offset;
                 found.extend(transactions.aborted_within(offsets, from.0..to.0));
                 end_offset >= to.0 && transactions.ends_all_below(to.0)
             });

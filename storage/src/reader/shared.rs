@@ -26,6 +26,8 @@ pub(crate) struct LogShared<D: Disk> {
     /// Invariant: `log_start <= durable_end <= log_end`.
     pub(crate) durable_end: AtomicI64,
     pub(crate) log_end: AtomicI64,
+    /// See [`Log::cleaned_end`](crate::Log::cleaned_end).
+    pub(crate) cleaned_end: AtomicI64,
     pub(crate) corrupt_range: CorruptRange,
     /// Guards the list of segments, by base offset; replaced as a whole.
     pub(crate) segments: RwLock<Arc<[Arc<Segment<D>>]>>,

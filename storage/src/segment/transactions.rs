@@ -26,12 +26,17 @@ impl<D: Disk> Segment<D> {
         Some(transactions.as_ref()?.aborted_within(offsets.clone(), offsets).collect())
     }
 
-    /// The transactions of adjacent closed segments. `None` if some are not in memory.
-    pub(crate) fn merged_transactions(segments: &[Arc<Self>]) -> Option<SegmentTransactions> {
+    /// The transactions of adjacent closed segments, without those that end below `cleaned_end`.
+    /// `None` if some are not in memory.
+    pub(crate) fn merged_transactions(
+        segments: &[Arc<Self>],
+        cleaned_end: i64,
+    ) -> Option<SegmentTransactions> {
         let mut aborted = Vec::new();
         for segment in segments {
             aborted.extend(segment.aborted()?);
         }
+        aborted.retain(|aborted| aborted.last_offset.0 >= cleaned_end);
         let first_open = segments.last()?.transactions.read().as_ref()?.first_open;
         Some(SegmentTransactions::new(aborted, first_open))
     }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use super::job::ReplaceSegmentsJob;
-use crate::compaction::{CompactedLog, CompactionJob, InstallStep, dirty_ratio};
+use crate::compaction::{CompactedLog, CompactionJob, InstallStep, priority};
 use crate::config::LogConfig;
 use crate::file::{DirectoryFailed, Disk};
 use crate::log::Log;
@@ -19,6 +19,8 @@ use crate::tracked_map::TrackedMap;
 pub(super) struct Compactions<D: Disk> {
     /// The logs whose policy includes compaction, and maybe some that were deleted.
     pub(super) compacted: BTreeSet<TopicIdPartition>,
+    /// The logs that have got a rewritten segment since the owner of the shard took this set.
+    pub(super) rewritten: BTreeSet<TopicIdPartition>,
     is_in_flight: bool,
     /// A round that the next maintenance continues.
     paused: Option<Box<CompactionJob<D>>>,
@@ -35,6 +37,7 @@ impl<D: Disk> Compactions<D> {
     pub(super) fn new() -> Self {
         Self {
             compacted: BTreeSet::new(),
+            rewritten: BTreeSet::new(),
             is_in_flight: false,
             paused: None,
             installing: None,
@@ -52,12 +55,12 @@ impl<D: Disk> Compactions<D> {
         }
     }
 
-    /// Starts the next part of a round, if there is one.
+    /// Starts the next part of a round, if there is one. A new round needs the time `now_ms`.
     pub(super) fn begin(
         &mut self,
         logs: &TrackedMap<TopicIdPartition, Log<D>>,
         context: &Arc<ShardContext<D>>,
-        (elapsed_ms, now_ms): (i64, i64),
+        (elapsed_ms, now_ms): (i64, Option<i64>),
     ) -> Option<CompactionJob<D>> {
         let is_stopped = context.is_compaction_stopped.load(Ordering::Relaxed);
         if self.is_in_flight || self.installing.is_some() || is_stopped {
@@ -67,13 +70,13 @@ impl<D: Disk> Compactions<D> {
         let paused = paused.filter(|job| logs.get(&job.tp).is_some_and(|log| job.is_valid(log)));
         let job = match paused {
             Some(paused) => Some(*paused),
-            None => self.choose(logs, context, (elapsed_ms, now_ms)),
+            None => self.choose(logs, context, (elapsed_ms, now_ms?)),
         };
         self.is_in_flight = job.is_some();
         job
     }
 
-    /// Starts a round for the log with the highest share of segments that were never compacted.
+    /// Starts a round for the log with the highest [`priority`].
     fn choose(
         &mut self,
         logs: &TrackedMap<TopicIdPartition, Log<D>>,
@@ -94,9 +97,9 @@ impl<D: Disk> Compactions<D> {
         let mut backoff_ms = 0;
         for (log, config) in candidates {
             backoff_ms = backoff_ms.max(config.compaction_backoff_ms);
-            let Some(ratio) = dirty_ratio(log, config, now_ms) else { continue };
-            if best.is_none_or(|(highest, ..)| ratio > highest) {
-                best = Some((ratio, log, config));
+            let Some(found) = priority(log, config, now_ms) else { continue };
+            if best.is_none_or(|(highest, ..)| found > highest) {
+                best = Some((found, log, config));
             }
         }
         if best.is_none() {
@@ -138,6 +141,7 @@ impl<D: Disk> Compactions<D> {
         match step {
             InstallStep::Installed(installed) => {
                 let (dir, guard) = (log.dir().to_owned(), log.guard().clone());
+                self.rewritten.insert(compacted.tp);
                 self.replacement = Some(ReplaceSegmentsJob { dir, guard, installed });
                 self.installing = Some(compacted);
             }

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 
-use self::log_work::{next_visit_ms, prepare, retain};
+use self::log_work::{active_rules, next_visit_ms, prepare, retain, roll_if_late};
 use super::LogShard;
 use super::job::{
     CheckpointJob, JobKind, MaintenanceDone, MaintenanceJob, Outcome, SealWork, SnapshotWrite, Work,
@@ -21,6 +21,7 @@ use super::job::{
 use crate::checkpoint::CheckpointEncoder;
 use crate::file::{DirectoryFailed, Disk};
 use crate::log::{LogId, UNSAVED_EPOCHS_MAX};
+use crate::sabotage::{self, Sabotage};
 use crate::space::AppendOrigin;
 
 impl<D: Disk> LogShard<D> {
@@ -33,6 +34,22 @@ impl<D: Disk> LogShard<D> {
                 || self.checkpoints.is_full(self.options.checkpoint_bytes_max))
     }
 
+    /// Sets whether `now` and the next readings of the wall clock are right. While they are not,
+    /// neither records nor producers expire, and no round of compaction starts. The clock is trusted
+    /// until this is called.
+    pub fn set_clock_trusted(&mut self, is_trusted: bool, now: TimestampMs) {
+        let is_trusted = is_trusted || sabotage::is_on(Sabotage::TrustOwnClock);
+        if is_trusted && !self.is_clock_trusted {
+            self.logs.values_mut().for_each(|log| log.on_clock_trusted(now.0));
+        }
+        self.is_clock_trusted = is_trusted;
+    }
+
+    /// Takes the logs in which compaction has replaced a segment since the last call.
+    pub fn take_rewritten_logs(&mut self) -> BTreeSet<TopicIdPartition> {
+        std::mem::take(&mut self.compactions.rewritten)
+    }
+
     /// Returns the jobs that are due. Call it about once a second, and whenever
     /// [`Self::is_maintenance_due`] returns true.
     pub fn maintain(&mut self, now: TimestampMs) -> Vec<MaintenanceJob<D>> {
@@ -41,7 +58,7 @@ impl<D: Disk> LogShard<D> {
             return Vec::new();
         }
         let mut work = self.maintain_logs(now.0);
-        let times = (self.clock.elapsed_ms(), now.0);
+        let times = (self.clock.elapsed_ms(), self.is_clock_trusted.then_some(now.0));
         let compaction = self.compactions.begin(&self.logs, &self.context, times);
         work.extend(compaction.map(|job| Work::Compact(Box::new(job))));
         work.extend(std::mem::take(&mut self.unretained).into_iter().map(Work::Retain));
@@ -68,18 +85,19 @@ impl<D: Disk> LogShard<D> {
             let Some(log) = self.logs.get_mut(&tp) else { continue };
             self.removals.add_segments(log.take_discarded());
             // Without its settings, nothing of a log is deleted.
-            if let Some(config) = log.config().cloned() {
+            if let Some(config) = active_rules(log, self.is_clock_trusted) {
                 self.compactions.note_config(tp, &config);
                 log.expire_producers(&config, now_ms);
                 prepare(log, &config, self.options.fast_append_bytes, &mut work);
                 if log.retention_not_before.is_none_or(|due_ms| elapsed_ms >= due_ms) {
                     let log_start = log.log_start();
                     let waits_for_checkpoint = retain(log, &config, now_ms, &mut work);
+                    let is_late = roll_if_late(log, &config, now_ms);
                     // Segments that wait for a checkpoint are removed as soon as there is one.
                     let interval_ms =
                         if waits_for_checkpoint { 0 } else { config.retention_check_ms };
                     log.retention_not_before = Some(elapsed_ms.saturating_add(interval_ms));
-                    if is_space_low && waits_for_checkpoint {
+                    if is_late || (is_space_low && waits_for_checkpoint) {
                         self.checkpoints.request();
                     }
                     if log.log_start() > log_start {

@@ -5,6 +5,7 @@ use varve_protocol::vocabulary::BrokerId;
 
 use super::coverage::Branch;
 use super::invariants::CheckResult;
+use super::machine::{Machine, WALL_MS};
 use super::profile::Fault;
 use super::world::{Event, FaultStep, World, index_of};
 
@@ -87,6 +88,8 @@ impl World {
                 // The jump is shorter than a day, after which brokers forget an inactive producer.
                 let hours = i64::try_from(self.random.below(21)).expect("it is small") - 10;
                 self.machines[target].wall_ms += hours * 3_600_000;
+                let Machine { id, wall_ms, .. } = self.machines[target];
+                self.invariants.deletion_rules.on_clock_set(id, wall_ms - WALL_MS);
             }
             Fault::SlowDisk => {
                 self.coverage.hit(Branch::SlowDisk);

@@ -133,6 +133,12 @@ impl Bug {
             .only_if(Profile::loses_records),
         storage("drop the latest record", StorageSabotage::DropLatestRecord, 50)
             .only_if(|run| run.compacts),
+        storage("remove tombstones alone", StorageSabotage::RemoveTombstonesAlone, 500)
+            .only_if(|run| run.compacts && has_long_faults(run)),
+        storage("retention on followers", StorageSabotage::RetainOnFollowers, 50)
+            .only_if(|run| run.retains),
+        storage("trust the own clock", StorageSabotage::TrustOwnClock, 200)
+            .only_if(|run| run.retains && run.has(Fault::ClockJump)),
         core("try one address of a broker", Sabotage::TryOneAddress, 100)
             .only_if(|run| run.changes_addresses),
         in_transactions("keep the epoch when a transaction ends", Sabotage::KeepEpochAtEnd, 50),

@@ -250,6 +250,7 @@ fn replica_progress(scene: &Scene) -> ReplicaProgressRequest {
         log_end: scene.log_end,
         durable_end: scene.log_end,
         log_start: 0,
+        compacted_end: 0,
     };
     ReplicaProgressRequest { broker_epoch: 1, partitions: vec![partition] }
 }

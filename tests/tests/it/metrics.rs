@@ -84,6 +84,7 @@ const REQUIRED: &[(&str, &[&str])] = &[
     ("varve_fsync_duration_seconds", &["file=\"log\"", "file=\"raft\""]),
     ("varve_disk_free_bytes", &["dir=\""]),
     ("varve_disk_total_bytes", &["dir=\""]),
+    ("varve_clock_alert", &[]),
     ("varve_disk_space_alert", &["dir=\""]),
     ("varve_log_recovery_seconds", &[]),
     ("varve_compaction_runs_total", &[]),

@@ -137,7 +137,10 @@ fn a_follower_truncates_only_if_the_leader_has_other_batches() {
         let mut records = world.node(1).bytes(Offset(1)).to_vec();
         change(&mut records);
         let (records, high_watermark, log_start) = (records.into(), Offset(5), Offset(0));
-        respond(&mut world, Fetched::Records { records, high_watermark, log_start })
+        respond(
+            &mut world,
+            Fetched::Records { records, high_watermark, log_start, cleaned_end: Offset(0) },
+        )
     };
     assert_eq!(after(|_| {}), (5, 5));
     assert_eq!(after(Vec::clear), (1, 5), "only positions: the follower waits");
@@ -159,7 +162,12 @@ fn a_response_that_ends_within_the_corruption_does_not_cause_a_truncation() {
     let file = segment_file(&world.node(3).disk);
     file.write_at(RECORDS_AT + batch_bytes as u64, &[&zeros]).unwrap();
     records.truncate(batch_bytes);
-    let short = Fetched::Records { records, high_watermark: Offset(5), log_start: Offset(0) };
+    let short = Fetched::Records {
+        records,
+        high_watermark: Offset(5),
+        log_start: Offset(0),
+        cleaned_end: Offset(0),
+    };
     assert_eq!(respond(&mut world, short.clone()), (1, 5), "it finds the longer corruption");
     assert_eq!(respond(&mut world, short), (2, 5));
     world.catch_up(3);
@@ -173,13 +181,17 @@ fn a_truncation_waits_until_the_leader_can_read_all_later_records() {
     let mut records = world.node(1).bytes(Offset(1)).to_vec();
     without_first(&mut records);
     let (records, high_watermark, log_start) = (records.into(), Offset(5), Offset(0));
-    respond(&mut world, Fetched::Records { records, high_watermark, log_start });
+    respond(
+        &mut world,
+        Fetched::Records { records, high_watermark, log_start, cleaned_end: Offset(0) },
+    );
     let diverging = Fetched::Diverging { epoch: LeaderEpoch(2), end_offset: Offset(5) };
     assert_eq!(respond(&mut world, diverging), (0, 5));
     let mut records = world.node(1).bytes(Offset(0));
     let last = records.split_off(records.len() / 5 * 4);
     for (records, expected) in [(records, (4, 5)), (Bytes::new(), (4, 5)), (last, (1, 1))] {
-        let fetched = Fetched::Records { records, high_watermark, log_start };
+        let fetched =
+            Fetched::Records { records, high_watermark, log_start, cleaned_end: Offset(0) };
         assert_eq!(respond(&mut world, fetched), expected);
     }
     world.catch_up(3);

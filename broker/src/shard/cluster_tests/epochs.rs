@@ -83,6 +83,7 @@ fn answers_of_another_epoch_or_position_change_nothing() {
             records: world.node(1).bytes(Offset(0)),
             high_watermark: Offset(1),
             log_start: Offset(0),
+            cleaned_end: Offset(0),
         },
     };
     let late =

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use varve_protocol::records::{BatchError, BatchHeader};
-use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, Offset, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_replication::{
     FollowerFetch, FollowerReplica, FollowerStep, LeaderReplica, LeaderResponse,
@@ -10,6 +10,7 @@ use varve_replication::{
 };
 use varve_storage::{AppendBatchesError, Disk, Log, LogSetError, TruncateError};
 
+use super::cleaning::follow_cleaned_end;
 use super::position::fetch_position;
 use super::repair::restart_repair;
 use super::truncation::{log_truncation, truncate};
@@ -92,7 +93,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let reader = log.reader();
         let follower = partition.follower_mut().ok_or(gone.clone())?;
         let was_reconciled = follower.is_reconciled();
-        let (response, records) = parse(fetched);
+        let (response, records, cleaned_end) = parse(fetched);
         let end_of = |epoch| reader.end_offset_for_epoch(epoch);
         match follower.on_leader_response(leader_epoch, fetch_offset, response, end_of) {
             Err(LeaderResponseError::EpochMismatch { .. }) => return Err(gone),
@@ -122,6 +123,7 @@ impl<D: Disk, A> ShardCore<D, A> {
                 log.reset_to(log_start, now.wall)?;
                 partition.follower_mut().ok_or(gone.clone())?.on_reset_to_leader(log_start);
             }
+            Ok(FollowerStep::Append) if !follow_cleaned_end(log, partition, cleaned_end, now)? => {}
             Ok(FollowerStep::Append) => {
                 // Advance the high watermark and the log start even if the append failed. Consumers
                 // can read up to the high watermark, and on a full disk, the deletion frees space.
@@ -236,8 +238,14 @@ impl<D: Disk, A> ShardCore<D, A> {
         now: Now,
     ) {
         for reported in progress {
-            let FollowerProgress { partition: tp, leader_epoch, log_end, durable_end, log_start } =
-                reported;
+            let FollowerProgress {
+                partition: tp,
+                leader_epoch,
+                log_end,
+                durable_end,
+                log_start,
+                compacted_end,
+            } = reported;
             let Some(leader) = self.partitions.get_mut(&tp).and_then(Partition::leader_mut) else {
                 continue;
             };
@@ -252,6 +260,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             if let Err(error) = leader.on_fetch(fetch, now.monotonic_ms) {
                 tracing::warn!(partition = %tp, %follower, %error, "rejected follower progress");
             }
+            leader.on_compacted(follower, compacted_end);
             self.advance(&tp);
         }
     }
@@ -337,6 +346,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             log_end: positions.log_end,
             durable_end: positions.durable_end,
             log_start: positions.log_start,
+            compacted_end: self.logs.log(tp).map_or(Offset(0), Log::compacted_end),
         };
         let progress = DurableProgress { leader: follower.leader(), progress };
         self.effects.push(Effect::FollowerDurable(progress));
@@ -363,16 +373,17 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 }
 
-fn parse(fetched: Fetched) -> (LeaderResponse, Bytes) {
+/// Splits a response into its positions, its records and the leader's cleaned end.
+fn parse(fetched: Fetched) -> (LeaderResponse, Bytes, Offset) {
     match fetched {
-        Fetched::Records { records, high_watermark, log_start } => {
-            (LeaderResponse::Records { high_watermark, log_start }, records)
+        Fetched::Records { records, high_watermark, log_start, cleaned_end } => {
+            (LeaderResponse::Records { high_watermark, log_start }, records, cleaned_end)
         }
         Fetched::Diverging { epoch, end_offset } => {
-            (LeaderResponse::Diverging { epoch, end_offset }, Bytes::new())
+            (LeaderResponse::Diverging { epoch, end_offset }, Bytes::new(), Offset(0))
         }
         Fetched::OutOfRange { log_start } => {
-            (LeaderResponse::OutOfRange { log_start }, Bytes::new())
+            (LeaderResponse::OutOfRange { log_start }, Bytes::new(), Offset(0))
         }
     }
 }

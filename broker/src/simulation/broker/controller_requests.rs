@@ -37,6 +37,7 @@ impl SimulatedBroker {
                 broker_epoch: self.epoch(),
                 current_metadata_offset: i64::try_from(self.metadata.applied_index())
                     .unwrap_or(i64::MAX),
+                wall_ms: self.now.wall.0,
                 ..BrokerHeartbeatRequest::default()
             };
             if !self.ask_controller(Packet::Heartbeat(number, request)) {
@@ -75,13 +76,16 @@ impl SimulatedBroker {
         let Some(controller) = self.metadata.controller().or_else(anybody) else { return false };
         self.next_number += 1;
         if controller == self.options.id {
-            let metadata = self.metadata.clone();
+            let (metadata, now_ms) = (self.metadata.clone(), self.now.monotonic_ms);
             match packet {
                 Packet::Register(number, request) => self.call(CallFor::Itself, async move {
                     Packet::Registered(number, decide::register(&metadata, request).await)
                 }),
                 Packet::Heartbeat(number, request) => self.call(CallFor::Itself, async move {
-                    Packet::HeartbeatResponse(number, decide::heartbeat(&metadata, &request).await)
+                    Packet::HeartbeatResponse(
+                        number,
+                        decide::heartbeat(&metadata, &request, now_ms).await,
+                    )
                 }),
                 Packet::AlterPartition(number, request) => {
                     self.call(CallFor::Itself, async move {

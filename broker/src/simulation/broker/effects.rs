@@ -116,7 +116,7 @@ impl SimulatedBroker {
     }
 
     pub(super) fn maintain(&mut self, shard: &SteppedShard) {
-        for job in shard.poll_maintenance() {
+        for job in shard.poll_maintenance(self.metadata.clock()) {
             self.start_maintenance(job);
         }
     }

@@ -9,11 +9,12 @@ use super::super::wire::{ConnectionId, Output, Packet};
 use super::SimulatedBroker;
 use super::pending_call::CallFor;
 use crate::cluster::decide;
+use crate::cluster_clock::time_in_message;
 use crate::shard::{Command, FollowerProgress};
 
 impl SimulatedBroker {
     pub(super) fn take(&mut self, connection: ConnectionId, from: BrokerId, packet: Packet) {
-        let metadata = self.metadata.clone();
+        let (metadata, now_ms) = (self.metadata.clone(), self.now.monotonic_ms);
         let to = CallFor::Connection(connection);
         match packet {
             Packet::Hello(hello) => self.on_hello(connection, &hello),
@@ -23,7 +24,10 @@ impl SimulatedBroker {
                 Packet::Registered(number, decide::register(&metadata, request).await)
             }),
             Packet::Heartbeat(number, request) => self.call(to, async move {
-                Packet::HeartbeatResponse(number, decide::heartbeat(&metadata, &request).await)
+                Packet::HeartbeatResponse(
+                    number,
+                    decide::heartbeat(&metadata, &request, now_ms).await,
+                )
             }),
             Packet::AlterPartition(number, request) => self.call(to, async move {
                 Packet::Altered(number, decide::alter_partition(&metadata, request).await)
@@ -31,7 +35,6 @@ impl SimulatedBroker {
             Packet::Fetch(number, request) => self.on_fetch(connection, from, number, request),
             Packet::Progress(request) => self.on_progress(from, request),
             Packet::Fetched(number, answer) => {
-                let now_ms = self.now.monotonic_ms;
                 match self.following.on_fetched(connection, number, answer, now_ms) {
                     Err(()) => self.outputs.push_back(Output::Close(connection)),
                     Ok(None) => {}
@@ -85,6 +88,7 @@ impl SimulatedBroker {
             log_end: Offset(reported.log_end),
             durable_end: Offset(reported.durable_end),
             log_start: Offset(reported.log_start),
+            compacted_end: Offset(reported.compacted_end),
         });
         let progress = progress.collect();
         shard.command(Command::FollowerProgress { follower: from, broker_epoch, progress });
@@ -97,7 +101,8 @@ impl SimulatedBroker {
                 // The broker's own metadata shows whether it is registered.
                 self.register.on_answer(number);
             }
-            Packet::HeartbeatResponse(number, _) => {
+            Packet::HeartbeatResponse(number, answer) => {
+                self.metadata.clock().on_response(time_in_message(answer.cluster_time_ms), now_ms);
                 self.heartbeats.on_answer(number);
             }
             Packet::Altered(number, answer) => {

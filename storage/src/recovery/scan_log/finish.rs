@@ -105,6 +105,7 @@ impl<D: Disk> Recovery<'_, D> {
             first_append_ms: seal.first_append_ms,
             log_start,
             log_end,
+            cleaned_end: self.state.as_ref().map_or(0, |state| state.cleaned_end),
             corrupt_record: corrupt_range.as_ref().map(|_| Box::new(base)),
             corrupt_range,
             epochs,
@@ -150,6 +151,7 @@ impl<D: Disk> Recovery<'_, D> {
         } else {
             Segment::sealed(files, path, start)
         };
+        segment.set_first_append_ms(seal.first_append_ms);
         segment.note_synced(seal.end_position);
         segment.note_name_synced();
         segment

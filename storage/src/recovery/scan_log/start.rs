@@ -117,6 +117,11 @@ impl<D: Disk> Recovery<'_, D> {
             |generation, offset| void_range(&self.identities, generation).keeps_all_below(offset);
         let (mut producers, from) =
             newest_snapshot(self.disk(), &self.dir, start.seal.next_offset, is_valid);
+        if let Some(from) = from {
+            let segments =
+                self.live.iter().map(|live| (live.identity.base_offset, live.dirty_from));
+            producers.forget_compacted_transactions(from, segments);
+        }
         let is_after_snapshot = |end_offset| from.is_none_or(|from| end_offset > from);
         for number in 0..=start.number {
             let end = match self.live[number].seal {

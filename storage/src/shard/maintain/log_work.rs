@@ -6,8 +6,35 @@ use crate::config::LogConfig;
 use crate::file::Disk;
 use crate::log::{Log, PreparationStep};
 use crate::retention::{RetentionInput, SegmentSummary, choose_retention};
+use crate::sabotage::{self, Sabotage};
 use crate::segment_header::HEADER_PAGE_BYTES;
 use crate::shard::job::{RetainJob, Work};
+
+/// The settings of a log, without the rules that this replica must not apply now. Only the leader
+/// decides where the log starts, and nothing expires by a clock that may be wrong.
+pub(super) fn active_rules<D: Disk>(log: &Log<D>, is_clock_trusted: bool) -> Option<LogConfig> {
+    let mut config = LogConfig::clone(log.config()?);
+    config.cleanup.delete &= log.is_leader || sabotage::is_on(Sabotage::RetainOnFollowers);
+    if !is_clock_trusted {
+        config.retention_ms = -1;
+        config.max_compaction_lag_ms = i64::MAX;
+        config.producer_expiration_ms = i64::MAX;
+    }
+    Some(config)
+}
+
+/// Closes the active segment if its first record has reached `max.compaction.lag.ms`. Returns
+/// whether it did. Compaction then waits for the next checkpoint.
+pub(super) fn roll_if_late<D: Disk>(log: &mut Log<D>, config: &LogConfig, now_ms: i64) -> bool {
+    let is_late = config.cleanup.compact
+        && log.corrupt_from().is_none()
+        && log.active().size_bytes() > 0
+        && log
+            .first_append_ms()
+            .is_some_and(|first| now_ms.saturating_sub(first) > config.max_compaction_lag_ms);
+    // On a full disk, the next turn tries again.
+    is_late && log.roll(now_ms).is_ok()
+}
 
 /// Allocates ahead of a fast log and makes its next segment, so that its append path never waits
 /// for the file system.
@@ -66,17 +93,10 @@ pub(super) fn retain<D: Disk>(
         config,
         now_ms,
     });
-    let is_late = config.cleanup.compact
-        && log.active().size_bytes() > 0
-        && log
-            .first_append_ms()
-            .is_some_and(|first| now_ms.saturating_sub(first) > config.max_compaction_lag_ms);
-    // On a full disk, the next turn tries again.
-    let _ = match (choice.rolls_active, is_late) {
-        (true, _) => log.roll_to_delete(now_ms),
-        (false, true) => log.roll(now_ms),
-        (false, false) => Ok(()),
-    };
+    if choice.rolls_active {
+        // On a full disk, the next turn tries again.
+        let _ = log.roll_to_delete(now_ms);
+    }
     let behind = segments.iter().take_while(|segment| segment.base_offset < active_base).count();
     let waits_for_checkpoint = choice.rolls_active || choice.segments > behind;
     let count = choice.segments.min(behind);

@@ -93,6 +93,8 @@ pub(super) struct Run {
     sequence: i32,
     pub(super) durable: i64,
     pub(super) now: i64,
+    /// Whether the cleaned end stays where it is, as if another replica were absent.
+    pub(super) has_absent_replica: bool,
 }
 
 impl Run {
@@ -111,6 +113,7 @@ impl Run {
             sequence: 0,
             durable: 0,
             now: 1_000_000,
+            has_absent_replica: false,
         };
         run.open()?;
         run.shard().create_log(tp(), config).ok()?;
@@ -212,10 +215,20 @@ impl Run {
     pub(super) fn maintain(&mut self, advance_ms: i64) -> Option<()> {
         self.now += advance_ms;
         let now = TimestampMs(self.now);
+        self.advance_cleaned_end()?;
         let jobs = self.shard().maintain(now);
         self.finish(jobs)?;
         while let Some(job) = self.shard().take_prompt_job() {
             self.finish([job])?;
+        }
+        Some(())
+    }
+
+    /// Does what the leader of a partition without followers does.
+    fn advance_cleaned_end(&mut self) -> Option<()> {
+        let compacted_end = self.reader().compacted_end();
+        if compacted_end > self.reader().cleaned_end() && !self.has_absent_replica {
+            self.shard().log_mut(&tp()).unwrap().set_cleaned_end(compacted_end).ok()?;
         }
         Some(())
     }

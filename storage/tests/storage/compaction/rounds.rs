@@ -111,3 +111,42 @@ fn a_round_pauses_after_every_64_kib() {
     // The segment is read twice: for its keys, and to rewrite it.
     assert_eq!(pauses, 2 * SEGMENT_RECORDS * RECORD_BYTES / (64 << 10));
 }
+
+/// Regression: `max.compaction.lag.ms` passed once until the segment was closed, and once more from
+/// its newest record. It counts from the oldest record, also across a restart.
+#[test]
+fn the_compaction_lag_is_a_deadline() {
+    for restarts in [false, true] {
+        let config = LogConfig {
+            segment_bytes: 1 << 20,
+            segment_ms: 30_000,
+            min_cleanable_dirty_ratio: 2.0,
+            max_compaction_lag_ms: 60_000,
+            ..config()
+        };
+        let mut run = Run::with(SimDisk::new(1), tiny_options(), config).unwrap();
+        run.overwrite("key", 2);
+        let mut seconds = 0;
+        while run.records().contains_key(&0) && seconds < 200 {
+            run.put(&format!("other-{seconds}"), String::new());
+            run.maintain(1_000).unwrap();
+            seconds += 1;
+            if restarts && seconds == 50 {
+                run.restart(run.disk.after_kill());
+            }
+        }
+        assert!((60..=63).contains(&seconds), "{seconds} s");
+    }
+}
+
+#[test]
+fn no_round_starts_while_the_clock_is_not_trusted() {
+    let mut run = Run::new(SimDisk::new(1)).unwrap();
+    run.overwrite("key", 100);
+    for (is_trusted, is_compacted) in [(false, false), (true, true)] {
+        let now = TimestampMs(run.now);
+        run.shard().set_clock_trusted(is_trusted, now);
+        run.compact();
+        assert_eq!(run.records().len() < 100, is_compacted);
+    }
+}

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use varve_protocol::records::BatchHeader;
-use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
+use varve_storage::config::LogConfig;
 use varve_storage::{AbortedTransaction, AppendOrigin, Disk, SimDisk, TransactionCheck};
 
-use super::model::{Run, tp};
-use crate::world::{marker, read_all, transactional_batch};
+use super::model::{DELETE_RETENTION_MS, Run, config, tp};
+use crate::world::{marker, read_all, tiny_options, transactional_batch};
 
 const PRODUCER: i64 = 20;
 
@@ -62,7 +63,7 @@ fn only_the_newest_committed_record_remains() {
         let offset = append(&mut run, sequence, is_commit);
         offsets[usize::from(is_commit)].insert(offset);
     }
-    let known = aborted(&run);
+    let mut known = aborted(&run);
     assert_eq!(known.len(), offsets[0].len());
     run.compact();
     let left = remaining(&run);
@@ -71,15 +72,86 @@ fn only_the_newest_committed_record_remains() {
         let count = left.intersection(written).count();
         assert!(count * 2 < written.len(), "{count} of {}", written.len());
     }
-    // The markers of aborted transactions stay.
-    let of_committed = markers(&run) - known.len();
-    assert!(of_committed * 2 < offsets[1].len(), "{of_committed} markers");
-    // Compaction has merged segments and their snapshots, which together contain the same
-    // transactions.
+    assert_eq!(markers(&run), 200, "they stay for delete.retention.ms");
+    // Readers need only the aborted transactions that may still have records.
+    let compacted_end = run.reader().compacted_end();
+    known.retain(|aborted| aborted.last_offset >= compacted_end);
+    assert!(!known.is_empty());
     assert_eq!(aborted(&run), known);
     let segments = run.reader().segment_count();
     assert!(snapshots(&run) <= segments + 1, "{} for {segments} segments", snapshots(&run));
     let disk = run.disk.after_power_cut(4);
     run.restart(disk);
     assert_eq!(aborted(&run), known);
+}
+
+/// Waits for `delete.retention.ms`, and writes and compacts other records.
+fn compact_later(run: &mut Run) {
+    run.maintain(DELETE_RETENTION_MS).unwrap();
+    run.overwrite("fill", 60);
+    run.compact();
+}
+
+/// Regression: the markers of aborted transactions and the last marker of each producer stayed
+/// forever.
+#[test]
+fn markers_go_when_no_replica_and_no_producer_needs_them() {
+    let mut run = Run::new(SimDisk::new(3)).unwrap();
+    run.has_absent_replica = true;
+    let offsets: Vec<i64> = (0..50).map(|number| append(&mut run, number, number == 48)).collect();
+    compact_later(&mut run);
+    compact_later(&mut run);
+    assert_eq!(markers(&run), 50);
+    run.has_absent_replica = false;
+    compact_later(&mut run);
+    assert_eq!(markers(&run), 1, "the last one has the epoch of the producer");
+    let expiring = LogConfig { producer_expiration_ms: 1_000, ..config() };
+    run.shard().log_mut(&tp()).unwrap().set_config(expiring);
+    compact_later(&mut run);
+    assert_eq!(markers(&run), 0);
+    // The committed record stays. Neither a consumer nor a replica waits for its marker.
+    assert!(remaining(&run).contains(&offsets[48]) && !remaining(&run).contains(&offsets[49]));
+    for batch in read_all(&run.reader()) {
+        assert!(!BatchHeader::parse(&batch).unwrap().attributes.is_transactional());
+    }
+    assert_eq!(aborted(&run), []);
+    run.restart(run.disk.after_power_cut(4));
+    assert_eq!(aborted(&run), []);
+}
+
+/// A producer snapshot can be older than the removal of a marker.
+#[test]
+fn an_old_snapshot_opens_no_compacted_transaction() {
+    let small = LogConfig { producer_expiration_ms: 1_000, ..config() };
+    let mut run = Run::with(SimDisk::new(3), tiny_options(), small).unwrap();
+    let (epoch, now) = (LeaderEpoch(0), TimestampMs(run.now));
+    let check = TransactionCheck { verified_from: Offset(0), starts_at_zero: false };
+    let batch = transactional_batch(PRODUCER, 0, 0, now);
+    let _ =
+        run.shard().append(&tp(), &batch, epoch, AppendOrigin::Leader, Some(check), now).unwrap();
+    // Different keys, so that the segments are not merged.
+    for number in 0..10 {
+        run.put(&format!("key-{number}"), ".".repeat(1_500));
+    }
+    let (end, inside) = (marker(PRODUCER, 0, (true, 0), now), run.reader().log_end());
+    let _ = run.shard().append(&tp(), &end, epoch, AppendOrigin::Coordinator, None, now).unwrap();
+    for key in ["a", "b", "c", "d", "e"] {
+        run.put(key, ".".repeat(1_500));
+    }
+    compact_later(&mut run);
+    compact_later(&mut run);
+    assert_eq!(markers(&run), 0);
+    let dir = format!("p/{}", run.disk.list("p").unwrap()[0].name);
+    for entry in run.disk.list(&dir).unwrap() {
+        let offset = entry.name.strip_suffix(".snapshot").map(|name| name.parse::<i64>().unwrap());
+        if offset > Some(inside.0) {
+            run.disk.remove(&format!("{dir}/{}", entry.name)).unwrap();
+        }
+    }
+    assert!(snapshots(&run) > 0);
+    // A truncation rebuilds the producers from the newest snapshot.
+    let (end, now) = (Offset(run.reader().log_end().0 - 1), TimestampMs(run.now));
+    let log = run.shard().log_mut(&tp()).unwrap();
+    assert_eq!(log.truncate_to(end, now), Ok(end));
+    assert_eq!(log.first_unstable_offset(end), None);
 }

@@ -99,7 +99,8 @@ impl World {
         self.send_batch(producer, partition, place);
     }
 
-    /// A batch for the compacted topic, with few different keys and some tombstones.
+    /// A batch for the compacted topic, with few different keys and some tombstones. Some keys are
+    /// written for one second, and deleted for good two seconds later.
     fn keyed_batch(
         &mut self,
         (producer, sequence): (usize, i32),
@@ -110,9 +111,14 @@ impl World {
         let codecs = [Compression::None, Compression::Gzip, Compression::Lz4, Compression::Zstd];
         let mut builder = BatchBuilder::new(codecs[self.random.index(codecs.len())]);
         for number in 0..count {
-            let key = format!("key-{}", self.random.below(KEYS));
             let text = format!("{producer}/{}/{}", sequence + number, "x".repeat(bytes));
             let value = (!self.random.one_in(5)).then_some(text.as_bytes());
+            let key = match self.random.one_in(3) {
+                true => {
+                    format!("second-{}", self.now_us / 1_000_000 + 2 * u64::from(value.is_some()))
+                }
+                false => format!("key-{}", self.random.below(KEYS)),
+            };
             let key = Some(key.as_bytes());
             let record = NewRecord { timestamp, key, value, ..NewRecord::default() };
             builder.push(record).expect("the record fits the batch");

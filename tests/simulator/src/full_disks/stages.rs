@@ -167,6 +167,11 @@ impl World {
                     return Ok(true);
                 }
                 let resource = ConfigResource::Topic(BULK_TOPIC.to_owned());
+                // Records do not expire on a broker with a wrong clock, so the operator corrects it.
+                for machine in &mut self.machines {
+                    machine.wall_ms = WALL_MS;
+                    self.invariants.deletion_rules.on_clock_set(machine.id, 0);
+                }
                 let edits = ConfigEdits::Incremental(vec![ConfigEdit::set("retention.ms", "1000")]);
                 let changes = vec![ConfigChange { resource, edits }];
                 self.submit(AlterConfigs { changes, validate_only: false })?;

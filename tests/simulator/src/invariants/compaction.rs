@@ -1,6 +1,7 @@
 //! Compaction keeps the latest record of every key at its original offset. A tombstone may be
 //! removed after `delete.retention.ms` (Kafka's documentation of `cleanup.policy=compact`,
-//! KIP-534).
+//! KIP-534), but no replica ever has a deleted value without its tombstone. Records of aborted
+//! transactions may be removed at once, and markers like tombstones.
 //!
 //! Every replica compacts by itself, so replicas have different batches of the same log. This
 //! invariant compares each batch of a replica with the batch that the leader wrote. The other
@@ -18,6 +19,8 @@ use super::{BatchMark, CheckResult, Committed, Seen, Violation, violated};
 use crate::coverage::{Branch, Coverage};
 
 const KEEPS: &str = "compaction keeps the latest record of every key";
+/// The key of the record in a marker that commits a transaction.
+const COMMIT_KEY: &[u8] = &[0, 0, 0, 1];
 const DAY_MS: i64 = 24 * 60 * 60 * 1_000;
 
 /// The original contents of compacted logs.
@@ -31,6 +34,8 @@ pub struct Compaction {
     latest: BTreeMap<TopicIdPartition, Latest>,
     /// By replica: the base offsets of batches that it does not have.
     absent: BTreeMap<(TopicIdPartition, BrokerId), BTreeSet<i64>>,
+    /// By replica and offset: the records that it has.
+    held: BTreeMap<(TopicIdPartition, BrokerId), BTreeMap<i64, KeyedRecord>>,
     /// The last known time of each broker's wall clock.
     wall_ms: BTreeMap<BrokerId, i64>,
     /// The latest time of any wall clock.
@@ -42,6 +47,7 @@ pub struct Compaction {
 struct Written {
     mark: BatchMark,
     records: Vec<KeyedRecord>,
+    is_transactional: bool,
     /// The earliest time of any wall clock when the batch was first seen.
     wall_ms: i64,
 }
@@ -58,7 +64,38 @@ struct KeyedRecord {
 struct Latest {
     /// The number of committed batches that are included.
     batches: usize,
-    offsets: BTreeMap<Bytes, i64>,
+    records: BTreeMap<Bytes, KeyedRecord>,
+    /// By producer: the records of its open transaction.
+    open: BTreeMap<i64, Vec<KeyedRecord>>,
+    /// The offsets of the records of aborted transactions.
+    aborted: BTreeSet<i64>,
+}
+
+impl Latest {
+    /// Adds the next committed batch.
+    fn add(&mut self, batch: &Written) {
+        self.batches += 1;
+        let mut records = batch.records.clone();
+        if batch.mark.is_marker {
+            let is_commit = records.iter().any(|record| record.key.as_deref() == Some(COMMIT_KEY));
+            records = self.open.remove(&batch.mark.producer).unwrap_or_default();
+            if !is_commit {
+                return self.aborted.extend(records.iter().map(|record| record.offset));
+            }
+        } else if batch.is_transactional {
+            return self.open.entry(batch.mark.producer).or_default().extend(records);
+        }
+        for record in records {
+            if let Some(key) = record.key.clone().filter(|_| self.after(&record).is_none()) {
+                self.records.insert(key, record);
+            }
+        }
+    }
+
+    /// The latest record with the same key, if it is a later one.
+    fn after(&self, record: &KeyedRecord) -> Option<&KeyedRecord> {
+        self.records.get(record.key.as_ref()?).filter(|latest| latest.offset > record.offset)
+    }
 }
 
 impl Compaction {
@@ -95,17 +132,20 @@ impl Compaction {
     }
 
     /// Returns the original batches of a log from `from` on, given the `records` that the replica
-    /// has.
+    /// has. The log begins at `start`.
     pub(super) fn restored(
         &mut self,
         (tp, id): (TopicIdPartition, BrokerId),
-        from: i64,
+        (start, from): (i64, i64),
         records: Bytes,
         (committed, coverage): (&Committed, &mut Coverage),
     ) -> Result<Vec<BatchMark>, Violation> {
         self.count_committed(tp, committed);
         let mut batches: Vec<BatchMark> = Vec::new();
         let mut next = from;
+        let mut held = self.held.remove(&(tp, id)).unwrap_or_default().split_off(&start);
+        held.split_off(&from);
+        let mut is_compacted = false;
         for batch in Batches::new(records) {
             let batch = batch.map_err(|error| unreadable(tp, id, &error.to_string()))?;
             let written = self.written(tp, &batch)?;
@@ -114,6 +154,7 @@ impl Compaction {
             let gone = before[first..].iter().take_while(|known| known.base < written.base);
             for gone in gone {
                 coverage.hit(Branch::BatchCompacted);
+                is_compacted = true;
                 self.check_gone((tp, id), gone, (from, &[]))?;
                 self.absent.entry((tp, id)).or_default().insert(gone.base);
                 batches.push(*gone);
@@ -121,15 +162,22 @@ impl Compaction {
             let kept = keyed_records(&batch)?;
             if kept.len() != usize::try_from(written.count).expect("counts are not negative") {
                 coverage.hit(Branch::BatchRewritten);
+                is_compacted = true;
                 check_rewritten((tp, id), &batch, &written)?;
                 self.check_gone((tp, id), &written, (from, &kept))?;
             }
             if let Some(absent) = self.absent.get_mut(&(tp, id)) {
                 absent.remove(&written.base);
             }
+            let readable = kept.into_iter().filter(|record| record.offset >= start);
+            held.extend(readable.map(|record| (record.offset, record)));
             next = written.next;
             batches.push(written);
         }
+        if is_compacted {
+            self.check_deleted((tp, id), &held, next)?;
+        }
+        self.held.insert((tp, id), held);
         let is_whole = |pair: &[BatchMark]| pair[0].next == pair[1].base;
         if !batches.windows(2).all(is_whole) {
             let what = format!("{tp} on {id}: {batches:?}");
@@ -152,7 +200,9 @@ impl Compaction {
         }
         let wall_ms = self.wall_ms.values().copied().min().unwrap_or(i64::MAX);
         let records = keyed_records(batch)?;
-        written.insert((found.base, found.epoch), Written { mark: found, records, wall_ms });
+        let is_transactional = batch.header().attributes.is_transactional();
+        let first_seen = Written { mark: found, records, is_transactional, wall_ms };
+        written.insert((found.base, found.epoch), first_seen);
         Ok(found)
     }
 
@@ -161,13 +211,29 @@ impl Compaction {
         let Some(written) = self.written.get(&tp) else { return };
         for batch in &committed.of(tp)[latest.batches..] {
             let Some(written) = written.get(&(batch.base, batch.epoch)) else { return };
-            for record in &written.records {
-                if let Some(key) = &record.key {
-                    latest.offsets.insert(key.clone(), record.offset);
-                }
-            }
-            latest.batches += 1;
+            latest.add(written);
         }
+    }
+
+    /// Checks that a log that ends at `end` has no deleted value without its tombstone.
+    fn check_deleted(
+        &self,
+        (tp, id): (TopicIdPartition, BrokerId),
+        held: &BTreeMap<i64, KeyedRecord>,
+        end: i64,
+    ) -> CheckResult {
+        for record in held.values().filter(|record| record.value.is_some()) {
+            let tombstone = self.latest[&tp].after(record).filter(|latest| latest.value.is_none());
+            if let Some(tombstone) = tombstone
+                && tombstone.offset < end
+                && !held.contains_key(&tombstone.offset)
+            {
+                let what =
+                    format!("{tp} on {id}: has offset {}, but not {tombstone:?}", record.offset);
+                return violated("a deleted key stays deleted on every replica", what);
+            }
+        }
+        Ok(())
     }
 
     /// Checks that every record of a batch from `from` on that the replica removed is outdated.
@@ -183,13 +249,15 @@ impl Compaction {
             let what = format!("{tp} on {id}: {other:?} was not written in {batch:?}");
             return violated("compaction changes no record", what);
         }
-        let latest = &self.latest[&tp].offsets;
+        let latest = &self.latest[&tp];
         let tombstones_ms = self.topics.get(&tp.topic_id).copied().unwrap_or(DAY_MS);
         let is_old = self.wall_ms_max.saturating_sub(written.wall_ms) >= tombstones_ms;
         for gone in written.records.iter().filter(|record| !kept.contains(record)) {
-            let Some(key) = gone.key.as_ref().filter(|_| gone.offset >= from) else { continue };
-            let is_outdated = latest.get(key).is_some_and(|latest| *latest > gone.offset);
-            if !(is_outdated || gone.value.is_none() && is_old) {
+            if gone.key.is_none() || gone.offset < from {
+                continue;
+            }
+            let is_outdated = latest.after(gone).is_some() || latest.aborted.contains(&gone.offset);
+            if !(is_outdated || (gone.value.is_none() || batch.is_marker) && is_old) {
                 let what = format!("{tp} on {id}: {gone:?} is missing");
                 return violated(KEEPS, what);
             }

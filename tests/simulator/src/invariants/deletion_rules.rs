@@ -1,9 +1,9 @@
 //! A record may disappear only if a rule that is in effect allows it (KIP-107 for DeleteRecords;
 //! `cleanup.policy`, `retention.ms` and `retention.bytes` as Kafka documents them).
 //!
-//! A rule is in effect on a broker while the broker's metadata contains it. Each broker uses its
-//! own wall clock. A follower may also delete what its leader has deleted, because a rule allowed
-//! that on the leader.
+//! A rule is in effect on a broker while the broker's metadata contains it. Only a leader
+//! applies retention. It uses its own wall clock, if a majority agrees with it. A follower deletes
+//! what its leader has deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,6 +38,10 @@ pub struct DeletionRules {
     /// By replica and base offset: when a batch without timestamps was appended, according to the
     /// broker's wall clock.
     appended_ms: BTreeMap<Replica, BTreeMap<i64, i64>>,
+    /// By broker: how far its wall clock is ahead.
+    skews_ms: BTreeMap<BrokerId, i64>,
+    /// By skew: the brokers whose clock ever had it.
+    skewed: BTreeMap<i64, BTreeSet<BrokerId>>,
 }
 
 /// The settings of a topic that control deletions.
@@ -67,6 +71,20 @@ impl DeletionRules {
     pub fn on_requested(&mut self, tp: TopicIdPartition, before: i64) {
         let known = self.requested.entry(tp).or_default();
         *known = before.max(*known);
+    }
+
+    /// The wall clock of a broker is `skew_ms` ahead from now on.
+    pub fn on_clock_set(&mut self, id: BrokerId, skew_ms: i64) {
+        self.skews_ms.insert(id, skew_ms);
+        self.skewed.entry(skew_ms).or_default().insert(id);
+    }
+
+    /// Whether a majority may have agreed with the wall clock of a broker. It has at least as many
+    /// brokers as a majority of the voters.
+    fn may_trust_clock(&self, seen: &Seen) -> bool {
+        let skew_ms = self.skews_ms.get(&seen.id).copied().unwrap_or(0);
+        skew_ms == 0
+            || self.skewed[&skew_ms].len() > seen.metadata.status.membership.voters.len() / 2
     }
 
     /// Whether retention has deleted records of a partition.
@@ -121,6 +139,11 @@ impl DeletionRules {
             let from = allowed.max(followed).max(requested);
             // Any part of a corrupt log may be invalid. The replica copies it again.
             if start > from && !has_disk_fault {
+                if view.role.name == ReplicaRole::Follower && !has_role_view {
+                    let what =
+                        format!("{tp} on {}: starts at {start}, no leader after {from}", seen.id);
+                    return violated("a follower takes its log start from the leader", what);
+                }
                 self.check_retention(seen, tp, (allowed, from), (view, known), coverage)?;
                 self.retained.insert(tp);
             }
@@ -156,9 +179,11 @@ impl DeletionRules {
             let sizes = rules.iter().filter_map(|rule| u64::try_from(rule.size_bytes).ok());
             sizes.min().is_some_and(|size_bytes| behind_bytes >= size_bytes)
         };
+        // After a crash, the log may show what retention deleted before the clock jumped.
+        let has_clock = self.may_trust_clock(seen) || view.role.name != ReplicaRole::Leader;
         let is_older = |time_ms: i64| {
             let age_ms = seen.wall_ms.saturating_sub(time_ms);
-            rules.iter().any(|rule| rule.time_ms >= 0 && age_ms > rule.time_ms)
+            has_clock && rules.iter().any(|rule| rule.time_ms >= 0 && age_ms > rule.time_ms)
         };
         // Compaction may have removed batches earlier. Retention does not depend on their
         // timestamps.

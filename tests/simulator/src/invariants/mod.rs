@@ -219,7 +219,9 @@ impl Invariants {
             let known = (records, &self.committed);
             let mut changed =
                 self.replicas.on_view(&seen, *tp, view, known, (&mut self.compaction, coverage))?;
-            if changed.has_disk_fault && !self.newest.holds(*tp, seen.id) {
+            // A compacted log that may have missed tombstones is emptied.
+            let is_emptied = self.compaction.is_compacted(*tp) && view.log.0 == view.log.2;
+            if (changed.has_disk_fault || is_emptied) && !self.newest.holds(*tp, seen.id) {
                 // A replica that has left the ISR may copy its whole log again.
                 changed.cut.clear();
                 changed.reopened = None;

@@ -31,7 +31,12 @@ impl Replicas {
             let first = Offset(from).max(start);
             let records = records(&tp, first).unwrap_or_default();
             let actual = match is_compacted {
-                true => compaction.restored((tp, id), first.0, records, (committed, coverage))?,
+                true => compaction.restored(
+                    (tp, id),
+                    (start.0, first.0),
+                    records,
+                    (committed, coverage),
+                )?,
                 false => marks(records)?,
             };
             deleted(tp, from, start.min(end), committed, actual)
