@@ -1,35 +1,18 @@
-//! Elects partition leaders. Pure functions for the controller.
+//! Elects partition leaders from the in-sync replicas. Pure functions for the controller.
 //!
-//! A replica may lead if it has all committed records. That is true of the in-sync replicas, and of
-//! the eligible leader replicas (KIP-966): they left an ISR that was too small to commit anything
-//! without them. Any other replica leads only by explicit request, which can lose records.
+//! An in-sync replica has all committed records, because a broker that restarts leaves the ISR. A
+//! replica that leaves an ISR that is too small to commit without it becomes an eligible leader
+//! replica (KIP-966). It can lead only after it has reported its log (`evidence.rs`).
 
 use varve_protocol::vocabulary::BrokerId;
 
-/// The leader: the first of `replicas` that is alive and in sync, otherwise the first that is alive
-/// and eligible. None if no such replica is alive.
+/// The first of `replicas` that is alive and among `candidates`.
 pub fn choose_leader(
     replicas: &[BrokerId],
-    isr: &[BrokerId],
-    elr: &[BrokerId],
+    candidates: &[BrokerId],
     is_alive: impl Fn(BrokerId) -> bool,
 ) -> Option<BrokerId> {
-    let first = |among: &[BrokerId]| {
-        replicas.iter().copied().find(|replica| among.contains(replica) && is_alive(*replica))
-    };
-    first(isr).or_else(|| first(elr))
-}
-
-/// The leader if records may be lost: the first of `replicas` that is alive, provided that no live
-/// replica has all committed records.
-pub fn choose_unclean_leader(
-    replicas: &[BrokerId],
-    isr: &[BrokerId],
-    elr: &[BrokerId],
-    is_alive: impl Fn(BrokerId) -> bool,
-) -> Option<BrokerId> {
-    choose_leader(replicas, isr, elr, &is_alive)
-        .or_else(|| replicas.iter().copied().find(|replica| is_alive(*replica)))
+    replicas.iter().copied().find(|replica| candidates.contains(replica) && is_alive(*replica))
 }
 
 /// The eligible leader replicas after the ISR has changed from `old_isr` to `new_isr`. None if the
@@ -58,35 +41,15 @@ mod tests {
         ids.iter().copied().map(BrokerId).collect()
     }
 
-    #[track_caller]
-    fn check(isr: &[i32], elr: &[i32], alive: &[i32], expected: (Option<i32>, Option<i32>)) {
-        let (isr, elr) = (ids(isr), ids(elr));
-        let is_alive = |id: BrokerId| alive.contains(&id.0);
-        let replicas = ids(&[3, 1, 2]);
-        let clean = choose_leader(&replicas, &isr, &elr, is_alive);
-        let unclean = choose_unclean_leader(&replicas, &isr, &elr, is_alive);
-        assert_eq!((clean, unclean), (expected.0.map(BrokerId), expected.1.map(BrokerId)));
-    }
-
     #[test]
     fn the_first_live_in_sync_replica_leads() {
-        check(&[1, 2, 3], &[], &[1, 2, 3], (Some(3), Some(3)));
-        check(&[1, 2, 3], &[], &[1, 2], (Some(1), Some(1)));
-        check(&[2], &[], &[1, 2, 3], (Some(2), Some(2)));
-    }
-
-    #[test]
-    fn eligible_replicas_come_after_those_in_sync() {
-        check(&[2], &[3], &[1, 2, 3], (Some(2), Some(2)));
-        check(&[2], &[3], &[1, 3], (Some(3), Some(3)));
-        check(&[2], &[1, 3], &[1, 3], (Some(3), Some(3)));
-    }
-
-    #[test]
-    fn an_unclean_election_needs_a_request() {
-        check(&[2], &[], &[1, 3], (None, Some(3)));
-        check(&[2], &[3], &[1], (None, Some(1)));
-        check(&[2], &[], &[], (None, None));
+        let leader = |isr: &[i32], alive: &[i32]| {
+            choose_leader(&ids(&[3, 1, 2]), &ids(isr), |id| alive.contains(&id.0)).map(|id| id.0)
+        };
+        assert_eq!(leader(&[1, 2, 3], &[1, 2, 3]), Some(3));
+        assert_eq!(leader(&[1, 2, 3], &[1, 2]), Some(1));
+        assert_eq!(leader(&[2], &[1, 2, 3]), Some(2));
+        assert_eq!(leader(&[2], &[1, 3]), None);
     }
 
     #[test]
@@ -100,5 +63,6 @@ mod tests {
         assert_eq!(after(&[1], &[2], &[1, 2], 2), ids(&[]));
         assert_eq!(after(&[1], &[2], &[1, 3], 3), ids(&[2]));
         assert_eq!(after(&[1], &[2], &[2], 2), ids(&[1]));
+        assert_eq!(after(&[1, 2, 3], &[], &[], 1), ids(&[1, 2, 3]));
     }
 }

@@ -12,6 +12,7 @@
 
 mod assignment;
 mod election;
+mod evidence;
 mod follower;
 mod high_watermark;
 mod isr;
@@ -29,7 +30,11 @@ mod model;
 pub mod model;
 
 pub use assignment::{AckRule, Assignment, Domain};
-pub use election::{choose_leader, choose_unclean_leader, eligible_after};
+pub use election::{choose_leader, eligible_after};
+pub use evidence::{
+    Divergence, ElectionRule, LogEnd, LogReport, LogState, REPORTED_EPOCHS_MAX, Recovery,
+    choose_divergence, choose_reported_leader,
+};
 pub use follower::{FollowerReplica, FollowerStep, LeaderResponse, LeaderResponseError};
 pub use high_watermark::choose_high_watermark;
 pub use isr::{InSyncReplicas, ProposedMembers, StaleIsr};

@@ -30,6 +30,10 @@ pub enum Sabotage {
     IgnoreMinInsync,
     /// The controller elects any live replica.
     ElectAnybody,
+    /// The controller elects the first candidate that reports its log, even if it is in doubt.
+    ElectFirstReport,
+    /// A broker does not check whether its data directory is new or an old copy.
+    TrustAnyDirectory,
     /// A restarted broker stays in the ISR and keeps its leaderships (without KIP-903).
     StayInSyncOnRestart,
     /// The same producer id is assigned twice.

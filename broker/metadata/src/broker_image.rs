@@ -11,14 +11,17 @@ pub struct BrokerImage {
     pub incarnation: u128,
     /// Of its registration; grows in the whole cluster.
     pub epoch: i64,
+    /// The last epoch in which it was unfenced, or −1. A broker stores its epoch with its logs
+    /// before that, so logs with a lower epoch are new or an old copy.
+    pub unfenced_epoch: i64,
     /// Its failure domain.
     pub rack: Option<String>,
     /// Where it listens.
     pub endpoints: Vec<Endpoint>,
     /// The id of its data directory; 0 in registrations of before directories had ids.
     pub directory: u128,
-    /// Whether it is fenced: it leads no partition, and is in sync only where it is the last
-    /// in-sync replica.
+    /// Whether it is fenced: it leads no partition, and is in sync only where it has the only
+    /// replica.
     pub is_fenced: bool,
     /// Whether it is shutting down. Until its next registration it is no candidate for
     /// leadership or for an in-sync set.

@@ -54,6 +54,7 @@ mod tests {
             id: ID,
             incarnation: 1,
             epoch,
+            unfenced_epoch: -1,
             rack: None,
             endpoints: Vec::new(),
             directory: 1,

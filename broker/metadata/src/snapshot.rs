@@ -76,6 +76,7 @@ fn broker_record(broker: &BrokerImage) -> MetadataRecord {
         id,
         incarnation,
         epoch,
+        unfenced_epoch,
         rack,
         endpoints,
         directory,
@@ -87,6 +88,7 @@ fn broker_record(broker: &BrokerImage) -> MetadataRecord {
         id,
         incarnation,
         epoch,
+        unfenced_epoch,
         rack,
         endpoints,
         directory,
@@ -121,6 +123,7 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
             elr,
             adding,
             removing,
+            recovery,
         } = partition.clone();
         let record = PartitionRecord {
             topic_id: name.topic_id,
@@ -134,6 +137,7 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
             elr,
             adding,
             removing,
+            recovery,
         };
         records.push(record.into());
     }

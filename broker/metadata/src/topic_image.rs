@@ -5,6 +5,7 @@ use std::sync::Arc;
 use varve_protocol::vocabulary::{
     BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition,
 };
+use varve_replication::Recovery;
 
 use crate::shared_list::SharedList;
 use crate::topic_config::ConfigMap;
@@ -60,7 +61,8 @@ pub struct PartitionImage {
     pub directories: Vec<u128>,
     /// The replicas in sync.
     ///
-    /// Invariant: a subset of `replicas`.
+    /// Invariant: a subset of `replicas`. It has no broker that was fenced or has restarted, unless
+    /// that broker has the only replica. So it can be empty.
     pub isr: Vec<BrokerId>,
     /// The leader; none while no eligible replica is alive.
     ///
@@ -70,8 +72,8 @@ pub struct PartitionImage {
     pub leader_epoch: LeaderEpoch,
     /// Grows with every change of this partition.
     pub partition_epoch: i32,
-    /// Replicas that are out of sync and still hold all that is committed, since nothing was
-    /// committed without them (KIP-966).
+    /// Replicas that are out of sync, but nothing was committed without them (KIP-966). They have
+    /// all committed records, unless their disks are damaged.
     ///
     /// Invariant: a subset of `replicas` without `isr`; empty unless `isr` is smaller than
     /// `min.insync.replicas`.
@@ -80,6 +82,8 @@ pub struct PartitionImage {
     pub adding: Vec<BrokerId>,
     /// Those of `replicas` that a reassignment will remove.
     pub removing: Vec<BrokerId>,
+    /// The last election of a leader that may lack committed records.
+    pub recovery: Option<Recovery>,
 }
 
 impl PartitionImage {

@@ -259,6 +259,8 @@ fn shard_settings(
     let cluster_id = TopicId::parse(image.cluster_id()).map_or([0; 16], |id| id.0.to_be_bytes());
     let defaults = ShardOptions::default();
     let append_bytes_max = config.storage.journal_append_bytes_max.0;
+    let (broker_epoch, broker_epoch_min) =
+        crate::metadata::log_epochs(&image, metadata.broker_id());
     ShardSettings {
         broker: BrokerId(config.node.id),
         disk: data_dir.disk(),
@@ -266,6 +268,8 @@ fn shard_settings(
         options: ShardOptions {
             shard_count: data_dir.shard_count(),
             cluster_id,
+            broker_epoch,
+            broker_epoch_min,
             // The journal consists of two files, which are used in turns.
             journal_file_bytes: config.storage.journal_bytes.0 / 2,
             journal_append_bytes_max: usize::try_from(append_bytes_max)

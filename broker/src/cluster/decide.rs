@@ -17,8 +17,10 @@ use varve_protocol::vocabulary::{
 use crate::cluster_clock::time_in_message;
 use crate::controller::{
     AlterPartitions, AlteredPartition, BrokerRegistration, Heartbeat, IsrChange, RegisterMember,
+    ReportedLog,
 };
 use crate::metadata::{Endpoint, MetadataHandle};
+use crate::replica::isr_proposer::decode_report;
 
 /// Registers a broker (KIP-631).
 pub(crate) async fn register(
@@ -100,36 +102,47 @@ fn cluster_time_ms(
     metadata.clock().on_heartbeat(sample, broker_count, now_ms).map_or(-1, |time| time.0)
 }
 
-/// Decides a leader's proposals for in-sync replicas (KIP-497).
+/// Decides a leader's proposals for in-sync replicas (KIP-497), and takes the logs that replicas
+/// report.
 pub(crate) async fn alter_partition(
     metadata: &MetadataHandle,
     request: AlterPartitionRequest,
 ) -> AlterPartitionResponse {
     let leader = BrokerId(request.broker_id);
-    let mut changes = Vec::new();
+    let (mut changes, mut reports) = (Vec::new(), Vec::new());
     for topic in request.topics {
         for proposal in topic.partitions {
             let partition = PartitionIndex(proposal.partition_index);
+            let partition = TopicIdPartition { topic_id: topic.topic_id, partition };
+            let leader_epoch = LeaderEpoch(proposal.leader_epoch);
+            if let Some(log) = decode_report(&proposal.log) {
+                let (broker, broker_epoch) = (leader, request.broker_epoch);
+                reports.push(ReportedLog { partition, broker, broker_epoch, leader_epoch, log });
+                continue;
+            }
             let members = proposal.new_isr_with_epochs.iter();
             let member = |member: &varve_protocol::messages::alter_partition::BrokerState| {
                 let epoch = Some(member.broker_epoch).filter(|epoch| *epoch >= 0);
                 (BrokerId(member.broker_id), epoch)
             };
             changes.push(IsrChange {
-                partition: TopicIdPartition { topic_id: topic.topic_id, partition },
-                leader_epoch: LeaderEpoch(proposal.leader_epoch),
+                partition,
+                leader_epoch,
                 partition_epoch: proposal.partition_epoch,
                 isr: members.map(member).collect(),
             });
         }
     }
     let names: Vec<TopicIdPartition> = changes.iter().map(|change| change.partition).collect();
-    let change = AlterPartitions { leader, epoch: request.broker_epoch, changes };
+    // A report proposes no ISR. Its sender learns the result of an election from the metadata.
+    let taken = |report: &ReportedLog| (report.partition, Err(ErrorCode::OperationNotAttempted));
+    let taken: Vec<_> = reports.iter().map(taken).collect();
+    let change = AlterPartitions { leader, epoch: request.broker_epoch, changes, reports };
     let mut response = AlterPartitionResponse::default();
     match metadata.submit(change).await {
         Ok(results) => {
             let mut topics: BTreeMap<TopicId, Vec<AlterPartitionResult>> = BTreeMap::new();
-            for (name, result) in names.into_iter().zip(results) {
+            for (name, result) in names.into_iter().zip(results).chain(taken) {
                 topics
                     .entry(name.topic_id)
                     .or_default()

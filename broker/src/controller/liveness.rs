@@ -10,12 +10,12 @@
 //! ```
 //! Source: KIP-631 (heartbeats, fencing); Kafka's balancing of preferred leaders.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::BrokerId;
 
-use super::changes::LivenessChange;
+use super::changes::{Fencing, LivenessChange};
 use super::plan::{leads_nothing_movable, unbalanced};
 use crate::metadata::MetadataImage;
 
@@ -66,6 +66,8 @@ pub(crate) struct Liveness {
     /// Fenced brokers that send heartbeats, and the log entry that each must apply before it is
     /// unfenced. Once it has, it knows that it leads nothing.
     must_show: BTreeMap<BrokerId, u64>,
+    /// Brokers that have sent no heartbeat since [`Self::on_elected_after_start`].
+    unheard: BTreeSet<BrokerId>,
     /// When a broker's state last changed.
     stirred_ms: i64,
     /// The time of the last tick.
@@ -81,9 +83,18 @@ impl Liveness {
         self.ticked_ms = now_ms;
     }
 
+    /// This broker has become the controller before its process was registered, so all brokers may
+    /// have lost power. It fences none of them until it knows which ones are alive. If it fenced
+    /// them one by one, the first would lose its eligibility to others that cannot commit either.
+    pub(crate) fn on_elected_after_start(&mut self, image: &MetadataImage) {
+        let unfenced = image.brokers().filter(|broker| !broker.is_fenced);
+        self.unheard = unfenced.map(|broker| broker.id).collect();
+    }
+
     /// Another broker is the controller.
     pub(crate) fn on_resigned(&mut self) {
         self.last_heartbeat_ms.clear();
+        self.unheard.clear();
         self.must_show.clear();
     }
 
@@ -104,6 +115,7 @@ impl Liveness {
             return (refused(ErrorCode::StaleBrokerEpoch), None);
         }
         self.last_heartbeat_ms.insert(id, now_ms);
+        self.unheard.remove(&id);
         let is_caught_up = if broker.is_fenced {
             applied >= *self.must_show.entry(id).or_insert(last)
         } else {
@@ -127,36 +139,43 @@ impl Liveness {
         (answer, change)
     }
 
-    /// The process that registered with this epoch has died. Another process of the same broker may
-    /// already run.
-    pub(crate) fn on_peer_lost(
+    /// The processes that registered with these epochs have died. Other processes of the same
+    /// brokers may already run. Leaves in `lost` those that are to be fenced later.
+    pub(crate) fn on_peers_lost(
         &mut self,
-        (id, epoch): (BrokerId, i64),
+        lost: &mut BTreeMap<BrokerId, i64>,
         now_ms: i64,
         image: &MetadataImage,
     ) -> Option<LivenessChange> {
-        image.broker(id).filter(|it| !it.is_fenced && it.epoch == epoch)?;
+        let unfenced = |id: &BrokerId| image.broker(*id).filter(|broker| !broker.is_fenced);
+        self.unheard.retain(|id| unfenced(id).is_some());
+        lost.retain(|id, epoch| unfenced(id).is_some_and(|broker| broker.epoch == *epoch));
+        if lost.is_empty() || self.unheard.iter().any(|id| !lost.contains_key(id)) {
+            return None;
+        }
         self.stirred_ms = now_ms;
-        let silent_ms = self
-            .last_heartbeat_ms
-            .get(&id)
-            .map_or(0, |last_heartbeat_ms| now_ms - last_heartbeat_ms);
-        Some(LivenessChange::Fence { id, epoch, why: "process exited", silent_ms })
+        let fencing = |(id, epoch)| {
+            let silent_ms = self.last_heartbeat_ms.get(&id).map_or(0, |last_ms| now_ms - last_ms);
+            Fencing { id, epoch, why: "process exited", silent_ms }
+        };
+        Some(LivenessChange::Fence(std::mem::take(lost).into_iter().map(fencing).collect()))
     }
 
     /// Time passes.
     pub(crate) fn on_tick(&mut self, now_ms: i64, image: &MetadataImage) -> Vec<LivenessChange> {
         self.ignore_own_pause(now_ms);
-        let mut changes = Vec::new();
+        let mut silent = Vec::new();
         for broker in image.brokers().filter(|broker| !broker.is_fenced) {
             let last_heartbeat_ms = *self.last_heartbeat_ms.entry(broker.id).or_insert(now_ms);
             let silent_ms = now_ms - last_heartbeat_ms;
             if silent_ms > SILENCE_MS_MAX {
                 let (id, epoch, why) = (broker.id, broker.epoch, "missed heartbeats");
-                changes.push(LivenessChange::Fence { id, epoch, why, silent_ms });
+                silent.push(Fencing { id, epoch, why, silent_ms });
                 self.stirred_ms = now_ms;
             }
         }
+        let mut changes =
+            Vec::from_iter((!silent.is_empty()).then_some(LivenessChange::Fence(silent)));
         if changes.is_empty() && now_ms - self.stirred_ms > BALANCE_AFTER_MS {
             self.stirred_ms = now_ms;
             if !unbalanced(image, 1).is_empty() {

@@ -7,6 +7,7 @@
 //!   get replicas.
 //! - `liveness`: which brokers are alive. `pending_heartbeats`: heartbeats that wait for the
 //!   quorum's confirmation.
+//! - `reports`: the logs that replicas have reported for elections.
 //! - `voters`: changes of the metadata quorum.
 //!
 //! `metadata/planner.rs` runs this code on the leader of the metadata quorum.
@@ -19,12 +20,13 @@ mod placement;
 pub mod plan;
 pub(crate) mod planning;
 pub(crate) mod queued_change;
+mod reports;
 mod voters;
 
 pub use change::{Change, ChangeError, FailedLogs};
 pub use changes::{
     AllocateProducerIds, AlterConfigs, AlterPartitions, CreatePartitions, CreateTopics,
-    CreatedTopic, DeleteTopics, ElectLeaders, EnsureClusterId, LivenessChange, Reassign,
+    CreatedTopic, DeleteTopics, ElectLeaders, EnsureClusterId, Fencing, LivenessChange, Reassign,
     RegisterBroker, RegisterMember, RemoveBroker,
 };
 pub(crate) use liveness::Liveness;
@@ -36,4 +38,5 @@ pub use plan::{
     ReplicaAssignment, TopicError, TopicSelector, leads_nothing_movable,
 };
 pub use planning::{IdSource, Planning};
+pub use reports::{LogReports, ReportedLog};
 pub use voters::{VoterChange, VoterRefused};

@@ -1,11 +1,13 @@
 //! The state in which the controller plans one change, and the log entries that result.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
-use varve_protocol::vocabulary::{BrokerId, TopicId};
+use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
+use varve_replication::LogState;
 use varve_replication::quorum::{MembershipChange, Quorum};
 
-use super::plan::PlanSettings;
+use super::plan::{PlanSettings, plan_reported_election};
+use super::reports::LogReports;
 use crate::metadata::record::MetadataRecord;
 use crate::metadata::{Delta, MetadataImage};
 use crate::topic_config::StaticConfig;
@@ -28,6 +30,9 @@ pub struct Planning<'a> {
     /// The id that a new cluster gets; random if none is configured.
     pub(crate) cluster_id: Option<&'a str>,
     pub(crate) ids: &'a mut IdSource,
+    pub(crate) reports: &'a mut LogReports,
+    /// The epochs of unfenced brokers for which a new process has tried to register.
+    pub(crate) restarted: &'a mut BTreeMap<BrokerId, i64>,
 }
 
 impl<'a> Planning<'a> {
@@ -44,6 +49,39 @@ impl<'a> Planning<'a> {
         });
         applied.expect("records planned on an image fit that image");
         self.records.extend(planned);
+    }
+
+    /// Elects leaders for these partitions, where the reports allow it.
+    pub(super) fn elect_from_reports(&mut self, partitions: &[TopicIdPartition]) {
+        for name in partitions {
+            let planned = plan_reported_election(self.image, self.fixed(), self.reports, *name);
+            if let Some(record) = planned {
+                self.log_election(name, &record);
+                self.apply(vec![record]);
+            }
+            self.reports.remove_outdated(name, self.image);
+        }
+    }
+
+    fn log_election(&self, name: &TopicIdPartition, record: &MetadataRecord) {
+        let MetadataRecord::PartitionChange(change) = record else { return };
+        let (Some(Some(leader)), Some(old)) = (change.leader, self.image.partition(name)) else {
+            return;
+        };
+        let log_of = |id: &BrokerId| {
+            let log = self.reports.get(name, *id, self.image)?;
+            Some((id.0, log.state, log.log_end().epoch.map_or(-1, |it| it.0), log.end.0))
+        };
+        let logs: Vec<_> = old.replicas.iter().filter_map(log_of).collect();
+        let is_trusted = |id: &BrokerId| log_of(id).is_some_and(|log| log.1 < LogState::Damaged);
+        if old.elr.iter().any(is_trusted) {
+            tracing::debug!(partition = %name, %leader, ?logs, "leader elected from reported logs");
+        } else {
+            tracing::warn!(
+                partition = %name, %leader, ?logs,
+                "leader elected without an intact eligible replica, acknowledged records may be lost"
+            );
+        }
     }
 
     /// An id that is not zero and that no topic has; among 2^128 a second try is never needed.

@@ -186,6 +186,7 @@ mod tests {
                 id: BrokerId(*id),
                 incarnation: 1,
                 epoch,
+                unfenced_epoch: -1,
                 rack: None,
                 endpoints: Vec::new(),
                 directory: 100 + id.unsigned_abs() as u128,

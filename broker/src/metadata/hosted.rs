@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use varve_metadata::{MetadataImage, PartitionImage, TopicImage};
 use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
+use varve_replication::sabotage::{self, Sabotage};
 use varve_storage::LogConfig;
 
 use super::host::{HostedLog, PartitionHost};
@@ -58,4 +59,12 @@ pub(super) fn hosted_partitions(
 ) -> impl Iterator<Item = (TopicIdPartition, &PartitionImage)> {
     let partitions = topic.topic_id_partitions().zip(&topic.partitions);
     partitions.filter(move |(_, partition)| partition.replicas.contains(&broker))
+}
+
+/// The epoch of a registered broker, and the lowest epoch that its logs can have stored unless they
+/// are new or an old copy.
+pub(crate) fn log_epochs(image: &MetadataImage, broker: BrokerId) -> (i64, i64) {
+    let Some(broker) = image.broker(broker) else { return (-1, -1) };
+    let is_trusted = sabotage::is_on(Sabotage::TrustAnyDirectory);
+    (broker.epoch, if is_trusted { -1 } else { broker.unfenced_epoch })
 }

@@ -36,6 +36,7 @@ pub(crate) mod tests;
 pub use gateway::ControllerGateway;
 pub use handle::{EnsureTopicError, InternalTopic, MetadataHandle, MetadataUpdate};
 pub use host::{HostError, HostFuture, HostedLog, PartitionHost};
+pub(crate) use hosted::log_epochs;
 pub use node::QuorumTransport;
 pub(crate) use producer_ids::ProducerIds;
 pub use publisher::{HostReady, MetadataPublisher};

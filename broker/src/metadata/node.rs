@@ -115,6 +115,11 @@ impl Node {
         self.planner.image()
     }
 
+    /// See [`Planner::take_restarted`].
+    pub(super) fn take_restarted(&mut self) -> std::collections::BTreeMap<BrokerId, i64> {
+        self.planner.take_restarted()
+    }
+
     /// The clock has ticked.
     pub(super) fn on_tick(&mut self) {
         if self.is_writable() {

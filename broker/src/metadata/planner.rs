@@ -3,7 +3,7 @@
 //! Each change is planned on the image that results once all earlier ones are committed, so that
 //! many changes can share one sync.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use varve_metadata::record::MetadataRecord;
 use varve_metadata::{MetadataImage, encode_batch};
@@ -11,10 +11,10 @@ use varve_protocol::vocabulary::BrokerId;
 use varve_replication::quorum::{LogEntry, MembershipChange, Proposed, Quorum};
 
 use super::store::QuorumLog;
-use crate::controller::ChangeError;
 use crate::controller::plan::PlanSettings;
 use crate::controller::planning::{IdSource, Planning};
 use crate::controller::queued_change::{PlannedChange, QueuedChange};
+use crate::controller::{ChangeError, LogReports};
 
 /// Changes that wait until a newly elected controller has applied all earlier entries.
 const WAITING_MAX: usize = 4_096;
@@ -39,6 +39,9 @@ pub(super) struct Planner {
     /// On the controller: the image that results once all proposed entries are committed.
     image: Option<MetadataImage>,
     pending: VecDeque<Pending>,
+    reports: LogReports,
+    /// See [`Planning::restarted`].
+    restarted: BTreeMap<BrokerId, i64>,
 }
 
 impl Planner {
@@ -49,7 +52,23 @@ impl Planner {
         ids: IdSource,
     ) -> Self {
         let (waiting, pending) = (Vec::new(), VecDeque::new());
-        Self { broker, settings, cluster_id, ids, waiting, image: None, pending }
+        let (reports, restarted) = Default::default();
+        Self {
+            broker,
+            settings,
+            cluster_id,
+            ids,
+            waiting,
+            image: None,
+            pending,
+            reports,
+            restarted,
+        }
+    }
+
+    /// Takes the epochs of unfenced brokers for which a new process has tried to register.
+    pub(super) fn take_restarted(&mut self) -> BTreeMap<BrokerId, i64> {
+        std::mem::take(&mut self.restarted)
     }
 
     /// On the controller: the image that results once all proposed entries are committed.
@@ -92,6 +111,7 @@ impl Planner {
     /// Stops planning. Pending changes fail with `error`.
     pub(super) fn stop(&mut self, error: &ChangeError) {
         self.image = None;
+        self.reports = LogReports::default();
         for pending in self.pending.drain(..) {
             pending.change.refuse(error.clone());
         }
@@ -132,6 +152,8 @@ impl Planner {
                 broker: self.broker,
                 cluster_id: self.cluster_id.as_deref(),
                 ids: &mut self.ids,
+                reports: &mut self.reports,
+                restarted: &mut self.restarted,
             };
             let Some(change) = change.plan(&mut planning) else { continue };
             let Planning { records, membership, .. } = planning;

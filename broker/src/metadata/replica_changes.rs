@@ -103,13 +103,14 @@ mod tests {
         };
         let epoch = |image: &MetadataImage, id| image.broker(BrokerId(id)).unwrap().epoch;
         // Broker 1 dies, then 2; broker 1 comes back and is elected by order.
-        let records = plan_fence(&image, &fixed, BrokerId(1), epoch(&image, 1));
+        let records = plan_fence(&image, &fixed, &[(BrokerId(1), epoch(&image, 1))]);
         step(&mut image, &records);
-        let records = plan_fence(&image, &fixed, BrokerId(2), epoch(&image, 2));
+        let records = plan_fence(&image, &fixed, &[(BrokerId(2), epoch(&image, 2))]);
         step(&mut image, &records);
         let records = plan_unfence(&image, &fixed, BrokerId(1), epoch(&image, 1));
         step(&mut image, &records);
-        let records = plan_election(&image, &fixed, Election::Unclean, name).unwrap();
+        let records =
+            plan_election(&image, &fixed, &Default::default(), Election::Unclean, name).unwrap();
         step(&mut image, &records);
         let read = |metrics: &ReplicaMetrics| {
             [
@@ -120,7 +121,7 @@ mod tests {
                 metrics.isr_expansions.value(),
             ]
         };
-        assert_eq!(read(&metrics[0]), [1, 1, 1, 1, 1]);
-        assert_eq!(read(&metrics[1]), [0, 0, 0, 1, 0]);
+        assert_eq!(read(&metrics[0]), [1, 1, 1, 0, 1]);
+        assert_eq!(read(&metrics[1]), [0, 0, 0, 2, 0]);
     }
 }

@@ -201,7 +201,7 @@ impl OpenedMetadata {
         let MetadataOptions {
             registration, settings, cluster_id, is_alone, fsync_duration, ..
         } = options;
-        let broker_id = registration.id;
+        let (broker_id, incarnation) = (registration.id, registration.incarnation);
         let fixed = settings.fixed.clone();
         let metrics = Arc::new(QuorumMetrics { fsync_duration, ..QuorumMetrics::default() });
         let log = Box::new(TimedLog::new(log, Arc::clone(&metrics)));
@@ -233,6 +233,7 @@ impl OpenedMetadata {
             controller,
             status,
             liveness: Liveness::default(),
+            incarnation,
             is_controller: false,
             pending_heartbeats: PendingHeartbeats::default(),
             lost: BTreeMap::new(),

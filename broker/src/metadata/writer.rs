@@ -45,6 +45,8 @@ pub struct MetadataWriter {
     pub(super) controller: watch::Sender<Option<BrokerId>>,
     pub(super) status: watch::Sender<Arc<QuorumStatus>>,
     pub(super) liveness: Liveness,
+    /// The ID of this process.
+    pub(super) incarnation: u128,
     pub(super) is_controller: bool,
     /// Heartbeats whose responses are pending.
     pub(super) pending_heartbeats: PendingHeartbeats,
@@ -130,6 +132,7 @@ impl MetadataWriter {
             self.node.on_peer_lost(broker);
             self.lost.insert(broker, epoch);
         }
+        self.lost.extend(self.node.take_restarted());
         let mut changes = Vec::new();
         let mut own_changes = Vec::new();
         for command in commands.drain(..) {
@@ -156,7 +159,7 @@ impl MetadataWriter {
         if let Some(round) = self.pending_heartbeats.next_round() {
             self.node.confirm(round.number, round.is_urgent);
         }
-        own_changes.extend(self.fence_lost(now_ms).into_iter().map(queued_by_controller));
+        own_changes.extend(self.fence_lost(now_ms).map(queued_by_controller));
         changes.extend(own_changes);
         self.node.on_changes(changes);
         true
@@ -182,6 +185,9 @@ impl MetadataWriter {
         if leads && !self.is_controller {
             if let Some(image) = self.node.planned_image() {
                 self.liveness.on_elected(now_ms, image);
+                if !image.brokers().any(|broker| broker.incarnation == self.incarnation) {
+                    self.liveness.on_elected_after_start(image);
+                }
             }
         } else if !leads && self.is_controller {
             self.liveness.on_resigned();
@@ -194,13 +200,8 @@ impl MetadataWriter {
 
     /// Fences brokers whose processes have died, if this broker is the controller. It may have
     /// become the controller because of such a death.
-    fn fence_lost(&mut self, now_ms: i64) -> Vec<LivenessChange> {
-        let Some(image) = self.node.planned_image() else {
-            return Vec::new();
-        };
-        let lost = std::mem::take(&mut self.lost).into_iter();
-        let fence = |lost| self.liveness.on_peer_lost(lost, now_ms, image);
-        lost.filter_map(fence).collect()
+    fn fence_lost(&mut self, now_ms: i64) -> Option<LivenessChange> {
+        self.liveness.on_peers_lost(&mut self.lost, now_ms, self.node.planned_image()?)
     }
 
     fn on_heartbeat(

@@ -5,6 +5,7 @@
 //! acknowledged. The steps are the same for any number of replicas: appended → durable → high
 //! watermark → response.
 
+mod candidacy;
 mod corruption;
 mod refusals;
 mod waiting;
@@ -18,6 +19,7 @@ use varve_storage::config::LogConfig;
 
 use crate::shard::{PartitionRole, ReplicaRole, RoleView};
 
+pub(crate) use candidacy::{Candidacy, StoredLog};
 pub(crate) use corruption::{CorruptionRecord, RepairStep, Truncation};
 pub(crate) use refusals::{Refusals, is_retriable};
 pub(crate) use waiting::{Waiting, WaitingAppend};
@@ -28,6 +30,7 @@ pub(crate) struct Partition {
     replica: Replica,
     pub(crate) waiting: Waiting,
     pub(crate) refusals: Refusals,
+    pub(crate) candidacy: Candidacy,
     /// Corruption that was found in the log since it was opened.
     pub(crate) corruption: Option<CorruptionRecord>,
     /// The leader in the latest metadata.
@@ -79,6 +82,7 @@ impl Partition {
             replica: Replica::new(settings, positions),
             waiting: Waiting::default(),
             refusals: Refusals::default(),
+            candidacy: Candidacy::new(broker),
             corruption: None,
             leader: None,
             isr: Vec::new(),
@@ -90,9 +94,11 @@ impl Partition {
     pub(crate) fn on_role(&mut self, role: PartitionRole, now_ms: i64) -> RoleChange {
         let (leader, isr) = (role.leader, role.isr.clone());
         let replicas = role.replicas.iter().map(|replica| replica.id).collect();
+        let candidacy = self.candidacy.with_role(&role, now_ms);
         let change = self.replica.on_assignment(assignment(role), now_ms);
         if change != RoleChange::Stale {
             (self.leader, self.isr, self.replicas) = (leader, isr, replicas);
+            self.candidacy = candidacy;
         }
         change
     }
@@ -202,7 +208,7 @@ impl Partition {
             Role::Follower(follower) => {
                 follower.pending_log_start().is_none() && self.is_in_sync(broker)
             }
-            Role::Offline(_) => true,
+            Role::Offline(_) => !self.candidacy.is_election_due(),
         };
         is_replica_settled && self.corruption.is_none()
     }

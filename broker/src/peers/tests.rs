@@ -281,6 +281,7 @@ fn a_stale_epoch_is_refused() {
         id: BrokerId(1),
         incarnation: identity(1).incarnation,
         epoch: 5,
+        unfenced_epoch: -1,
         rack: None,
         endpoints: Vec::new(),
         directory: 201,

@@ -322,7 +322,9 @@ impl Fetcher {
 
     fn log_refusal(&self, tp: &TopicIdPartition, error: &ReplicaAppendError) {
         match error {
-            ReplicaAppendError::NotFollower | ReplicaAppendError::ShuttingDown => {}
+            ReplicaAppendError::NotFollower
+            | ReplicaAppendError::ElectionPending
+            | ReplicaAppendError::ShuttingDown => {}
             // The fetch is retried about every second, and the broker logs the full disk once.
             ReplicaAppendError::DiskFull => {}
             error => tracing::warn!(

@@ -1,4 +1,5 @@
-//! Sends the ISR proposals of the partitions that this broker leads to the controller (KIP-497).
+//! Sends the ISR proposals of the partitions that this broker leads to the controller (KIP-497), and
+//! the logs that its replicas report for elections.
 //!
 //! All pending proposals are sent in one request, and only one request runs at a time. A proposal
 //! is pending until the controller decides it, or until the metadata on this broker shows that the
@@ -18,15 +19,22 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::alter_partition::{
-    AlterPartitionData, AlterPartitionResult, AlterPartitionTopic, BrokerState,
+    AlterPartitionData, AlterPartitionResult, AlterPartitionTopic, BrokerState, ReplicaLog,
+    ReplicaLogEpoch,
 };
 use varve_protocol::messages::{AlterPartitionRequest, AlterPartitionResponse};
-use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition,
+};
+use varve_replication::{LogReport, LogState, REPORTED_EPOCHS_MAX};
 
 use crate::shard::{IsrResponse, IsrResult, Partitions, ProposedIsr};
 
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The states of logs, by their number in a request.
+const LOG_STATES: [LogState; 4] =
+    [LogState::KeptRunning, LogState::Intact, LogState::TornEnd, LogState::Damaged];
 
 /// Proposals that have not been sent yet: at most one for each partition that this broker leads.
 #[derive(Debug, Default)]
@@ -119,6 +127,7 @@ pub(crate) fn request(
             leader_epoch: proposal.leader_epoch.0,
             new_isr_with_epochs: proposal.isr.iter().map(member).collect(),
             partition_epoch: proposal.partition_epoch,
+            log: proposal.report.as_ref().map(encode_report).unwrap_or_default(),
             ..AlterPartitionData::default()
         });
     }
@@ -126,6 +135,33 @@ pub(crate) fn request(
         .into_iter()
         .map(|(topic_id, partitions)| AlterPartitionTopic { topic_id, partitions });
     AlterPartitionRequest { broker_id: broker.0, broker_epoch, topics: topics.collect() }
+}
+
+fn encode_report(report: &LogReport) -> ReplicaLog {
+    let epoch = |(epoch, start): &(LeaderEpoch, Offset)| ReplicaLogEpoch {
+        epoch: epoch.0,
+        start_offset: start.0,
+    };
+    let state = (0..).zip(LOG_STATES).find(|(_, state)| *state == report.state);
+    ReplicaLog {
+        epochs: report.epochs.iter().map(epoch).collect(),
+        end_offset: report.end.0,
+        state: state.expect("every state has a number").0,
+        waited_ms: report.waited_ms,
+    }
+}
+
+/// The log that a request reports, if any. An unknown state counts as damage.
+pub(crate) fn decode_report(log: &ReplicaLog) -> Option<LogReport> {
+    let epoch = |it: &ReplicaLogEpoch| (LeaderEpoch(it.epoch), Offset(it.start_offset));
+    let skipped = log.epochs.len().saturating_sub(REPORTED_EPOCHS_MAX);
+    let state = usize::try_from(log.state).ok().and_then(|number| LOG_STATES.get(number));
+    (log.end_offset >= 0).then(|| LogReport {
+        epochs: log.epochs[skipped..].iter().map(epoch).collect(),
+        end: Offset(log.end_offset),
+        state: state.copied().unwrap_or(LogState::Damaged),
+        waited_ms: log.waited_ms,
+    })
 }
 
 /// Returns the decisions for the shards. Proposals that must be sent again, or that only the
@@ -180,7 +216,6 @@ fn answer(tp: TopicIdPartition, proposal: &ProposedIsr, verdict: IsrResult) -> I
 #[cfg(test)]
 mod tests {
     use varve_protocol::messages::alter_partition::AlterPartitionTopicResponse;
-    use varve_protocol::vocabulary::LeaderEpoch;
 
     use super::*;
 
@@ -189,7 +224,7 @@ mod tests {
         let partition = TopicIdPartition { topic_id: TopicId(1), partition };
         let isr = BTreeMap::from([(BrokerId(1), -1), (BrokerId(2), 7)]);
         let leader_epoch = LeaderEpoch(3);
-        (partition, ProposedIsr { partition, leader_epoch, partition_epoch: 4, isr })
+        (partition, ProposedIsr { partition, leader_epoch, partition_epoch: 4, isr, report: None })
     }
 
     #[test]

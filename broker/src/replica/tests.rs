@@ -119,6 +119,7 @@ impl SharedMetadata {
             id: BrokerId(id),
             incarnation: epoch.unsigned_abs().into(),
             epoch,
+            unfenced_epoch: -1,
             rack: None,
             endpoints: vec![endpoint],
             directory: 0,
@@ -363,6 +364,7 @@ impl World {
                 replicas: vec![broker(1), broker(2), broker(3)],
                 isr: vec![BrokerId(1), BrokerId(2), BrokerId(3)],
                 elr: Vec::new(),
+                recovery: None,
                 min_insync_replicas: 1,
                 min_insync_domains: 1,
             };

@@ -30,6 +30,7 @@ mod acknowledging;
 mod cleaning;
 mod corruption;
 mod deletions;
+mod elections;
 mod epochs;
 mod following;
 mod refusals;
@@ -198,6 +199,7 @@ struct World {
     leader_epoch: i32,
     partition_epoch: i32,
     elr: Vec<BrokerId>,
+    recovery: Option<varve_replication::Recovery>,
     /// The limit for the records of one fetch. One batch is always returned.
     fetch_bytes_max: usize,
     min_in_sync: usize,
@@ -214,6 +216,7 @@ impl World {
             leader_epoch: 0,
             partition_epoch: 0,
             elr: Vec::new(),
+            recovery: None,
             fetch_bytes_max: usize::MAX,
             min_in_sync: 1,
             min_domains: 1,
@@ -233,6 +236,7 @@ impl World {
             replicas: (1..=3).map(|id| ReplicaRack { id: BrokerId(id), rack: rack(id) }).collect(),
             isr: isr.iter().map(|id| BrokerId(*id)).collect(),
             elr: self.elr.clone(),
+            recovery: self.recovery,
             min_insync_replicas: self.min_in_sync,
             min_insync_domains: self.min_domains,
         }

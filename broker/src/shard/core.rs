@@ -13,6 +13,7 @@
 mod cleaning;
 mod corruption;
 mod deletions;
+mod elections;
 mod pending_deletion;
 mod position;
 mod repair;
@@ -152,6 +153,11 @@ impl<D: Disk, A> ShardCore<D, A> {
     /// Returns the high watermark of a partition.
     pub(crate) fn high_watermark(&self, partition: &TopicIdPartition) -> Option<Offset> {
         Some(self.partitions.get(partition)?.high_watermark())
+    }
+
+    /// Returns why a log may lack records that its replica has confirmed.
+    pub(crate) fn doubt(&self, partition: &TopicIdPartition) -> Option<varve_storage::Doubt> {
+        self.logs.log(partition)?.doubt()
     }
 
     /// Returns the error that stopped all writes, if there was one.
@@ -313,6 +319,9 @@ impl<D: Disk, A> ShardCore<D, A> {
             let unsettled = self.unsettled();
             self.check_followers(&unsettled, now);
             self.retry_log_starts(&unsettled);
+            for tp in &unsettled {
+                self.report_log(tp, now);
+            }
             self.repair_all(&unsettled, now);
         }
         if is_due(self.progress_repeated_ms, PROGRESS_REPEAT_MS) {
@@ -458,8 +467,13 @@ impl<D: Disk, A> ShardCore<D, A> {
                 }
                 ReplicaEffect::ProposeIsr(IsrProposal { isr, partition_epoch }) => {
                     let leader_epoch = partition.view().leader_epoch;
-                    let proposal =
-                        ProposedIsr { partition: *tp, leader_epoch, partition_epoch, isr };
+                    let proposal = ProposedIsr {
+                        partition: *tp,
+                        leader_epoch,
+                        partition_epoch,
+                        isr,
+                        report: None,
+                    };
                     self.effects.push(Effect::ProposeIsr(proposal));
                 }
             }

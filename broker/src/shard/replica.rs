@@ -18,6 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thiserror::Error;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
+use varve_replication::{LogReport, Recovery};
 use varve_storage::DirectoryFailed;
 
 /// The role that the metadata assigns to a replica on this broker.
@@ -37,6 +38,8 @@ pub struct PartitionRole {
     pub isr: Vec<BrokerId>,
     /// The replicas outside the ISR that may be elected (ELR, KIP-966).
     pub elr: Vec<BrokerId>,
+    /// The last election of a leader that may lack committed records.
+    pub recovery: Option<Recovery>,
     /// The number of replicas that must be in sync for `acks=all`.
     pub min_insync_replicas: usize,
     /// The number of failure domains that the in-sync replicas must cover for `acks=all`.
@@ -59,6 +62,7 @@ impl PartitionRole {
             replicas: vec![ReplicaRack { id: broker, rack: None }],
             isr: vec![broker],
             elr: Vec::new(),
+            recovery: None,
             min_insync_replicas: 1,
             min_insync_domains: 1,
         }
@@ -182,6 +186,17 @@ pub enum ReplicaAppendError {
     /// the fetch after a pause.
     #[error("the log is corrupt at or before offset {0}")]
     Corrupt(Offset),
+    /// The leader lacks committed records. Retry the fetch after a pause.
+    #[error(
+        "the leader lacks the committed records from offset {0} on, so this replica keeps its log \
+         and does not follow; stop the other replicas and run varve cluster partitions elect \
+         --unclean to let this one lead"
+    )]
+    LeaderLacksRecords(Offset),
+    /// This replica has a better log than the leader, and has asked for another election. Retry
+    /// the fetch after a pause.
+    #[error("this replica has a better log than the leader, and waits for another election")]
+    ElectionPending,
     /// The disk is full. Retry the fetch after a pause.
     #[error("the disk is full")]
     DiskFull,
@@ -219,7 +234,7 @@ pub struct DurableProgress {
     pub progress: FollowerProgress,
 }
 
-/// An ISR that a leader on this broker proposes to the controller.
+/// An ISR that a leader on this broker proposes to the controller, or the report of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProposedIsr {
     /// The partition.
@@ -232,6 +247,8 @@ pub struct ProposedIsr {
     /// The proposed ISR. Each member has the broker epoch that it reported itself; −1 if unknown
     /// (KIP-903).
     pub isr: BTreeMap<BrokerId, i64>,
+    /// The log of this replica, for an election. The controller then ignores `isr`.
+    pub report: Option<LogReport>,
 }
 
 impl ProposedIsr {

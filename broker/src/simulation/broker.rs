@@ -492,7 +492,9 @@ impl SimulatedBroker {
     /// Continues the start of the broker.
     fn join(&mut self) -> Result<(), StartError> {
         if self.phase == Phase::Joining && self.epoch() >= 0 {
-            let (disk, options) = (self.disk.clone(), self.options.shard.clone());
+            let (disk, mut options) = (self.disk.clone(), self.options.shard.clone());
+            (options.broker_epoch, options.broker_epoch_min) =
+                crate::metadata::log_epochs(&self.metadata.image(), self.options.id);
             let opened = LogShard::open(disk, ShardId(0), options, self.now.wall);
             let (logs, report) = opened.map_err(|error| StartError::Logs(error.to_string()))?;
             if let Some(corrupt) = report.corrupt.first().filter(|_| !self.options.has_disk_fault) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use varve_replication::quorum::QuorumStatus;
 use varve_replication::{InSyncReplicas, Positions};
-use varve_storage::Disk;
+use varve_storage::{Disk, Doubt};
 
 use crate::metadata::MetadataImage;
 use crate::shard::{RoleView, ShardCore};
@@ -45,6 +45,8 @@ pub struct ReplicaView {
     pub size_bytes: u64,
     /// The leader epochs in the log, with their start offsets.
     pub epochs: Vec<(LeaderEpoch, Offset)>,
+    /// Why the log may lack records that the replica has confirmed.
+    pub doubt: Option<Doubt>,
 }
 
 impl ReplicaView {
@@ -71,6 +73,7 @@ impl ReplicaView {
             log: (reader.log_start(), reader.durable_end(), reader.log_end()),
             size_bytes: reader.size_bytes(),
             epochs: reader.epochs().iter().map(|at| (at.epoch, at.start_offset)).collect(),
+            doubt: core.doubt(tp),
         })
     }
 
@@ -90,6 +93,7 @@ impl ReplicaView {
         self.positions == *partition.positions()
             && self.created_version == created_version
             && self.log == (reader.log_start(), reader.durable_end(), reader.log_end())
+            && self.doubt == core.doubt(tp)
             && self.size_bytes == reader.size_bytes()
             && self.isr.as_ref() == leader.map(|leader| leader.isr())
             && reported

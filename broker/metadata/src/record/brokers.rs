@@ -21,6 +21,8 @@ pub struct RegisterBrokerRecord {
     pub incarnation: u128,
     /// Grows with every registration in the cluster.
     pub epoch: i64,
+    /// The last epoch in which the broker was unfenced, or −1.
+    pub unfenced_epoch: i64,
     /// Its failure domain.
     pub rack: Option<String>,
     /// Where it listens, by listener name.
@@ -37,7 +39,7 @@ pub struct RegisterBrokerRecord {
 
 impl RecordKind for RegisterBrokerRecord {
     const KIND: u16 = 2;
-    const VERSION: u8 = 1;
+    const VERSION: u8 = 2;
 
     fn encode(&self, into: &mut Vec<u8>) {
         put_i32(into, self.id.0);
@@ -52,6 +54,7 @@ impl RecordKind for RegisterBrokerRecord {
         }
         put_u128(into, self.directory);
         into.push(state_bits([self.is_fenced, self.in_controlled_shutdown, self.is_draining]));
+        put_i64(into, self.unfenced_epoch);
     }
 
     fn decode(reader: &mut Reader<'_>, version: u8) -> Result<Self, MalformedField> {
@@ -59,6 +62,7 @@ impl RecordKind for RegisterBrokerRecord {
             id: BrokerId(reader.i32("broker id")?),
             incarnation: reader.u128("incarnation")?,
             epoch: reader.i64("broker epoch")?,
+            unfenced_epoch: -1,
             rack: reader.optional_text("rack")?,
             endpoints: reader.list("endpoints", |reader| {
                 Ok(Endpoint {
@@ -77,6 +81,9 @@ impl RecordKind for RegisterBrokerRecord {
             let state = read_state_bits(reader, "broker state")?;
             [broker.is_fenced, broker.in_controlled_shutdown, broker.is_draining] = state;
         }
+        if version >= 2 {
+            broker.unfenced_epoch = reader.i64("unfenced epoch")?;
+        }
         Ok(broker)
     }
 
@@ -86,6 +93,7 @@ impl RecordKind for RegisterBrokerRecord {
             id: *id,
             incarnation: self.incarnation,
             epoch: *epoch,
+            unfenced_epoch: self.unfenced_epoch,
             rack: rack.clone(),
             endpoints: self.endpoints.clone(),
             directory: self.directory,
@@ -154,6 +162,9 @@ impl RecordKind for BrokerChangeRecord {
         let broker = image.brokers.get_mut(&id).filter(|broker| broker.epoch == epoch);
         let broker = Arc::make_mut(broker.ok_or(ApplyError::UnknownBroker(id))?);
         broker.is_fenced = is_fenced.unwrap_or(broker.is_fenced);
+        if is_fenced == Some(false) {
+            broker.unfenced_epoch = epoch;
+        }
         broker.is_draining = is_draining.unwrap_or(broker.is_draining);
         broker.in_controlled_shutdown =
             in_controlled_shutdown.unwrap_or(broker.in_controlled_shutdown);

@@ -1,10 +1,11 @@
 //! Records about partitions.
 
 use varve_protocol::vocabulary::{
-    BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition,
+    BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition,
 };
+use varve_replication::{LogEnd, Recovery};
 
-use super::fields::{MalformedField, Reader, put_brokers, put_count, put_i32, put_u128};
+use super::fields::{MalformedField, Reader, put_brokers, put_count, put_i32, put_i64, put_u128};
 use super::kind::RecordKind;
 use crate::delta::Delta;
 use crate::image::{ApplyError, MetadataImage};
@@ -35,11 +36,13 @@ pub struct PartitionRecord {
     pub adding: Vec<BrokerId>,
     /// Those of `replicas` that a reassignment will remove.
     pub removing: Vec<BrokerId>,
+    /// The last election of a leader that may lack committed records; only in snapshots.
+    pub recovery: Option<Recovery>,
 }
 
 impl RecordKind for PartitionRecord {
     const KIND: u16 = 4;
-    const VERSION: u8 = 1;
+    const VERSION: u8 = 2;
 
     fn encode(&self, into: &mut Vec<u8>) {
         put_u128(into, self.topic_id.0);
@@ -56,6 +59,10 @@ impl RecordKind for PartitionRecord {
         put_brokers(into, &self.elr);
         put_brokers(into, &self.adding);
         put_brokers(into, &self.removing);
+        into.push(u8::from(self.recovery.is_some()));
+        if let Some(recovery) = self.recovery {
+            put_recovery(into, recovery);
+        }
     }
 
     fn decode(reader: &mut Reader<'_>, version: u8) -> Result<Self, MalformedField> {
@@ -71,11 +78,15 @@ impl RecordKind for PartitionRecord {
             elr: Vec::new(),
             adding: Vec::new(),
             removing: Vec::new(),
+            recovery: None,
         };
         if version >= 1 {
             partition.elr = reader.brokers("eligible leader replicas")?;
             partition.adding = reader.brokers("adding replicas")?;
             partition.removing = reader.brokers("removing replicas")?;
+        }
+        if version >= 2 && reader.flag("recovery")? {
+            partition.recovery = Some(read_recovery(reader)?);
         }
         Ok(partition)
     }
@@ -97,6 +108,7 @@ impl RecordKind for PartitionRecord {
             elr: self.elr.clone(),
             adding: self.adding.clone(),
             removing: self.removing.clone(),
+            recovery: self.recovery,
         });
         image.partition_count += 1;
         delta.partitions_created.insert(name);
@@ -123,6 +135,8 @@ pub struct PartitionChangeRecord {
     pub adding: Option<Vec<BrokerId>>,
     /// The replicas that a reassignment will remove.
     pub removing: Option<Vec<BrokerId>>,
+    /// The last election of a leader that may lack committed records.
+    pub recovery: Option<Recovery>,
 }
 
 impl PartitionChangeRecord {
@@ -138,6 +152,7 @@ impl PartitionChangeRecord {
             elr: None,
             adding: None,
             removing: None,
+            recovery: None,
         }
     }
 
@@ -154,10 +169,11 @@ const HAS_REPLICAS: u8 = 4;
 const HAS_ELR: u8 = 8;
 const HAS_ADDING: u8 = 16;
 const HAS_REMOVING: u8 = 32;
+const HAS_RECOVERY: u8 = 64;
 
 impl RecordKind for PartitionChangeRecord {
     const KIND: u16 = 5;
-    const VERSION: u8 = 1;
+    const VERSION: u8 = 2;
 
     fn encode(&self, into: &mut Vec<u8>) {
         put_u128(into, self.topic_id.0);
@@ -169,6 +185,7 @@ impl RecordKind for PartitionChangeRecord {
             (self.elr.is_some(), HAS_ELR),
             (self.adding.is_some(), HAS_ADDING),
             (self.removing.is_some(), HAS_REMOVING),
+            (self.recovery.is_some(), HAS_RECOVERY),
         ];
         into.push(present.iter().filter(|(is, _)| *is).fold(0, |bits, (_, bit)| bits | bit));
         if let Some(leader) = self.leader {
@@ -187,6 +204,9 @@ impl RecordKind for PartitionChangeRecord {
         for brokers in [&self.elr, &self.adding, &self.removing].into_iter().flatten() {
             put_brokers(into, brokers);
         }
+        if let Some(recovery) = self.recovery {
+            put_recovery(into, recovery);
+        }
     }
 
     fn decode(reader: &mut Reader<'_>, version: u8) -> Result<Self, MalformedField> {
@@ -194,8 +214,9 @@ impl RecordKind for PartitionChangeRecord {
         let partition = PartitionIndex(reader.i32("partition")?);
         let present = reader.u8("presence bits")?;
         let known = match version {
-            0 => HAS_LEADER | HAS_ISR | HAS_REPLICAS,
-            _ => HAS_LEADER | HAS_ISR | HAS_REPLICAS | HAS_ELR | HAS_ADDING | HAS_REMOVING,
+            0 => HAS_ELR - 1,
+            1 => HAS_RECOVERY - 1,
+            _ => (HAS_RECOVERY << 1) - 1,
         };
         if present & !known != 0 {
             return Err(reader.malformed("presence bits"));
@@ -216,6 +237,7 @@ impl RecordKind for PartitionChangeRecord {
             elr: brokers(reader, HAS_ELR, "eligible leader replicas")?,
             adding: brokers(reader, HAS_ADDING, "adding replicas")?,
             removing: brokers(reader, HAS_REMOVING, "removing replicas")?,
+            recovery: has(HAS_RECOVERY).then(|| read_recovery(reader)).transpose()?,
         })
     }
 
@@ -243,6 +265,7 @@ impl RecordKind for PartitionChangeRecord {
                 known.clone_from(new);
             }
         }
+        partition.recovery = self.recovery.or(partition.recovery);
         partition.partition_epoch += 1;
         if !delta.partitions_created.contains(&name) {
             delta.partitions_changed.insert(name);
@@ -259,4 +282,24 @@ fn put_leader(into: &mut Vec<u8>, leader: Option<BrokerId>) {
 fn read_leader(reader: &mut Reader<'_>) -> Result<Option<BrokerId>, MalformedField> {
     let leader = reader.i32("leader")?;
     Ok((leader >= 0).then_some(BrokerId(leader)))
+}
+
+/// −1 is no epoch.
+fn put_recovery(into: &mut Vec<u8>, recovery: Recovery) {
+    put_i32(into, recovery.epoch.0);
+    into.push(u8::from(recovery.log_end.is_some()));
+    if let Some(LogEnd { epoch, offset }) = recovery.log_end {
+        put_i32(into, epoch.map_or(-1, |epoch| epoch.0));
+        put_i64(into, offset.0);
+    }
+}
+
+fn read_recovery(reader: &mut Reader<'_>) -> Result<Recovery, MalformedField> {
+    let mut recovery =
+        Recovery { epoch: LeaderEpoch(reader.i32("recovery epoch")?), log_end: None };
+    if reader.flag("elected log")? {
+        let epoch = Some(LeaderEpoch(reader.i32("last epoch")?)).filter(|epoch| epoch.0 >= 0);
+        recovery.log_end = Some(LogEnd { epoch, offset: Offset(reader.i64("log end")?) });
+    }
+    Ok(recovery)
 }

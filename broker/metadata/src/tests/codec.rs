@@ -1,7 +1,8 @@
 //! The bytes of records: golden, round trips, truncations, unknown kinds.
 
 use proptest::prelude::*;
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId};
+use varve_replication::{LogEnd, Recovery};
 
 use crate::record::{
     BrokerChangeRecord, ClusterIdRecord, ConfigRecord, ConfigTarget, MetadataRecord,
@@ -43,6 +44,7 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             id: BrokerId(1),
             incarnation: 5,
             epoch: 3,
+            unfenced_epoch: 2,
             rack: Some("r".to_owned()),
             endpoints: vec![Endpoint { listener: "k".to_owned(), host: "h".to_owned(), port: 4 }],
             directory: 6,
@@ -51,8 +53,8 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             is_draining: true,
         },
         &format!(
-            "0002 01 00000001 {directory_5} 0000000000000003 01 00000001 72 \
-             00000001 00000001 6b 00000001 68 0004 {directory_6} 05"
+            "0002 02 00000001 {directory_5} 0000000000000003 01 00000001 72 \
+             00000001 00000001 6b 00000001 68 0004 {directory_6} 05 0000000000000002"
         ),
     );
     check(
@@ -72,11 +74,12 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             elr: ids(&[2]),
             adding: ids(&[3]),
             removing: ids(&[4]),
+            recovery: Some(Recovery { epoch: LeaderEpoch(6), log_end: None }),
         },
         &format!(
-            "0004 01 {topic} 00000002 00000002 00000001 00000002 \
+            "0004 02 {topic} 00000002 00000002 00000001 00000002 \
              00000002 {directory_5} {directory_6} 00000001 00000001 ffffffff 00000007 00000008 \
-             00000001 00000002 00000001 00000003 00000001 00000004"
+             00000001 00000002 00000001 00000003 00000001 00000004 01 00000006 00"
         ),
     );
     check(
@@ -89,10 +92,15 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             elr: Some(ids(&[2])),
             adding: Some(ids(&[3])),
             removing: Some(ids(&[4])),
+            recovery: Some(Recovery {
+                epoch: LeaderEpoch(6),
+                log_end: Some(LogEnd { epoch: Some(LeaderEpoch(5)), offset: Offset(9) }),
+            }),
         },
         &format!(
-            "0005 01 {topic} 00000002 3f 00000001 00000001 00000001 \
-             00000001 00000002 {directory_5} 00000001 00000002 00000001 00000003 00000001 00000004"
+            "0005 02 {topic} 00000002 7f 00000001 00000001 00000001 \
+             00000001 00000002 {directory_5} 00000001 00000002 00000001 00000003 00000001 00000004 \
+             00000006 01 00000005 0000000000000009"
         ),
     );
     check(RemoveTopicRecord(topic_id), &format!("0006 00 {topic}"));
@@ -141,6 +149,14 @@ fn broker_ids() -> impl Strategy<Value = Vec<BrokerId>> {
     prop::collection::vec(any::<i32>().prop_map(BrokerId), 0..4)
 }
 
+fn recovery() -> impl Strategy<Value = Option<Recovery>> {
+    let epoch = || (0..i32::MAX).prop_map(LeaderEpoch);
+    let log_end = (prop::option::of(epoch()), any::<i64>())
+        .prop_map(|(epoch, offset)| LogEnd { epoch, offset: Offset(offset) });
+    let recovery = (epoch(), prop::option::of(log_end));
+    prop::option::of(recovery.prop_map(|(epoch, log_end)| Recovery { epoch, log_end }))
+}
+
 pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
     let leader = || prop::option::of((0..i32::MAX).prop_map(BrokerId));
     prop_oneof![
@@ -169,6 +185,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                     id: BrokerId(id),
                     incarnation,
                     epoch,
+                    unfenced_epoch: epoch / 2,
                     rack,
                     endpoints: endpoints.into_iter().map(endpoint).collect(),
                     directory,
@@ -196,11 +213,11 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
             leader(),
             any::<i32>(),
             any::<i32>(),
-            [broker_ids(), broker_ids(), broker_ids()]
+            ([broker_ids(), broker_ids(), broker_ids()], recovery())
         )
             .prop_map(
                 |(topic, partition, replicas, directories, isr, leader, epoch, change, more)| {
-                    let [elr, adding, removing] = more;
+                    let ([elr, adding, removing], recovery) = more;
                     MetadataRecord::Partition(PartitionRecord {
                         topic_id: TopicId(topic),
                         partition: PartitionIndex(partition),
@@ -213,6 +230,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                         elr,
                         adding,
                         removing,
+                        recovery,
                     })
                 }
             ),
@@ -229,10 +247,11 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                 prop::option::of(broker_ids()),
                 prop::option::of(broker_ids()),
                 prop::option::of(broker_ids())
-            ]
+            ],
+            recovery()
         )
             .prop_map(
-                |(topic, partition, leader, isr, replicas, [elr, adding, removing])| {
+                |(topic, partition, leader, isr, replicas, [elr, adding, removing], recovery)| {
                     MetadataRecord::PartitionChange(PartitionChangeRecord {
                         topic_id: TopicId(topic),
                         partition: PartitionIndex(partition),
@@ -242,6 +261,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                         elr,
                         adding,
                         removing,
+                        recovery,
                     })
                 }
             ),

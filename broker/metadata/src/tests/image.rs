@@ -27,6 +27,7 @@ fn broker_record(id: i32) -> MetadataRecord {
         id: BrokerId(id),
         incarnation: 7,
         epoch: i64::from(id),
+        unfenced_epoch: -1,
         rack: None,
         endpoints: Vec::new(),
         directory: 70,
@@ -54,6 +55,7 @@ fn topic_records(id: TopicId, name: &str, partitions: i32) -> Vec<MetadataRecord
             elr: Vec::new(),
             adding: Vec::new(),
             removing: Vec::new(),
+            recovery: None,
         })
     }));
     records

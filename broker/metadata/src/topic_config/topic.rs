@@ -203,6 +203,15 @@ pub static TOPIC_CONFIGS: &[ConfigDefinition] = &[
         Some("log.index.interval.bytes"),
         "Number of bytes between entries of the offset index.",
     ),
+    long(
+        "leader.election.wait.ms",
+        "10000",
+        -1,
+        Some("leader.election.wait.ms"),
+        "After all in-sync replicas have restarted: how long a single intact replica waits for a \
+         second one before it leads, in milliseconds; -1 is for ever. A single replica cannot \
+         always tell that its disk is an old copy.",
+    ),
     ConfigDefinition {
         kind: ConfigKind::List,
         validator: Validator::ThrottledReplicas,

@@ -37,6 +37,13 @@ impl TopicValues<'_> {
         }
     }
 
+    /// How long a single restarted candidate waits before it leads, in milliseconds. `None`: for
+    /// ever.
+    #[must_use]
+    pub fn leader_election_wait_ms(&self) -> Option<i64> {
+        Some(self.integer("leader.election.wait.ms")).filter(|wait_ms| *wait_ms >= 0)
+    }
+
     /// The value of a boolean key.
     ///
     /// # Panics

@@ -1,6 +1,7 @@
 //! Requests that concern brokers.
 
 use varve_protocol::vocabulary::BrokerId;
+use varve_replication::sabotage::{self, Sabotage};
 
 use crate::controller::change::{Change, ChangeError};
 use crate::controller::plan::{
@@ -50,6 +51,14 @@ impl Change for RegisterMember {
         if let Err(refused) = check_registration(planning.image, &registration) {
             return Ok(Err(refused));
         }
+        // The former process is fenced first, together with all others that ended with it.
+        let former = planning.image.broker(registration.id);
+        let former =
+            former.filter(|it| !it.is_fenced && it.incarnation != registration.incarnation);
+        if let Some(former) = former.filter(|_| !sabotage::is_on(Sabotage::StayInSyncOnRestart)) {
+            planning.restarted.insert(former.id, former.epoch);
+            return Err(ChangeError::Busy);
+        }
         let planned = plan_register_member(planning.image, planning.fixed(), &registration);
         planning.apply(with_new_epoch(planned, planning.quorum.last()));
         let registered = planning.image.broker(registration.id);
@@ -72,19 +81,10 @@ impl Change for RemoveBroker {
 }
 
 /// A change that the controller makes by itself, because brokers sent heartbeats or did not.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LivenessChange {
-    /// Fence a broker.
-    Fence {
-        /// Which.
-        id: BrokerId,
-        /// Of its registration.
-        epoch: i64,
-        /// The reason.
-        why: &'static str,
-        /// Time since its last heartbeat.
-        silent_ms: i64,
-    },
+    /// Fence brokers together.
+    Fence(Vec<Fencing>),
     /// Unfence a broker that is alive again.
     Unfence {
         /// Which.
@@ -103,27 +103,48 @@ pub enum LivenessChange {
     PreferLeaders,
 }
 
+/// A broker to fence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Fencing {
+    /// The broker.
+    pub id: BrokerId,
+    /// The epoch of its registration.
+    pub epoch: i64,
+    /// The reason.
+    pub why: &'static str,
+    /// Time since its last heartbeat.
+    pub silent_ms: i64,
+}
+
 impl Change for LivenessChange {
     type Outcome = ();
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
         let (image, fixed) = (&*planning.image, planning.fixed());
+        let is_unfence = matches!(self, Self::Unfence { .. });
         let planned = match self {
-            Self::Fence { id, epoch, why, silent_ms } => {
-                let planned = plan_fence(image, fixed, id, epoch);
-                if !planned.is_empty() {
-                    tracing::warn!(
-                        broker = %id, broker_epoch = epoch, reason = why, silent_ms,
-                        "broker fenced"
-                    );
+            Self::Fence(fencings) => {
+                let mut brokers = Vec::new();
+                for Fencing { id, epoch, why, silent_ms } in fencings {
+                    if image.broker(id).is_some_and(|it| !it.is_fenced && it.epoch == epoch) {
+                        tracing::warn!(
+                            broker = %id, broker_epoch = epoch, reason = why, silent_ms,
+                            "broker fenced"
+                        );
+                        brokers.push((id, epoch));
+                    }
                 }
-                planned
+                plan_fence(image, fixed, &brokers)
             }
             Self::Unfence { id, epoch } => plan_unfence(image, fixed, id, epoch),
             Self::ShutDown { id, epoch } => plan_shutdown(image, fixed, id, epoch),
-            Self::PreferLeaders => plan_preferred_leaders(image, fixed),
+            Self::PreferLeaders => plan_preferred_leaders(image),
         };
         planning.apply(planned);
+        if is_unfence {
+            // The broker has reported its logs while it was fenced.
+            planning.elect_from_reports(&planning.reports.partitions());
+        }
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ mod configs;
 mod partitions;
 mod topics;
 
-pub use brokers::{LivenessChange, RegisterBroker, RegisterMember, RemoveBroker};
+pub use brokers::{Fencing, LivenessChange, RegisterBroker, RegisterMember, RemoveBroker};
 pub use cluster::{AllocateProducerIds, EnsureClusterId};
 pub use configs::AlterConfigs;
 pub use partitions::{AlterPartitions, ElectLeaders, Reassign};

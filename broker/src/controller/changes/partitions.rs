@@ -9,8 +9,9 @@ use crate::controller::plan::{
     plan_alter_partition, plan_election, plan_reassignment,
 };
 use crate::controller::planning::Planning;
+use crate::controller::reports::ReportedLog;
 
-/// A leader requests other in-sync replicas.
+/// A broker requests other in-sync replicas, and reports its logs for elections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlterPartitions {
     /// The leader.
@@ -19,13 +20,20 @@ pub struct AlterPartitions {
     pub epoch: i64,
     /// The requested changes.
     pub changes: Vec<IsrChange>,
+    /// The reported logs. They have no outcome.
+    pub reports: Vec<ReportedLog>,
 }
 
 impl Change for AlterPartitions {
     type Outcome = Vec<Result<AlteredPartition, ErrorCode>>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
-        let Self { leader, epoch, changes } = self;
+        let Self { leader, epoch, changes, reports } = self;
+        let reported: Vec<_> = reports.iter().map(|report| report.partition).collect();
+        for report in reports {
+            planning.reports.insert(report, planning.image);
+        }
+        planning.elect_from_reports(&reported);
         let is_same_run = planning.image.broker(leader).is_some_and(|broker| broker.epoch == epoch);
         let mut alter = |change: &IsrChange| {
             if !is_same_run {
@@ -36,7 +44,15 @@ impl Change for AlterPartitions {
             planning.apply(planned);
             // A finished reassignment may have taken the leader itself away.
             let leads_on = altered.leader == Some(leader);
-            if leads_on { Ok(altered) } else { Err(ErrorCode::NewLeaderElected) }
+            // With eligible replicas, the leader must not commit. It may not know the minimum that
+            // says so yet, so it learns this ISR only from the metadata.
+            let has_elr =
+                planning.image.partition(&change.partition).is_some_and(|it| !it.elr.is_empty());
+            match (leads_on, has_elr) {
+                (false, _) => Err(ErrorCode::NewLeaderElected),
+                (true, true) => Err(ErrorCode::InvalidUpdateVersion),
+                (true, false) => Ok(altered),
+            }
         };
         Ok(changes.iter().map(&mut alter).collect())
     }
@@ -56,7 +72,13 @@ impl Change for ElectLeaders {
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
         let mut elect = |name: &TopicIdPartition| {
-            let planned = plan_election(planning.image, planning.fixed(), self.election, *name)?;
+            let planned = plan_election(
+                planning.image,
+                planning.fixed(),
+                planning.reports,
+                self.election,
+                *name,
+            )?;
             if self.election == Election::Unclean {
                 tracing::warn!(
                     partition = %name,

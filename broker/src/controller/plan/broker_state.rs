@@ -12,38 +12,40 @@ use crate::metadata::MetadataImage;
 use crate::metadata::record::{BrokerChangeRecord, MetadataRecord};
 use crate::topic_config::StaticConfig;
 
-/// Plans the fencing of a broker: other brokers lead its partitions, and it stays in sync only
-/// where it is the last in-sync replica. Returns nothing if it is already fenced or has registered
-/// again.
+/// Plans the fencing of brokers, each with the epoch of its registration. They leave the in-sync
+/// sets together, and other brokers lead their partitions. Skips brokers that are already fenced or
+/// have registered again.
 #[must_use]
 pub fn plan_fence(
     image: &MetadataImage,
     fixed: &StaticConfig,
-    id: BrokerId,
-    epoch: i64,
+    brokers: &[(BrokerId, i64)],
 ) -> Vec<MetadataRecord> {
-    let Some(broker) = registered(image, id, epoch).filter(|broker| !broker.is_fenced) else {
-        return Vec::new();
-    };
-    let mut records = vec![changed(broker, |record| record.is_fenced = Some(true))];
-    let planner = PartitionChangePlanner::new(image, fixed).with(id, BrokerState::Unavailable);
+    let brokers = brokers.iter().filter_map(|(id, epoch)| registered(image, *id, *epoch));
+    let fence = |broker: &BrokerImage| (broker.id, changed(broker, |it| it.is_fenced = Some(true)));
+    let (ids, mut records): (Vec<_>, Vec<_>) =
+        brokers.filter(|broker| !broker.is_fenced).map(fence).unzip();
+    if ids.is_empty() {
+        return records;
+    }
+    let planner = ids.iter().fold(PartitionChangePlanner::new(image, fixed), |planner, id| {
+        planner.with(*id, BrokerState::Unavailable)
+    });
     for_each_partition(image, &planner, |name, old, rule| {
-        let is_leader = old.leader == Some(id);
-        if !is_leader && !old.isr.contains(&id) {
+        if !old.isr.iter().any(|member| ids.contains(member)) {
             return;
         }
         let mut next = old.clone();
-        planner.remove_from_isr(&mut next, id, rule);
-        if is_leader {
-            next.leader = None;
-            planner.elect(&mut next, rule);
+        planner.remove_from_isr(&mut next, &ids, rule);
+        if old.leader.is_some_and(|leader| ids.contains(&leader)) {
+            planner.elect(&mut next);
         }
         records.extend(change(name, old, &next, false));
     });
     records
 }
 
-/// Plans the unfencing of a broker. It can then lead its partitions that have no leader.
+/// Plans the unfencing of a broker. It leads again where it has the only replica.
 #[must_use]
 pub fn plan_unfence(
     image: &MetadataImage,
@@ -58,10 +60,10 @@ pub fn plan_unfence(
     let is_reluctant = broker.in_controlled_shutdown || broker.is_draining;
     let broker_state = if is_reluctant { BrokerState::Draining } else { BrokerState::Ready };
     let planner = PartitionChangePlanner::new(image, fixed).with(id, broker_state);
-    for_each_partition(image, &planner, |name, old, rule| {
-        if old.leader.is_none() && old.replicas.contains(&id) {
+    for_each_partition(image, &planner, |name, old, _| {
+        if old.leader.is_none() && old.isr.contains(&id) {
             let mut next = old.clone();
-            planner.elect(&mut next, rule);
+            planner.elect(&mut next);
             records.extend(change(name, old, &next, false));
         }
     });
@@ -88,9 +90,9 @@ pub fn plan_shutdown(
             return;
         }
         let mut next = old.clone();
-        planner.remove_from_isr(&mut next, id, rule);
+        planner.remove_from_isr(&mut next, &[id], rule);
         if is_leader {
-            planner.elect(&mut next, rule);
+            planner.elect(&mut next);
             if next.leader.is_none() {
                 return;
             }
@@ -119,16 +121,16 @@ pub fn plan_maintenance(
     let broker_state =
         if broker.is_fenced { BrokerState::Unavailable } else { BrokerState::Draining };
     let planner = PartitionChangePlanner::new(image, fixed).with(id, broker_state);
-    for_each_partition(image, &planner, |name, old, rule| {
+    for_each_partition(image, &planner, |name, old, _| {
         if old.leader != Some(id) {
             return;
         }
         let mut next = old.clone();
-        planner.elect(&mut next, rule);
+        planner.elect(&mut next);
         // Only an in-sync replica on a broker that stays is better than the current leader.
         let is_ready =
             next.leader.is_some_and(|next| planner.broker_state(next) == BrokerState::Ready);
-        if is_ready && next.isr == old.isr {
+        if is_ready {
             records.extend(change(name, old, &next, false));
         }
     });

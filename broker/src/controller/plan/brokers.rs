@@ -52,8 +52,8 @@ pub fn plan_register_broker(
 }
 
 /// Plans the registration of one broker of several. The broker is fenced until it sends heartbeats.
-/// Its former process may have lost records that were not durable, so it leaves all in-sync sets
-/// with other members and has to catch up first (KIP-903). Maintenance outlives a process.
+/// Its disk may have changed since its former process, so it is in sync only where it has the only
+/// replica (KIP-903). Maintenance outlives a process.
 #[must_use]
 pub fn plan_register_member(
     image: &MetadataImage,
@@ -86,14 +86,13 @@ fn plan_lost_process(
             return;
         }
         let mut next = old.clone();
-        planner.remove_from_isr(&mut next, id, rule);
+        planner.remove_from_isr(&mut next, &[id], rule);
         if rule.is_cached {
             // Its records may have been only in the page cache of a machine that lost power.
             next.elr.retain(|eligible| *eligible != id);
         }
         if old.leader == Some(id) {
-            next.leader = None;
-            planner.elect(&mut next, rule);
+            planner.elect(&mut next);
         }
         records.extend(change(name, old, &next, false));
     });
@@ -108,6 +107,7 @@ fn register_record(
         id: registration.id,
         incarnation: registration.incarnation,
         epoch: image.broker_epoch_last() + 1,
+        unfenced_epoch: image.broker(registration.id).map_or(-1, |known| known.unfenced_epoch),
         rack: registration.rack.clone(),
         endpoints: registration.endpoints.clone(),
         directory: registration.directory,

@@ -4,7 +4,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::BrokerId;
 
 use super::broker_state::plan_maintenance;
-use super::partition_changes::{UNCLEAN_ELECTION, apply_topic_rules};
+use super::partition_changes::apply_topic_rules;
 use crate::metadata::MetadataImage;
 use crate::metadata::record::{ConfigRecord, ConfigTarget, MetadataRecord};
 use crate::metadata::{InvalidTopicName, check_topic_name};
@@ -149,7 +149,7 @@ pub fn plan_config_effects(
     let mut records = Vec::new();
     let mut changes_rules = false;
     for config in configs {
-        changes_rules |= [MIN_INSYNC_REPLICAS, UNCLEAN_ELECTION].contains(&config.name.as_str());
+        changes_rules |= config.name == MIN_INSYNC_REPLICAS;
         if let (MAINTENANCE, ConfigTarget::Broker(id)) = (config.name.as_str(), config.target) {
             let is_draining = config.value.as_deref() == Some("true");
             records.extend(plan_maintenance(image, fixed, id, is_draining));

@@ -1,9 +1,16 @@
-//! Elections that a client requests, or the controller itself to restore preferred leaders.
+//! Elections from the logs that replicas report, on the request of a client, and of preferred
+//! leaders.
 
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, TopicIdPartition};
+use varve_replication::{
+    ElectionRule, LogReport, LogState, Recovery, choose_leader, choose_reported_leader,
+};
 
-use super::partition_changes::{BrokerState, BrokerStates, PartitionChangePlanner, change, lead};
+use super::partition_changes::{
+    BrokerState, BrokerStates, PartitionChangePlanner, TopicRule, change, finish_reassignment,
+};
+use crate::controller::reports::LogReports;
 use crate::metadata::MetadataImage;
 use crate::metadata::PartitionImage;
 use crate::metadata::record::MetadataRecord;
@@ -17,7 +24,7 @@ const BALANCED_PARTITIONS_MAX: usize = 1_000;
 pub enum Election {
     /// The first replica, if it is in sync.
     Preferred,
-    /// Any live replica, if no live replica has all committed records: records may be lost.
+    /// The live replica with the best log, if there is no leader: records may be lost.
     Unclean,
 }
 
@@ -56,21 +63,23 @@ impl ElectionRefused {
     }
 }
 
-/// Plans an election.
+/// Plans an election that a client requests.
 ///
 /// # Errors
 /// [`ElectionRefused`].
 pub fn plan_election(
     image: &MetadataImage,
     fixed: &StaticConfig,
+    reports: &LogReports,
     election: Election,
     name: TopicIdPartition,
 ) -> Result<Vec<MetadataRecord>, ElectionRefused> {
+    let topic = image.topic_by_id(name.topic_id);
     let unknown = || ElectionRefused::UnknownPartition {
-        topic: image.topic_by_id(name.topic_id).map_or(String::new(), |t| t.name.to_string()),
+        topic: topic.map_or(String::new(), |topic| topic.name.to_string()),
         partition: name.partition.0,
     };
-    let old = image.partition(&name).ok_or_else(unknown)?;
+    let (topic, old) = topic.zip(image.partition(&name)).ok_or_else(unknown)?;
     let mut next = old.clone();
     match election {
         Election::Preferred => {
@@ -81,28 +90,101 @@ pub fn plan_election(
             if !is_preferred_possible(old, &BrokerStates::of(image)) {
                 return Err(ElectionRefused::PreferredNotAvailable(preferred));
             }
-            lead(&mut next, Some(preferred));
+            next.leader = Some(preferred);
         }
         Election::Unclean => {
             if old.leader.is_some() {
                 return Err(ElectionRefused::NotNeeded);
             }
-            PartitionChangePlanner::new(image, fixed).elect_unclean(&mut next);
-            if next.leader.is_none() {
-                return Err(ElectionRefused::NoReplicaAlive);
-            }
+            let planner = PartitionChangePlanner::new(image, fixed);
+            let is_alive = |broker| planner.broker_state(broker) > BrokerState::Unavailable;
+            let logs = reported_logs(&planner, old, |broker| reports.get(&name, broker, image));
+            let at_once = ElectionRule { wait_ms: Some(0), is_unclean: true };
+            let leader = choose_reported_leader(&logs, &old.elr, at_once)
+                .or_else(|| choose_leader(&old.replicas, &old.elr, is_alive))
+                .or_else(|| choose_leader(&old.replicas, &old.replicas, is_alive))
+                .ok_or(ElectionRefused::NoReplicaAlive)?;
+            let log = reports.get(&name, leader, image);
+            lead(&planner, &mut next, leader, log, planner.rule(topic));
         }
     }
     Ok(change(name, old, &next, false).into_iter().collect())
 }
 
+/// Plans the election that the reports for a partition allow. If the partition has a leader, only a
+/// candidate that missed its election can replace it: one with a better log, before anything is
+/// committed.
+#[must_use]
+pub fn plan_reported_election(
+    image: &MetadataImage,
+    fixed: &StaticConfig,
+    reports: &LogReports,
+    name: TopicIdPartition,
+) -> Option<MetadataRecord> {
+    let (topic, old) = image.topic_by_id(name.topic_id).zip(image.partition(&name))?;
+    let planner = PartitionChangePlanner::new(image, fixed);
+    let rule = planner.rule(topic);
+    let logs = reported_logs(&planner, old, |broker| reports.get(&name, broker, image));
+    let leader = if old.leader.is_none() {
+        choose_reported_leader(&logs, &old.elr, rule.election)?
+    } else {
+        let elected = old.recovery?.log_end?;
+        let is_better = |log: &LogReport| log.is_better_than(elected);
+        logs.iter().find(|(id, log)| old.elr.contains(id) && log.is_some_and(is_better))?.0
+    };
+    let mut next = old.clone();
+    lead(&planner, &mut next, leader, reports.get(&name, leader, image), rule);
+    change(name, old, &next, false)
+}
+
+/// Every replica, with its report if its broker is alive. Those that should lead come first.
+fn reported_logs<'a>(
+    planner: &PartitionChangePlanner<'_>,
+    partition: &PartitionImage,
+    report_of: impl Fn(BrokerId) -> Option<&'a LogReport>,
+) -> Vec<(BrokerId, Option<&'a LogReport>)> {
+    let is_alive = |id: BrokerId| planner.broker_state(id) > BrokerState::Unavailable;
+    let log = |id: &BrokerId| (*id, report_of(*id).filter(|_| is_alive(*id)));
+    let mut logs: Vec<_> = partition.replicas.iter().map(log).collect();
+    logs.sort_by_key(|(id, _)| planner.broker_state(*id) != BrokerState::Ready);
+    logs
+}
+
+/// Makes a replica from outside the in-sync set the leader. It is alone in sync at first. If it was
+/// eligible, the other candidates stay so.
+fn lead(
+    planner: &PartitionChangePlanner<'_>,
+    next: &mut PartitionImage,
+    leader: BrokerId,
+    log: Option<&LogReport>,
+    rule: TopicRule,
+) {
+    let is_candidate = next.elr.contains(&leader);
+    let log = log.filter(|_| is_candidate);
+    let undecided = next.recovery.filter(|recovery| recovery.log_end.is_some());
+    if undecided.is_some() || log.is_none_or(|log| log.state != LogState::KeptRunning) {
+        let new_epoch = LeaderEpoch(next.leader_epoch.0 + 1);
+        let epoch = undecided.map_or(new_epoch, |recovery| recovery.epoch);
+        next.recovery = Some(Recovery { epoch, log_end: log.map(LogReport::log_end) });
+    }
+    if !is_candidate {
+        (next.isr, next.elr) = (Vec::new(), Vec::new());
+    }
+    next.leader = Some(leader);
+    planner.set_isr(next, vec![leader], rule);
+    finish_reassignment(next, planner, rule);
+}
+
 /// Plans that partitions are led by their preferred replicas, where those are alive and in sync: as
 /// many as go into one entry of the log.
 #[must_use]
-pub fn plan_preferred_leaders(image: &MetadataImage, fixed: &StaticConfig) -> Vec<MetadataRecord> {
-    let names = unbalanced(image, BALANCED_PARTITIONS_MAX);
-    let plan = |name| plan_election(image, fixed, Election::Preferred, name);
-    names.into_iter().filter_map(|name| plan(name).ok()).flatten().collect()
+pub fn plan_preferred_leaders(image: &MetadataImage) -> Vec<MetadataRecord> {
+    let plan = |name| {
+        let old = image.partition(&name)?;
+        let next = PartitionImage { leader: old.replicas.first().copied(), ..old.clone() };
+        change(name, old, &next, false)
+    };
+    unbalanced(image, BALANCED_PARTITIONS_MAX).into_iter().filter_map(plan).collect()
 }
 
 /// The partitions that another broker than the first replica leads, though that one could; at most

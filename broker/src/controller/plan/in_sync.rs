@@ -4,7 +4,9 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 
-use super::partition_changes::{PartitionChangePlanner, TopicRule, change, finish_reassignment};
+use super::partition_changes::{
+    BrokerState, PartitionChangePlanner, TopicRule, change, finish_reassignment,
+};
 use crate::metadata::MetadataImage;
 use crate::metadata::PartitionImage;
 use crate::metadata::record::MetadataRecord;
@@ -85,10 +87,10 @@ pub fn plan_alter_partition(
     Ok((change(request.partition, old, &next, false).into_iter().collect(), altered))
 }
 
-/// A replica with a corrupt log leaves the in-sync set, to truncate its log and copy the rest
-/// again. If it was the leader, another in-sync replica leads. A new leader epoch starts in any
-/// case, so that the leader forgets the progress of the replica. The last in-sync replica stays,
-/// unless an eligible replica can lead. It sends this request only if its log accepts no records.
+/// A replica with unreadable records leaves the in-sync set. If it was the leader, another in-sync
+/// replica leads. A new leader epoch starts in any case, so that the leader forgets the progress of
+/// the replica. The last in-sync replica stays, unless an eligible replica is alive: then both
+/// report their logs for an election.
 fn plan_withdrawal(
     planner: &PartitionChangePlanner<'_>,
     rule: TopicRule,
@@ -108,15 +110,12 @@ fn plan_withdrawal(
         return Err(ErrorCode::InvalidRequest);
     }
     let mut next = old.clone();
-    planner.set_isr(&mut next, rest.clone(), rule);
-    // The replica will truncate its log, so it must not be an eligible leader.
-    next.elr.retain(|member| *member != broker);
+    planner.set_isr(&mut next, rest, rule);
     if old.leader == Some(broker) {
-        next.leader = None;
-        planner.elect(&mut next, rule);
+        planner.elect(&mut next);
     }
-    let has_all = |leader| rest.contains(&leader) || (rest.is_empty() && old.elr.contains(&leader));
-    if !next.leader.is_some_and(has_all) {
+    let is_alive = |id: &BrokerId| planner.broker_state(*id) > BrokerState::Unavailable;
+    if next.leader.is_none() && !old.elr.iter().any(is_alive) {
         return Err(ErrorCode::IneligibleReplica);
     }
     let altered = AlteredPartition {

@@ -28,7 +28,10 @@ pub use brokers::{
 pub use configs::{
     ConfigChange, ConfigEdits, ConfigError, ConfigResource, plan_config_change, plan_config_effects,
 };
-pub use elections::{Election, ElectionRefused, plan_election, plan_preferred_leaders, unbalanced};
+pub use elections::{
+    Election, ElectionRefused, plan_election, plan_preferred_leaders, plan_reported_election,
+    unbalanced,
+};
 pub use error::TopicError;
 pub use in_sync::{AlteredPartition, IsrChange, plan_alter_partition};
 pub use partitions::{NewPartitions, plan_create_partitions};
@@ -75,7 +78,7 @@ impl Default for MetadataLimits {
 }
 
 /// The record of a new partition. Its replicas are in sync as far as they are alive, and the first
-/// of these leads. If none is alive, the first one that returns becomes the leader.
+/// of these leads. If none is alive, all are eligible.
 fn partition_record(
     image: &MetadataImage,
     topic_id: TopicId,
@@ -87,17 +90,23 @@ fn partition_record(
     let active: Vec<BrokerId> = replicas.iter().filter(is_active).copied().collect();
     let is_drained = |id: &BrokerId| image.broker(*id).is_some_and(|broker| broker.is_draining);
     let leader = active.iter().find(|id| !is_drained(id)).or(active.first()).copied();
+    let (isr, elr) = match replicas.as_slice() {
+        [_] => (replicas.clone(), Vec::new()),
+        _ if active.is_empty() => (active, replicas.clone()),
+        _ => (active, Vec::new()),
+    };
     PartitionRecord {
         topic_id,
         partition,
         directories: vec![DIRECTORY_UNASSIGNED; replicas.len()],
-        isr: if active.is_empty() { replicas.clone() } else { active },
+        isr,
         leader,
         leader_epoch: LeaderEpoch(0),
         partition_epoch: 0,
-        elr: Vec::new(),
+        elr,
         adding: Vec::new(),
         removing: Vec::new(),
+        recovery: None,
         replicas,
     }
 }

@@ -2,15 +2,15 @@
 //! lead, who leads.
 //!
 //! Everything that moves leaders plans with [`PartitionChangePlanner`], so that the rules stand
-//! once: the last in-sync replica stays in sync when its broker fails, since only it may have all
-//! records; a replica that leaves a set that is too small to commit without it stays eligible
-//! (KIP-966).
+//! once: a broker that fails leaves the in-sync set; a replica that leaves a set that is too small
+//! to commit without it stays eligible (KIP-966). If no in-sync replica is left, `elections.rs`
+//! elects a leader from the logs that the replicas report.
 
 use std::collections::BTreeMap;
 
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
-use varve_replication::{choose_leader, choose_unclean_leader, eligible_after};
+use varve_replication::{ElectionRule, choose_leader, eligible_after};
 
 use super::DIRECTORY_UNASSIGNED;
 use super::remaining_copies::may_finish;
@@ -19,8 +19,6 @@ use crate::metadata::MetadataImage;
 use crate::metadata::record::{MetadataRecord, PartitionChangeRecord};
 use crate::metadata::{PartitionImage, TopicImage};
 use crate::topic_config::{ConfigLayers, MinInSync, StaticConfig};
-
-pub(super) const UNCLEAN_ELECTION: &str = "unclean.leader.election.enable";
 
 /// Whether a broker can lead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,8 +64,7 @@ pub(super) struct TopicRule {
     pub(super) min_in_sync: MinInSync,
     /// Whether what is committed may be in a page cache only, and so be lost with a process.
     pub(super) is_cached: bool,
-    /// Whether the topic's leaders are elected though records may be lost by it.
-    is_unclean: bool,
+    pub(super) election: ElectionRule,
 }
 
 impl<'a> PartitionChangePlanner<'a> {
@@ -91,7 +88,10 @@ impl<'a> PartitionChangePlanner<'a> {
         TopicRule {
             min_in_sync: values.min_in_sync(),
             is_cached: values.boolean("write.caching"),
-            is_unclean: values.boolean(UNCLEAN_ELECTION),
+            election: ElectionRule {
+                wait_ms: values.leader_election_wait_ms(),
+                is_unclean: values.boolean("unclean.leader.election.enable"),
+            },
         }
     }
 
@@ -100,67 +100,49 @@ impl<'a> PartitionChangePlanner<'a> {
         let least = effective_min_isr(rule, next);
         next.elr = eligible_after(&next.isr, &next.elr, &isr, least);
         next.isr = isr;
+        self.clear_eligible_if_isr_commits(next, rule);
     }
 
-    /// No other replica is eligible if the in-sync set can commit by itself.
+    /// If the in-sync set can commit by itself, no other replica is eligible, and the last election
+    /// is final.
     pub(super) fn clear_eligible_if_isr_commits(&self, next: &mut PartitionImage, rule: TopicRule) {
         if next.isr.len() >= effective_min_isr(rule, next) {
             next.elr.clear();
+            if let Some(recovery) = &mut next.recovery {
+                recovery.log_end = None;
+            }
         }
     }
 
-    /// A broker is out of sync now. The last one stays.
+    /// Removes brokers from the in-sync set. The only replica of a partition stays.
     pub(super) fn remove_from_isr(
         &self,
         next: &mut PartitionImage,
-        broker: BrokerId,
+        brokers: &[BrokerId],
         rule: TopicRule,
     ) {
-        if next.isr.len() > 1 && next.isr.contains(&broker) {
-            let rest = next.isr.iter().copied().filter(|member| *member != broker).collect();
+        let rest: Vec<_> = next.isr.iter().copied().filter(|id| !brokers.contains(id)).collect();
+        if next.replicas.len() > 1 && rest.len() < next.isr.len() {
             self.set_isr(next, rest, rule);
         }
     }
 
-    /// Elects a leader that has all committed records, or any other if the topic allows unclean
-    /// elections.
-    pub(super) fn elect(&self, next: &mut PartitionImage, rule: TopicRule) {
+    /// Elects an in-sync replica, if one is alive.
+    pub(super) fn elect(&self, next: &mut PartitionImage) {
         let is_ready = |broker| self.broker_state(broker) == BrokerState::Ready;
         let is_alive = |broker| self.broker_state(broker) >= BrokerState::Draining;
-        let PartitionImage { replicas, isr, elr, .. } = &*next;
-        let leader = choose_leader(replicas, isr, &[], is_ready);
-        let leader = leader.or_else(|| choose_leader(replicas, isr, elr, is_alive));
-        let leader = leader.or_else(|| {
-            let may_lose = rule.is_unclean || sabotage::is_on(Sabotage::ElectAnybody);
-            may_lose.then(|| choose_unclean_leader(replicas, isr, elr, is_alive)).flatten()
-        });
-        lead(next, leader);
-    }
-
-    /// Elects a leader if any replica is alive.
-    pub(super) fn elect_unclean(&self, next: &mut PartitionImage) {
-        let is_alive = |broker| self.broker_state(broker) >= BrokerState::Draining;
-        let leader = choose_unclean_leader(&next.replicas, &next.isr, &next.elr, is_alive);
-        lead(next, leader);
+        let leader = choose_leader(&next.replicas, &next.isr, is_ready);
+        next.leader = leader.or_else(|| choose_leader(&next.replicas, &next.isr, is_alive));
+        if next.leader.is_none() && sabotage::is_on(Sabotage::ElectAnybody) {
+            next.leader = choose_leader(&next.replicas, &next.replicas, is_alive);
+            (next.isr, next.elr) = (Vec::from_iter(next.leader), Vec::new());
+        }
     }
 }
 
 /// As `Assignment::effective_min_isr` of the leader: so many in-sync replicas commit by themselves.
 fn effective_min_isr(rule: TopicRule, partition: &PartitionImage) -> usize {
     rule.min_in_sync.replicas(partition.replication_factor()).min(partition.replicas.len()).max(1)
-}
-
-/// This one leads. One from outside the in-sync set is alone in sync at first; if it was eligible,
-/// the others are so still, else all that they have beyond it is given up.
-pub(super) fn lead(next: &mut PartitionImage, leader: Option<BrokerId>) {
-    next.leader = leader;
-    let Some(leader) = leader.filter(|leader| !next.isr.contains(leader)) else { return };
-    next.elr = if next.elr.contains(&leader) {
-        eligible_after(&next.isr, &next.elr, &[leader], usize::MAX)
-    } else {
-        Vec::new()
-    };
-    next.isr = vec![leader];
 }
 
 /// Finishes a reassignment once enough of its target replicas are in sync (KIP-455).
@@ -182,7 +164,7 @@ pub(super) fn finish_reassignment(
     planner.clear_eligible_if_isr_commits(next, rule);
     if next.leader.is_none_or(|leader| removing.contains(&leader)) {
         next.leader = None;
-        planner.elect(next, rule);
+        planner.elect(next);
     }
 }
 
@@ -222,6 +204,7 @@ pub(super) fn change(
         elr: differs(&old.elr, &next.elr),
         adding: differs(&old.adding, &next.adding),
         removing: differs(&old.removing, &next.removing),
+        recovery: next.recovery.filter(|_| old.recovery != next.recovery),
         ..PartitionChangeRecord::new(name.topic_id, name.partition)
     };
     (!record.is_empty()).then_some(MetadataRecord::PartitionChange(record))
@@ -242,8 +225,7 @@ pub(super) fn for_each_partition(
 }
 
 /// Applies a changed [`TopicRule`]. With a lower `min.insync.replicas`, a partition may commit
-/// records that its eligible replicas do not have. With unclean elections, a partition may get a
-/// leader.
+/// records that its eligible replicas do not have.
 pub(in super::super) fn apply_topic_rules(
     image: &MetadataImage,
     fixed: &StaticConfig,
@@ -251,12 +233,9 @@ pub(in super::super) fn apply_topic_rules(
     let planner = PartitionChangePlanner::new(image, fixed);
     let mut records = Vec::new();
     for_each_partition(image, &planner, |name, old, rule| {
-        if !old.elr.is_empty() || old.leader.is_none() {
+        if !old.elr.is_empty() || old.recovery.is_some_and(|it| it.log_end.is_some()) {
             let mut next = old.clone();
             planner.clear_eligible_if_isr_commits(&mut next, rule);
-            if old.leader.is_none() {
-                planner.elect(&mut next, rule);
-            }
             records.extend(change(name, old, &next, false));
         }
     });

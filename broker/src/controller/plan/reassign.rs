@@ -146,7 +146,7 @@ pub fn plan_reassignment(
     finish_reassignment(&mut next, &planner, rule);
     if next.leader.is_none_or(|leader| !next.replicas.contains(&leader)) {
         next.leader = None;
-        planner.elect(&mut next, rule);
+        planner.elect(&mut next);
     }
     planner.clear_eligible_if_isr_commits(&mut next, rule);
     let name = TopicIdPartition { topic_id: topic.id, partition };

@@ -80,6 +80,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             leader_epoch: view.leader_epoch,
             partition_epoch: view.partition_epoch,
             isr: rest.map(|id| (*id, -1)).collect(),
+            report: None,
         });
         match view.name {
             ReplicaRole::Leader if view.isr.len() > 1 => {

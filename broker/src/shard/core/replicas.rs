@@ -13,7 +13,7 @@ use varve_storage::{AppendBatchesError, Disk, Log, LogSetError, TruncateError};
 use super::cleaning::follow_cleaned_end;
 use super::position::fetch_position;
 use super::repair::restart_repair;
-use super::truncation::{log_truncation, truncate};
+use super::truncation::truncate;
 use super::{Now, ShardCore};
 use crate::partition::Partition;
 use crate::shard::command::{Effect, FollowerLag, Outcome, ProduceError};
@@ -33,6 +33,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let tp = role.partition;
         let (epoch, broker) = (role.leader_epoch, self.settings.broker);
         let is_electable = role.isr.contains(&broker) || role.elr.contains(&broker);
+        let is_in_sync = role.isr.contains(&broker);
         let partition = self.partitions.get_mut(&tp).ok_or(LogSetError::Unknown)?;
         let log = self.logs.log_mut(&tp).ok_or(LogSetError::Unknown)?;
         let was_fetching = partition.is_fetching();
@@ -66,6 +67,10 @@ impl<D: Disk, A> ShardCore<D, A> {
         {
             self.report_progress(&tp);
         }
+        if is_in_sync {
+            self.logs.clear_doubt(&tp);
+        }
+        self.report_log(&tp, now);
         self.effects.push(Effect::RoleChanged { partition: tp });
         self.advance(&tp);
         self.after_isr_change(&tp);
@@ -105,16 +110,13 @@ impl<D: Disk, A> ShardCore<D, A> {
             Err(error @ LeaderResponseError::InvalidTruncation { .. }) => {
                 return Err(ReplicaAppendError::Refused(error.to_string()));
             }
-            Ok(FollowerStep::TruncateTo(end)) => {
-                log_truncation(&tp, partition, end, leader_epoch);
-                match truncate(log, partition, end, now) {
-                    Err(TruncateError::Corrupt { offset }) => {
-                        self.on_corrupt_offset(&tp, offset, now);
-                        return Err(ReplicaAppendError::Corrupt(offset));
-                    }
-                    truncated => truncated?,
+            Ok(FollowerStep::TruncateTo(end)) => match self.truncate_diverged(&tp, end, now) {
+                Err(ReplicaAppendError::Corrupt(offset)) => {
+                    self.on_corrupt_offset(&tp, offset, now);
+                    return Err(ReplicaAppendError::Corrupt(offset));
                 }
-            }
+                truncated => truncated?,
+            },
             Ok(FollowerStep::ResetTo(log_start)) => {
                 tracing::warn!(
                     partition = %tp, log_end = %log.log_end(), leader_log_start = %log_start,

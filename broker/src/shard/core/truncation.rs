@@ -1,6 +1,6 @@
 //! Truncates the logs of followers, and updates the positions of their replicas.
 
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::Offset;
 use varve_storage::{Corruption, Disk, Log, TruncateError};
 
 use super::Now;
@@ -52,26 +52,4 @@ pub(super) fn reset<D: Disk>(
         follower.on_reset(log_start);
     }
     Ok(())
-}
-
-pub(super) fn log_truncation(
-    tp: &TopicIdPartition,
-    partition: &Partition,
-    end: Offset,
-    epoch: LeaderEpoch,
-) {
-    let positions = partition.positions();
-    let (log_end, high_watermark) = (positions.log_end, positions.high_watermark);
-    if end < high_watermark {
-        tracing::error!(
-            partition = %tp, offset = %end, %log_end, %high_watermark, leader_epoch = %epoch,
-            "truncating committed records that the new leader does not have; the cause is an \
-             unclean election, or a disk that lost synced data"
-        );
-    } else {
-        tracing::info!(
-            partition = %tp, offset = %end, %log_end, leader_epoch = %epoch,
-            "truncating uncommitted records of an earlier leader"
-        );
-    }
 }

@@ -1,6 +1,6 @@
 //! The partitions in the newest metadata: R3 (the leader is in the ISR), R7 (epochs increase), R8
 //! (each change has its own partition epoch, KIP-497), and R10 (a broker that restarts leaves every
-//! ISR unless it is the only member, KIP-903).
+//! ISR unless it has the only replica, KIP-903).
 
 use std::sync::Arc;
 
@@ -96,7 +96,7 @@ fn check(
     now: &PartitionImage,
     coverage: &mut Coverage,
 ) -> CheckResult {
-    if now.isr.is_empty() || now.isr.iter().any(|id| !now.replicas.contains(id)) {
+    if now.isr.iter().any(|id| !now.replicas.contains(id)) {
         return violated("the ISR is a subset of the replicas", format!("{tp}: {now:?}"));
     }
     if now.leader.is_some_and(|leader| !now.isr.contains(&leader)) {
@@ -144,7 +144,7 @@ fn check_restarts(
     tp: TopicIdPartition,
     partition: &PartitionImage,
 ) -> CheckResult {
-    for id in partition.isr.iter().filter(|_| partition.isr.len() > 1) {
+    for id in partition.isr.iter().filter(|_| partition.replicas.len() > 1) {
         let (Some(before), Some(now)) = (old.broker(*id), new.broker(*id)) else { continue };
         if before.incarnation != now.incarnation {
             let what = format!("{tp}: broker {id} has just registered again; {partition:?}");

@@ -134,6 +134,11 @@ static UNSEEN: &[(&str, &str, &str)] = &[
         "broker/src/replica/throttle.rs",
     ),
     (
+        "leader.election.wait.ms",
+        "all replicas in sync must restart; the tests of elections do that to a metadata image",
+        "broker/metadata/src/topic_config/topic_values.rs",
+    ),
+    (
         "leader.replication.throttled.replicas",
         "it slows a replica that returns; a cluster's tests move replicas with throttles",
         "broker/src/replica/throttle.rs",

@@ -5,7 +5,7 @@ use varve_protocol::vocabulary::BrokerId;
 
 use super::{alter, apply, check, fence, fixed, name, restart, shut_down, unfence, world};
 use crate::controller::plan::{leads_nothing_movable, plan_election, plan_maintenance, unbalanced};
-use crate::controller::{Election, ElectionRefused};
+use crate::controller::{Election, ElectionRefused, LogReports};
 use crate::metadata::MetadataImage;
 
 #[test]
@@ -48,7 +48,7 @@ fn maintenance_moves_leaders_and_keeps_the_isr() {
 fn elections_on_request() {
     let mut image = world(&[&[1, 2], &[1, 3]], &[]);
     let elect = |image: &mut MetadataImage, election, index| {
-        let planned = plan_election(image, &fixed(), election, name(index));
+        let planned = plan_election(image, &fixed(), &LogReports::default(), election, name(index));
         planned.map(|records| apply(image, &records)).map(|_| ())
     };
     let not_needed = Err(ElectionRefused::NotNeeded);
@@ -65,7 +65,7 @@ fn elections_on_request() {
     check(&image, 0, "1@2 1,2/");
     // Broker 3 is the only in-sync replica of partition 1. Without it, an election must be unclean.
     fence(&mut image, 3);
-    check(&image, 1, "-@2 3/");
+    check(&image, 1, "-@2 /3");
     assert_eq!(elect(&mut image, Election::Unclean, 1), Ok(()));
     check(&image, 1, "1@3 1/");
     fence(&mut image, 1);

@@ -30,20 +30,13 @@ fn all_partitions_of_a_dead_broker_move_in_one_commit() {
 }
 
 #[test]
-fn the_last_in_sync_replica_dies_and_comes_back() {
+fn with_a_minimum_of_one_only_the_last_in_sync_replica_is_eligible() {
     let mut image = world(&[&[1, 2, 3]], &[("min.insync.replicas", "1")]);
     fence(&mut image, 2);
     fence(&mut image, 1);
     check(&image, 0, "3@1 3/");
     fence(&mut image, 3);
-    check(&image, 0, "-@2 3/");
-    // Broker 1 may lack records that broker 3 has acknowledged alone.
-    unfence(&mut image, 1);
-    check(&image, 0, "-@2 3/");
-    unfence(&mut image, 3);
-    check(&image, 0, "3@3 3/");
-    alter(&mut image, 0, &[1, 3]).unwrap();
-    check(&image, 0, "3@3 1,3/");
+    check(&image, 0, "-@2 /3");
 }
 
 #[test]
@@ -54,16 +47,10 @@ fn a_replica_that_leaves_an_isr_below_the_minimum_stays_eligible() {
     fence(&mut image, 2);
     check(&image, 0, "1@0 1/2");
     fence(&mut image, 1);
-    check(&image, 0, "-@1 1/2");
-    unfence(&mut image, 3);
-    check(&image, 0, "-@1 1/2");
-    // Nothing was committed without broker 2, so it can lead. Broker 1 stays eligible.
+    check(&image, 0, "-@1 /2,1");
+    // An eligible replica leads only after it has reported its log.
     unfence(&mut image, 2);
-    check(&image, 0, "2@2 2/1");
-    unfence(&mut image, 1);
-    check(&image, 0, "2@2 2/1");
-    alter(&mut image, 0, &[2, 3]).unwrap();
-    check(&image, 0, "2@2 2,3/");
+    check(&image, 0, "-@1 /2,1");
 }
 
 #[test]
@@ -79,25 +66,14 @@ fn a_lower_min_insync_replicas_ends_eligibility() {
 }
 
 #[test]
-fn allowing_unclean_elections_elects_a_leader() {
-    let mut image = world(&[&[1, 2]], &[]);
-    fence(&mut image, 2);
-    fence(&mut image, 1);
-    unfence(&mut image, 2);
-    let allow = [topic_config("unclean.leader.election.enable", "true")];
-    apply(&mut image, &allow);
-    let records = plan_config_effects(&image, &fixed(), &allow);
-    apply(&mut image, &records);
-    check(&image, 0, "2@2 2/");
-}
-
-#[test]
-fn a_topic_may_prefer_a_leader_that_lost_records() {
-    let mut image = world(&[&[1, 2]], &[("unclean.leader.election.enable", "true")]);
-    fence(&mut image, 2);
-    fence(&mut image, 1);
-    unfence(&mut image, 2);
-    check(&image, 0, "2@2 2/");
+fn the_metadata_keeps_the_last_epoch_in_which_a_broker_was_unfenced() {
+    let mut image = world(&[], &[]);
+    restart(&mut image, 1);
+    unfence(&mut image, 1);
+    let served = epoch(&image, 1);
+    restart(&mut image, 1);
+    restart(&mut image, 1);
+    assert_eq!(image.broker(BrokerId(1)).unwrap().unfenced_epoch, served);
 }
 
 #[test]
@@ -183,7 +159,7 @@ fn a_broker_of_ten_thousand_partitions_is_fenced_quickly() {
         apply(&mut image, &planned.unwrap().records);
     }
     let began = crate::clock::now();
-    let records = plan_fence(&image, &fixed(), BrokerId(1), epoch(&image, 1));
+    let records = plan_fence(&image, &fixed(), &[(BrokerId(1), epoch(&image, 1))]);
     let planned = began.elapsed();
     apply(&mut image.clone(), &records);
     let applied = began.elapsed();

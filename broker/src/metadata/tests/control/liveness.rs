@@ -3,7 +3,7 @@
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::BrokerId;
 
-use super::{alter, apply, check, epoch, fence, fixed, unfence, world};
+use super::{alter, apply, check, epoch, fence, unfence, world};
 use crate::controller::plan::plan_preferred_leaders;
 use crate::controller::{Heartbeat, Liveness, LivenessChange};
 use crate::metadata::MetadataImage;
@@ -18,10 +18,10 @@ fn elected(image: &MetadataImage) -> Liveness {
 /// The brokers that these changes fence, with the reasons.
 fn fences(changes: &[LivenessChange]) -> Vec<(i32, &'static str)> {
     let fence = |change: &LivenessChange| match change {
-        LivenessChange::Fence { id, why, .. } => Some((id.0, *why)),
-        _ => None,
+        LivenessChange::Fence(fencings) => fencings.iter().map(|it| (it.id.0, it.why)).collect(),
+        _ => Vec::new(),
     };
-    changes.iter().filter_map(fence).collect()
+    changes.iter().flat_map(fence).collect()
 }
 
 /// Receives a heartbeat from each of these brokers. None of them is fenced.
@@ -46,9 +46,22 @@ fn silent_brokers_are_fenced_after_a_timeout_and_dead_ones_at_once() {
     assert_eq!(fences(&liveness.on_tick(1_050, &image)), [(3, "missed heartbeats")]);
     let (id, epoch) = (BrokerId(2), epoch(&image, 2));
     // An earlier process of this broker has ended. The current one is alive.
-    assert_eq!(liveness.on_peer_lost((id, epoch - 1), 1_050, &image), None);
-    let change = liveness.on_peer_lost((id, epoch), 1_050, &image).unwrap();
+    assert_eq!(liveness.on_peers_lost(&mut [(id, epoch - 1)].into(), 1_050, &image), None);
+    let change = liveness.on_peers_lost(&mut [(id, epoch)].into(), 1_050, &image).unwrap();
     assert_eq!(fences(&[change]), [(2, "process exited")]);
+}
+
+/// Fenced one by one, the first broker would lose its eligibility to two that cannot commit.
+#[test]
+fn after_a_power_failure_all_former_processes_are_fenced_together() {
+    let image = world(&[&[1, 2, 3]], &[]);
+    let mut liveness = elected(&image);
+    liveness.on_elected_after_start(&image);
+    let mut lost = [1, 2].map(|id| (BrokerId(id), epoch(&image, id))).into();
+    assert_eq!(liveness.on_peers_lost(&mut lost, 0, &image), None);
+    receive_heartbeats(&mut liveness, &image, &[3], 10);
+    let change = liveness.on_peers_lost(&mut lost, 10, &image).unwrap();
+    assert_eq!(fences(&[change]), [(1, "process exited"), (2, "process exited")]);
 }
 
 /// While the controller is paused, heartbeats wait in its sockets. It must not fence their senders.
@@ -78,7 +91,7 @@ fn preferred_leaders_return_once_the_cluster_is_stable() {
         for change in liveness.on_tick(now_ms, &image) {
             assert_eq!(change, LivenessChange::PreferLeaders);
             asked.push(now_ms);
-            let records = plan_preferred_leaders(&image, &fixed());
+            let records = plan_preferred_leaders(&image);
             apply(&mut image, &records);
         }
     }

@@ -6,6 +6,7 @@ mod fencing;
 mod in_sync;
 mod liveness;
 mod reassignment;
+mod reports;
 
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
@@ -56,6 +57,7 @@ fn world(partitions: &[&[i32]], configs: &[(&str, &str)]) -> MetadataImage {
             elr: Vec::new(),
             adding: Vec::new(),
             removing: Vec::new(),
+            recovery: None,
         })
     }));
     records.extend(configs.iter().map(|(name, value)| topic_config(name, value)));
@@ -96,7 +98,7 @@ fn epoch(image: &MetadataImage, id: i32) -> i64 {
 
 /// Fences a broker. Returns the number of records.
 fn fence(image: &mut MetadataImage, id: i32) -> usize {
-    let records = plan_fence(image, &fixed(), BrokerId(id), epoch(image, id));
+    let records = plan_fence(image, &fixed(), &[(BrokerId(id), epoch(image, id))]);
     apply(image, &records);
     records.len()
 }
@@ -116,7 +118,7 @@ fn shut_down(image: &mut MetadataImage, id: i32) {
 fn restart(image: &mut MetadataImage, id: i32) {
     let rack = format!("r{id}");
     let mut again = registration(id, Some(&rack));
-    again.incarnation += 100;
+    again.incarnation = image.broker(BrokerId(id)).unwrap().incarnation + 100;
     let records = plan_register_member(image, &fixed(), &again);
     apply(image, &records);
 }

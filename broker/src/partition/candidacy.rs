@@ -1,0 +1,98 @@
+//! What a replica reports for elections without an in-sync replica (`varve_replication::evidence`).
+
+use varve_protocol::vocabulary::{BrokerId, Offset};
+use varve_replication::{LogReport, LogState, REPORTED_EPOCHS_MAX, Recovery};
+use varve_storage::{Doubt, EpochStart};
+
+use crate::shard::PartitionRole;
+
+/// The part of a partition's metadata and history that elections depend on.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Candidacy {
+    broker: BrokerId,
+    /// Whether this replica has been in the ISR since the broker started.
+    was_in_sync: bool,
+    is_eligible: bool,
+    recovery: Option<Recovery>,
+    /// Since when the partition has had no leader while this replica is not in the ISR.
+    leaderless_since_ms: Option<i64>,
+}
+
+/// The state of a log on the disk.
+#[derive(Clone, Debug)]
+pub(crate) struct StoredLog {
+    pub(crate) epochs: Vec<EpochStart>,
+    pub(crate) start: Offset,
+    /// The end of the records that this replica could send to followers.
+    pub(crate) end: Offset,
+    pub(crate) doubt: Option<Doubt>,
+}
+
+impl Candidacy {
+    pub(super) fn new(broker: BrokerId) -> Self {
+        Self {
+            broker,
+            was_in_sync: false,
+            is_eligible: false,
+            recovery: None,
+            leaderless_since_ms: None,
+        }
+    }
+
+    /// The state after new metadata.
+    pub(super) fn with_role(self, role: &PartitionRole, now_ms: i64) -> Self {
+        let is_in_sync = role.isr.contains(&self.broker);
+        let is_leaderless = role.leader.is_none() && !is_in_sync;
+        Self {
+            broker: self.broker,
+            was_in_sync: self.was_in_sync || is_in_sync,
+            is_eligible: role.elr.contains(&self.broker),
+            recovery: role.recovery,
+            leaderless_since_ms: is_leaderless.then(|| self.leaderless_since_ms.unwrap_or(now_ms)),
+        }
+    }
+
+    /// The last election of a leader that may lack committed records.
+    pub(crate) fn recovery(&self) -> Option<Recovery> {
+        self.recovery
+    }
+
+    /// Whether the partition has no leader, or one that this replica could still replace.
+    pub(crate) fn is_election_due(&self) -> bool {
+        self.leaderless_since_ms.is_some() || (self.is_eligible && self.undecided().is_some())
+    }
+
+    /// How far a log with this doubt can be trusted.
+    pub(crate) fn state(&self, doubt: Option<Doubt>) -> LogState {
+        match doubt {
+            Some(Doubt::Damaged) => LogState::Damaged,
+            Some(Doubt::TornEnd) => LogState::TornEnd,
+            None if self.was_in_sync => LogState::KeptRunning,
+            None => LogState::Intact,
+        }
+    }
+
+    /// The report for the controller: if the partition has no leader, or if this replica missed the
+    /// election and has a better log.
+    pub(crate) fn report(&self, log: &StoredLog, now_ms: i64) -> Option<LogReport> {
+        // Nothing was committed since an undecided election. Later records would only make the log
+        // of its winner look better.
+        let is_later = |it: &&EpochStart| self.undecided().is_some_and(|r| it.epoch >= r.epoch);
+        let end =
+            log.epochs.iter().find(is_later).map_or(log.end, |it| it.start_offset.min(log.end));
+        let has_records = |it: &&EpochStart| it.start_offset.max(log.start) < end;
+        let epochs = log.epochs.iter().filter(has_records).map(|it| (it.epoch, it.start_offset));
+        let mut epochs: Vec<_> = epochs.collect();
+        epochs.drain(..epochs.len().saturating_sub(REPORTED_EPOCHS_MAX));
+        let waited_ms = self.leaderless_since_ms.map_or(0, |since_ms| now_ms - since_ms);
+        let report = LogReport { epochs, end, state: self.state(log.doubt), waited_ms };
+        let elected = self.recovery.and_then(|recovery| recovery.log_end);
+        let is_better = self.is_eligible && elected.is_some_and(|end| report.is_better_than(end));
+        (self.leaderless_since_ms.is_some() || is_better).then_some(report)
+    }
+
+    /// The last election, if the partition could not commit records since.
+    fn undecided(&self) -> Option<Recovery> {
+        self.recovery.filter(|recovery| recovery.log_end.is_some())
+    }
+}

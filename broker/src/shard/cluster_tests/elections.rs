@@ -1,0 +1,133 @@
+//! What replicas report for an election, and what they do with records that its winner lacks.
+
+use varve_replication::{LogEnd, LogState, Recovery};
+use varve_storage::{Doubt, list_set_aside};
+
+use super::*;
+
+impl World {
+    /// All replicas have a committed record. Only broker 1 has two more.
+    fn with_longer_log() -> Self {
+        let mut world = Self::new();
+        world.min_in_sync = 2;
+        world.produce(1, NOBODY, Acks::All, "a");
+        world.node(1).commit();
+        world.catch_up(2);
+        world.catch_up(3);
+        world.produce(1, NOBODY, Acks::All, "b");
+        world.produce(1, NOBODY, Acks::All, "c");
+        world.node(1).commit();
+        world
+    }
+
+    /// Restarts a broker. It has no role afterwards.
+    fn restart(&mut self, id: i32) {
+        let disk = self.nodes.remove(&id).unwrap().disk;
+        self.nodes.insert(id, Node::new(id, disk));
+    }
+
+    /// The partition loses its leader. All replicas are eligible.
+    fn lose_leader(&mut self) {
+        self.elr = (1..=3).map(BrokerId).collect();
+        (self.leader_epoch, self.partition_epoch) =
+            (self.leader_epoch + 1, self.partition_epoch + 1);
+        let (role, now_ms) = (PartitionRole { leader: None, ..self.role(&[]) }, self.now_ms);
+        for node in self.nodes.values_mut() {
+            node.command(Command::SetRoles { roles: vec![role.clone()], answer: NOBODY }, now_ms);
+        }
+    }
+
+    /// Broker 2 is elected by its report of one record.
+    fn elect_shorter_log(&mut self) {
+        let log_end = Some(LogEnd { epoch: Some(LeaderEpoch(1)), offset: Offset(1) });
+        self.recovery = Some(Recovery { epoch: LeaderEpoch(self.leader_epoch + 1), log_end });
+        self.elr = vec![BrokerId(1), BrokerId(3)];
+        self.elect(2, &[2]);
+    }
+
+    /// The state, the end and the waiting time in the last report of a broker.
+    fn report(&mut self, id: i32) -> Option<(LogState, i64, i64)> {
+        let report = std::mem::take(&mut self.node(id).proposals).pop()?.report?;
+        Some((report.state, report.end.0, report.waited_ms))
+    }
+
+    fn set_aside_count(&mut self, id: i32) -> usize {
+        list_set_aside(&self.node(id).disk).unwrap().len()
+    }
+}
+
+#[test]
+fn replicas_report_their_logs_until_there_is_a_leader() {
+    let mut world = World::with_longer_log();
+    world.restart(2);
+    world.nodes.insert(3, Node::new(3, SimDisk::new(9)));
+    world.lose_leader();
+    assert_eq!(world.report(1), Some((LogState::KeptRunning, 3, 0)));
+    assert_eq!(world.report(2), Some((LogState::Intact, 1, 0)));
+    assert_eq!(world.report(3), Some((LogState::Damaged, 0, 0)));
+    world.tick(700);
+    assert_eq!(world.report(2), Some((LogState::Intact, 1, 700)));
+    world.elr.clear();
+    world.elect(1, &[1]);
+    world.tick(700);
+    assert_eq!(world.report(2), None);
+}
+
+#[test]
+fn doubt_lasts_through_restarts_until_the_replica_is_in_sync() {
+    let mut world = World::with_longer_log();
+    let doubt = |world: &mut World| world.node(3).core.doubt(&TIP);
+    world.nodes.insert(3, Node::new(3, SimDisk::new(9)));
+    world.assign(&[1, 2]);
+    world.catch_up(3);
+    world.restart(3);
+    world.assign(&[1, 2]);
+    assert_eq!(doubt(&mut world), Some(Doubt::Damaged));
+    world.assign(&[1, 2, 3]);
+    assert_eq!(doubt(&mut world), None);
+}
+
+#[test]
+fn a_better_log_that_missed_the_election_is_reported_and_not_truncated() {
+    let mut world = World::with_longer_log();
+    world.elect_shorter_log();
+    world.catch_up(1);
+    assert_eq!(world.node(1).log().len(), 3);
+    assert_eq!(world.report(1), Some((LogState::KeptRunning, 3, 0)));
+    assert_eq!(world.report(3), None);
+
+    // The partition can commit again, so the election is final.
+    world.elr.clear();
+    world.recovery = world.recovery.map(|recovery| Recovery { log_end: None, ..recovery });
+    world.assign(&[2, 3]);
+    world.catch_up(1);
+    assert_eq!((world.node(1).log().len(), world.set_aside_count(1)), (1, 1));
+}
+
+#[test]
+fn records_after_an_undecided_election_do_not_make_a_log_better() {
+    let mut world = World::with_longer_log();
+    world.elect_shorter_log();
+    world.produce(2, NOBODY, Acks::Leader, "uncommitted");
+    world.lose_leader();
+    assert_eq!(world.report(2), Some((LogState::KeptRunning, 1, 0)));
+}
+
+#[test]
+fn a_follower_keeps_committed_records_after_a_clean_election() {
+    let mut world = World::with_longer_log();
+    world.assign(&[1, 3]);
+    world.catch_up(3);
+    world.elect(2, &[2]);
+    world.catch_up(1);
+    assert_eq!(world.node(1).log().len(), 3);
+    assert!(world.output(1).contains("the leader lacks the committed records from offset 1"));
+}
+
+#[test]
+fn uncommitted_records_are_deleted_after_a_clean_election() {
+    let mut world = World::with_longer_log();
+    world.elect(2, &[2, 3]);
+    world.catch_up(1);
+    assert_eq!((world.node(1).log().len(), world.set_aside_count(1)), (1, 0));
+}

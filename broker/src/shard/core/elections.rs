@@ -1,0 +1,85 @@
+//! A replica's part in elections: it reports its log, and gives up records only if the election
+//! allows it.
+
+use std::collections::BTreeMap;
+
+use varve_protocol::vocabulary::{Offset, TopicIdPartition};
+use varve_replication::{Divergence, LogReport, choose_divergence};
+use varve_storage::{Disk, SetAsideReason};
+
+use super::truncation::truncate;
+use super::{Now, ShardCore};
+use crate::partition::StoredLog;
+use crate::shard::command::Effect;
+use crate::shard::replica::{ProposedIsr, ReplicaAppendError};
+
+impl<D: Disk, A> ShardCore<D, A> {
+    /// Reports the log to the controller, if an election needs it. Returns whether it did. The
+    /// controller keeps reports only in memory, so the periodic checks repeat this.
+    pub(super) fn report_log(&mut self, tp: &TopicIdPartition, now: Now) -> bool {
+        let (Some(report), Some(view)) = (self.log_report(tp, now), self.role(tp)) else {
+            return false;
+        };
+        self.effects.push(Effect::ProposeIsr(ProposedIsr {
+            partition: *tp,
+            leader_epoch: view.leader_epoch,
+            partition_epoch: view.partition_epoch,
+            isr: BTreeMap::new(),
+            report: Some(report),
+        }));
+        true
+    }
+
+    fn log_report(&self, tp: &TopicIdPartition, now: Now) -> Option<LogReport> {
+        let partition = self.partitions.get(tp).filter(|it| it.candidacy.is_election_due())?;
+        let log = self.logs.log(tp)?;
+        let stored = StoredLog {
+            epochs: log.reader().epochs(),
+            start: log.log_start(),
+            // No other replica may have the uncommitted records that this one cannot read.
+            end: log.first_unreadable(partition.high_watermark()).unwrap_or(log.log_end()),
+            doubt: log.doubt(),
+        };
+        partition.candidacy.report(&stored, now.monotonic_ms)
+    }
+
+    /// Removes the records from `end` on, which the leader does not have.
+    pub(super) fn truncate_diverged(
+        &mut self,
+        tp: &TopicIdPartition,
+        end: Offset,
+        now: Now,
+    ) -> Result<(), ReplicaAppendError> {
+        if self.report_log(tp, now) {
+            return Err(ReplicaAppendError::ElectionPending);
+        }
+        let (Some(partition), Some(log)) = (self.partitions.get_mut(tp), self.logs.log_mut(tp))
+        else {
+            return Err(ReplicaAppendError::NotFollower);
+        };
+        let (log_end, high_watermark) = (log.log_end(), partition.high_watermark());
+        let (state, recovery) =
+            (partition.candidacy.state(log.doubt()), partition.candidacy.recovery());
+        let epoch = log.reader().epoch_at(end);
+        match choose_divergence(epoch, end < high_watermark, state, recovery) {
+            Divergence::Keep => return Err(ReplicaAppendError::LeaderLacksRecords(end)),
+            Divergence::Truncate => tracing::info!(
+                partition = %tp, offset = %end, %log_end,
+                "truncating uncommitted records of an earlier leader"
+            ),
+            Divergence::SetAside => {
+                let reason = match log.doubt() {
+                    Some(_) => SetAsideReason::Doubt,
+                    None => SetAsideReason::UncleanElection,
+                };
+                log.set_aside_from(end, reason, now.wall)?;
+                tracing::warn!(
+                    partition = %tp, offset = %end, %log_end, %high_watermark,
+                    "set aside records that the leader does not have and that may have been \
+                     acknowledged; varve storage set-aside lists them"
+                );
+            }
+        }
+        Ok(truncate(log, partition, end, now)?)
+    }
+}

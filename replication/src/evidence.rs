@@ -1,0 +1,276 @@
+//! Elects a leader from the logs that replicas report, when no in-sync replica is left.
+//!
+//! The candidates are the eligible leader replicas (KIP-966). Each had all committed records when
+//! it left the ISR, but its disk may have changed since. At most one disk is assumed to be damaged,
+//! so the better of two candidates has all committed records. Compare KIP-966's unclean recovery.
+
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
+
+use crate::sabotage::{self, Sabotage};
+
+/// The number of leader epochs in a [`LogReport`].
+pub const REPORTED_EPOCHS_MAX: usize = 8;
+
+/// What a replica reports about its log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogReport {
+    /// The last leader epochs that have records, each with its first offset; oldest first.
+    pub epochs: Vec<(LeaderEpoch, Offset)>,
+    /// The log end offset.
+    pub end: Offset,
+    /// How far the log can be trusted.
+    pub state: LogState,
+    /// How long the replica has been without a leader, in milliseconds.
+    pub waited_ms: i64,
+}
+
+/// How far a log can be trusted. The most trusted state comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LogState {
+    /// The replica was in sync after its broker's last start, so its disk is still the same.
+    KeptRunning,
+    /// The broker has restarted and found nothing wrong. The disk can still be an old copy.
+    Intact,
+    /// The start removed an incomplete write, which can also have been a corrupt one.
+    TornEnd,
+    /// The log may lack records that the replica has confirmed, or cannot read some of them.
+    Damaged,
+}
+
+/// The end of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogEnd {
+    /// The leader epoch of the last record. `None` if the log is empty.
+    pub epoch: Option<LeaderEpoch>,
+    /// The log end offset.
+    pub offset: Offset,
+}
+
+/// The last election of a leader that may lack committed records: an unclean election, or an
+/// election of a restarted replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Recovery {
+    /// The leader epoch that the election started. Further elections keep it until the partition
+    /// can commit records again.
+    pub epoch: LeaderEpoch,
+    /// The end of the elected log before `epoch`. `None` once the partition can commit records.
+    /// Until then, a candidate with a better log can still take over.
+    pub log_end: Option<LogEnd>,
+}
+
+/// The settings of a topic for elections from reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ElectionRule {
+    /// How long a single intact candidate waits for a second one, in milliseconds. `None`: for ever.
+    pub wait_ms: Option<i64>,
+    /// Whether the topic or an operator accepts the loss of records.
+    pub is_unclean: bool,
+}
+
+/// What a follower does with records that its leader does not have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Divergence {
+    /// Delete them. They were never committed.
+    Truncate,
+    /// Set them aside, and follow the leader.
+    SetAside,
+    /// Keep them. They are committed, and no election allowed the leader to lack them.
+    Keep,
+}
+
+impl LogReport {
+    /// The end of the log.
+    #[must_use]
+    pub fn log_end(&self) -> LogEnd {
+        LogEnd { epoch: self.epochs.last().map(|(epoch, _)| *epoch), offset: self.end }
+    }
+
+    /// Whether this candidate's log is better than another one.
+    ///
+    /// A damaged log must also contain the other log. It can be an old copy with records that its
+    /// replica has truncated since, and the epoch of those can be higher than any committed one.
+    #[must_use]
+    pub fn is_better_than(&self, other: LogEnd) -> bool {
+        let before_end = self.epochs.iter().rfind(|(_, start)| *start < other.offset);
+        let contains = other.epoch.is_none() || before_end.map(|(epoch, _)| *epoch) == other.epoch;
+        self.log_end().is_after(other) && (contains || self.state < LogState::Damaged)
+    }
+}
+
+impl LogEnd {
+    /// Compares epochs first, then offsets (Raft §5.4.1). An empty log has only an offset.
+    fn is_after(self, other: Self) -> bool {
+        match (self.epoch, other.epoch) {
+            (Some(epoch), Some(other_epoch)) if epoch != other_epoch => epoch > other_epoch,
+            _ => self.offset > other.offset,
+        }
+    }
+}
+
+/// The leader of a partition without in-sync replicas, or `None` while more reports are needed.
+///
+/// `replicas` has every replica with its report, if it is alive and has sent one. Among equal logs,
+/// the first one wins.
+#[must_use]
+pub fn choose_reported_leader(
+    replicas: &[(BrokerId, Option<&LogReport>)],
+    elr: &[BrokerId],
+    rule: ElectionRule,
+) -> Option<BrokerId> {
+    let reported = || replicas.iter().filter_map(|(id, report)| Some((*id, (*report)?)));
+    let candidates = || reported().filter(|(id, _)| elr.contains(id));
+    let with_state = |state| candidates().filter(move |(_, report)| report.state <= state);
+    let have_all_reported = reported().count() == replicas.len();
+    let has_waited = |report: &LogReport| rule.wait_ms.is_some_and(|ms| report.waited_ms >= ms);
+    if sabotage::is_on(Sabotage::ElectFirstReport) {
+        return candidates().next().map(|(id, _)| id);
+    }
+    if let Some((id, _)) = best(with_state(LogState::KeptRunning)) {
+        return Some(id);
+    }
+    if let Some((id, report)) = best(with_state(LogState::TornEnd)) {
+        let may_lead_alone = report.state == LogState::Intact && has_waited(report);
+        let is_enough =
+            candidates().count() >= 2 || have_all_reported || may_lead_alone || rule.is_unclean;
+        let better = best(candidates().filter(|(_, it)| it.is_better_than(report.log_end())));
+        return is_enough.then_some(better.map_or(id, |(id, _)| id));
+    }
+    // No candidate is known to have all committed records.
+    let (id, report) = best(reported())?;
+    let may_lose = rule.is_unclean && (report.state < LogState::Damaged || has_waited(report));
+    (have_all_reported || may_lose).then_some(id)
+}
+
+/// The log that ends last; among those, the first with the most trusted state.
+fn best<'a>(
+    reports: impl Iterator<Item = (BrokerId, &'a LogReport)>,
+) -> Option<(BrokerId, &'a LogReport)> {
+    reports.reduce(|best, next| {
+        let (best_end, next_end) = (best.1.log_end(), next.1.log_end());
+        let is_better = next_end.is_after(best_end)
+            || (!best_end.is_after(next_end) && next.1.state < best.1.state);
+        if is_better { next } else { best }
+    })
+}
+
+/// Decides about the records of a follower from the first one that its leader does not have.
+///
+/// `epoch` is the leader epoch of that record. `is_committed` says whether it is below the
+/// follower's high watermark, which can be late.
+#[must_use]
+pub fn choose_divergence(
+    epoch: Option<LeaderEpoch>,
+    is_committed: bool,
+    state: LogState,
+    recovery: Option<Recovery>,
+) -> Divergence {
+    if recovery.is_some_and(|recovery| epoch < Some(recovery.epoch)) {
+        Divergence::SetAside
+    } else if is_committed {
+        Divergence::Keep
+    } else if state >= LogState::TornEnd {
+        Divergence::SetAside
+    } else {
+        Divergence::Truncate
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DEFAULT: ElectionRule = ElectionRule { wait_ms: Some(10_000), is_unclean: false };
+
+    /// Parses `STATE EPOCH@START... END`, as in `intact 1@0 2@5 9`. `-` is no report.
+    fn report(text: &str, waited_ms: i64) -> Option<LogReport> {
+        let words: Vec<_> = text.split(' ').collect();
+        let [state, epochs @ .., end] = words.as_slice() else { return None };
+        let state = match *state {
+            "running" => LogState::KeptRunning,
+            "intact" => LogState::Intact,
+            "torn" => LogState::TornEnd,
+            _ => LogState::Damaged,
+        };
+        let epoch = |word: &&str| {
+            let (epoch, start) = word.split_once('@').unwrap();
+            (LeaderEpoch(epoch.parse().unwrap()), Offset(start.parse().unwrap()))
+        };
+        let (epochs, end) = (epochs.iter().map(epoch).collect(), Offset(end.parse().unwrap()));
+        Some(LogReport { epochs, end, state, waited_ms })
+    }
+
+    /// Brokers 1 and 2 are the candidates. `expected` is the leader at once and after ten seconds;
+    /// 0 is none.
+    #[track_caller]
+    fn check(rule: ElectionRule, logs: [&str; 3], expected: [i32; 2]) {
+        let leaders = [0, 10_000].map(|waited_ms| {
+            let reports = logs.map(|log| report(log, waited_ms));
+            let replicas: Vec<_> =
+                (1..).map(BrokerId).zip(reports.iter().map(Option::as_ref)).collect();
+            choose_reported_leader(&replicas, &[BrokerId(1), BrokerId(2)], rule)
+                .map_or(0, |id| id.0)
+        });
+        assert_eq!(leaders, expected);
+    }
+
+    #[test]
+    fn a_candidate_that_kept_running_leads_at_once() {
+        check(DEFAULT, ["-", "running 1@0 9", "-"], [2, 2]);
+        check(DEFAULT, ["-", "-", "running 1@0 9"], [0, 0]);
+    }
+
+    #[test]
+    fn the_better_of_two_candidates_leads_at_once() {
+        check(DEFAULT, ["intact 1@0 9", "intact 1@0 9", "-"], [1, 1]);
+        check(DEFAULT, ["intact 1@0 5", "intact 1@0 9", "-"], [2, 2]);
+        check(DEFAULT, ["intact 1@0 9", "intact 1@0 2@5 6", "-"], [2, 2]);
+        check(DEFAULT, ["torn 1@0 8", "torn 1@0 9", "-"], [2, 2]);
+        check(DEFAULT, ["damaged 0", "torn 1@0 9", "-"], [2, 2]);
+        check(DEFAULT, ["damaged 1@0 9", "intact 1@0 9", "-"], [2, 2]);
+        // Retention has emptied the second log.
+        check(DEFAULT, ["intact 1@0 5", "intact 9", "-"], [2, 2]);
+    }
+
+    #[test]
+    fn a_damaged_log_wins_only_if_it_contains_the_other() {
+        check(DEFAULT, ["intact 1@0 5", "damaged 1@0 2@5 9", "-"], [2, 2]);
+        check(DEFAULT, ["intact 1@0 5", "damaged 1@0 2@4 9", "-"], [1, 1]);
+    }
+
+    #[test]
+    fn a_single_candidate_leads_after_the_wait_unless_it_is_in_doubt() {
+        check(DEFAULT, ["intact 1@0 9", "-", "intact 1@0 5"], [0, 1]);
+        check(DEFAULT, ["torn 1@0 9", "-", "intact 1@0 5"], [0, 0]);
+        check(DEFAULT, ["damaged 0", "-", "intact 1@0 5"], [0, 0]);
+        check(ElectionRule { wait_ms: None, ..DEFAULT }, ["intact 1@0 9", "-", "-"], [0, 0]);
+    }
+
+    #[test]
+    fn if_all_candidates_are_damaged_the_best_of_all_replicas_leads() {
+        check(DEFAULT, ["damaged 0", "damaged 1@0 3", "-"], [0, 0]);
+        check(DEFAULT, ["damaged 0", "damaged 1@0 3", "intact 1@0 5"], [3, 3]);
+        check(DEFAULT, ["damaged 0", "damaged 1@0 9", "intact 1@0 5"], [2, 2]);
+    }
+
+    #[test]
+    fn an_unclean_election_waits_only_if_the_best_log_is_damaged() {
+        let unclean = ElectionRule { is_unclean: true, ..DEFAULT };
+        check(unclean, ["-", "-", "intact 1@0 5"], [3, 3]);
+        check(unclean, ["torn 1@0 9", "-", "-"], [1, 1]);
+        check(unclean, ["damaged 0", "-", "-"], [0, 1]);
+    }
+
+    #[test]
+    fn only_records_that_are_known_to_be_uncommitted_are_deleted() {
+        use Divergence::{Keep, SetAside, Truncate};
+        let choose = |epoch, is_committed, state| {
+            let recovery = Recovery { epoch: LeaderEpoch(5), log_end: None };
+            choose_divergence(Some(LeaderEpoch(epoch)), is_committed, state, Some(recovery))
+        };
+        assert_eq!(choose(5, false, LogState::Intact), Truncate);
+        assert_eq!(choose(5, false, LogState::Damaged), SetAside);
+        assert_eq!(choose(5, true, LogState::Intact), Keep);
+        assert_eq!(choose(4, false, LogState::Intact), SetAside);
+        assert_eq!(choose(4, true, LogState::Intact), SetAside);
+    }
+}
