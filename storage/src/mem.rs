@@ -6,10 +6,11 @@
 //! last synced. Each choice is independent of the others. Real file systems lose less than that.
 //!
 //! It simulates these faults: a power failure at the nth sync, a sync that fails once while later
-//! ones succeed without the data (fsyncgate), failed writes, a full disk, flipped bits, lost
-//! writes, and misplaced writes. All random choices come from a seed: the same seed and the same
-//! calls give the same data.
+//! ones succeed without the data (fsyncgate), failed writes, a full disk, flipped bits, lost, torn
+//! and misplaced writes, read errors, missing and shortened files, and old copies. All random
+//! choices come from a seed: the same seed and the same calls give the same data.
 
+mod damage;
 mod inode;
 mod names;
 mod state;
@@ -113,12 +114,12 @@ impl SimDisk {
         }
     }
 
-    /// Applies a silent error to one synced sector of a file. With `is_seen` the next read returns
+    /// Applies an error to one synced sector of a file. With `is_seen` the next read returns
     /// the wrong data. Otherwise reads return it once the sector was dropped from the page cache,
     /// or after a power failure.
     ///
     /// # Panics
-    /// If the sector was never synced.
+    /// If there is no such file.
     pub fn inject_fault(&self, path: &str, disk_fault: DiskFault, is_seen: bool) {
         let mut state = self.state.lock();
         let inode = state.inode_mut(path).expect("the file to corrupt exists");
@@ -222,6 +223,7 @@ impl Disk for SimDisk {
                 inode.live.clear();
                 inode.lengths.push(0);
                 inode.unsynced.clear();
+                inode.unreadable.clear();
                 inode.is_emptied = true;
                 id
             }
@@ -442,6 +444,9 @@ impl DiskFile for SimFile {
         self.with(|_, inode| {
             let end = start.checked_add(buffer.len()).filter(|end| *end <= inode.live.len());
             let end = end.ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?;
+            if !inode.is_readable(start, end) {
+                return Err(Errno::IO.into());
+            }
             buffer.copy_from_slice(&inode.live[start..end]);
             Ok(())
         })

@@ -1,12 +1,13 @@
 //! The content of a simulated file: current, durable, and unsynced.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use crate::file::SECTOR_BYTES;
 
 pub(super) const SECTOR: usize = SECTOR_BYTES as usize;
 
-/// A silent disk error. Source: Bairavasundaram and others, An Analysis of Data Corruption in the
+/// A disk error in one sector. Source: Bairavasundaram and others, An Analysis of Data Corruption in the
 /// Storage Stack (FAST 2008), §2.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskFault {
@@ -17,7 +18,7 @@ pub enum DiskFault {
         /// The bit in the sector, modulo 4096.
         bit: u64,
     },
-    /// A write to a sector was lost.
+    /// A write to a sector was lost, and the sector contains zeros.
     LostWrite {
         /// The sector.
         sector: u64,
@@ -28,6 +29,11 @@ pub enum DiskFault {
         from: u64,
         /// The sector that was overwritten.
         to: u64,
+    },
+    /// Reads of a sector fail with EIO until it is written again.
+    Unreadable {
+        /// The sector.
+        sector: u64,
     },
 }
 
@@ -47,6 +53,10 @@ pub(super) struct Inode {
     pub(super) lengths: Vec<usize>,
     /// Whether the file was truncated to length 0 since the last sync.
     pub(super) is_emptied: bool,
+    /// The previous content of the sectors of the last write that was synced.
+    pub(super) overwritten: BTreeMap<u64, Box<[u8]>>,
+    /// The sectors that the disk cannot read, and whether the page cache still has them.
+    pub(super) unreadable: BTreeMap<u64, bool>,
 }
 
 impl Inode {
@@ -60,6 +70,7 @@ impl Inode {
         for sector in start / SECTOR..=(end - 1) / SECTOR {
             let from = sector * SECTOR;
             let to = (from + SECTOR).min(self.live.len());
+            self.unreadable.remove(&(sector as u64));
             let versions = self.unsynced.entry(sector as u64).or_default();
             if versions.len() == VERSIONS_MAX {
                 versions.remove(0);
@@ -85,6 +96,9 @@ impl Inode {
             if self.unsynced.contains_key(&(sector as u64)) {
                 continue;
             }
+            if let Some(is_cached) = self.unreadable.get_mut(&(sector as u64)) {
+                *is_cached = false;
+            }
             let start = sector * SECTOR;
             let end = (start + SECTOR).min(self.live.len());
             let known = self.durable.get(start..end.min(self.durable.len())).unwrap_or_default();
@@ -96,7 +110,7 @@ impl Inode {
 
     pub(super) fn synced_sectors(&self) -> Vec<u64> {
         let holds = |sector: &[u8]| sector.iter().any(|byte| *byte != 0);
-        let numbered = (0..).zip(self.durable.chunks_exact(SECTOR));
+        let numbered = (0..).zip(self.durable.chunks(SECTOR));
         let settled = numbered.filter(|(number, sector)| holds(sector) && self.is_synced(*number));
         settled.map(|(number, _)| number).collect()
     }
@@ -105,32 +119,56 @@ impl Inode {
         !self.is_emptied && !self.unsynced.contains_key(&sector)
     }
 
+    /// Whether a read of `start..end` succeeds.
+    pub(super) fn is_readable(&self, start: usize, end: usize) -> bool {
+        let sectors = (start / SECTOR) as u64..end.div_ceil(SECTOR) as u64;
+        start == end || self.unreadable.range(sectors).all(|(_, is_cached)| *is_cached)
+    }
+
     pub(super) fn inject_fault(&mut self, disk_fault: DiskFault, is_seen: bool) {
-        let start = |sector: u64| usize::try_from(sector).expect("files fit into memory") * SECTOR;
-        let to = match disk_fault {
-            DiskFault::FlippedBit { sector, .. }
-            | DiskFault::LostWrite { sector }
-            | DiskFault::MisplacedWrite { to: sector, .. } => start(sector),
-        };
-        let sectors = to..to + SECTOR;
         match disk_fault {
-            DiskFault::FlippedBit { bit, .. } => {
+            DiskFault::FlippedBit { sector, bit } => {
+                let mut content = self.durable_sector(sector);
                 let bit = usize::try_from(bit).expect("a usize has 64 bits") % (SECTOR * 8);
-                self.durable[to + bit / 8] ^= 1 << (bit % 8);
+                content[bit / 8] ^= 1 << (bit % 8);
+                self.overwrite(sector, &content, is_seen);
             }
-            DiskFault::LostWrite { .. } => self.durable[sectors.clone()].fill(0),
-            DiskFault::MisplacedWrite { from, .. } => {
-                let from = start(from);
-                self.durable.copy_within(from..from + SECTOR, to);
+            DiskFault::LostWrite { sector } => self.overwrite(sector, &[0; SECTOR], is_seen),
+            DiskFault::MisplacedWrite { from, to } => {
+                self.overwrite(to, &self.durable_sector(from), is_seen);
+            }
+            DiskFault::Unreadable { sector } => {
+                self.overwrite(sector, &[0; SECTOR], is_seen);
+                if self.is_synced(sector) {
+                    self.unreadable.insert(sector, !is_seen);
+                }
             }
         }
-        if is_seen {
-            self.live[sectors.clone()].copy_from_slice(&self.durable[sectors]);
+    }
+
+    /// The durable content of a sector, with zeros after the end of the file.
+    pub(super) fn durable_sector(&self, sector: u64) -> Box<[u8]> {
+        let known = &self.durable[bytes_of(sector, self.durable.len())];
+        let mut content = vec![0; SECTOR];
+        content[..known.len()].copy_from_slice(known);
+        content.into()
+    }
+
+    /// Replaces the durable content of a sector. With `is_seen`, the page cache drops the sector.
+    pub(super) fn overwrite(&mut self, sector: u64, content: &[u8], is_seen: bool) {
+        let bytes = bytes_of(sector, self.durable.len());
+        self.durable[bytes.clone()].copy_from_slice(&content[..bytes.len()]);
+        if is_seen && !bytes.is_empty() {
+            self.uncache(bytes.start, bytes.end);
         }
     }
 
     pub(super) fn synced(&mut self) {
         self.lengths.clear();
+        if !self.unsynced.is_empty() {
+            let previous = |sector: &u64| (*sector, self.durable_sector(*sector));
+            self.overwritten = self.unsynced.keys().map(previous).collect();
+        }
         if std::mem::take(&mut self.is_emptied) {
             self.unsynced.clear();
             self.durable.clone_from(&self.live);
@@ -138,9 +176,14 @@ impl Inode {
         }
         resize(&mut self.durable, self.live.len());
         for sector in std::mem::take(&mut self.unsynced).into_keys() {
-            let start = usize::try_from(sector).expect("files fit into memory") * SECTOR;
-            let end = (start + SECTOR).min(self.live.len());
-            self.durable[start..end].copy_from_slice(&self.live[start..end]);
+            let bytes = bytes_of(sector, self.live.len());
+            self.durable[bytes.clone()].copy_from_slice(&self.live[bytes]);
         }
     }
+}
+
+/// The bytes of a sector in a file of length `len`.
+fn bytes_of(sector: u64, len: usize) -> Range<usize> {
+    let start = usize::try_from(sector).expect("files fit into memory") * SECTOR;
+    start.min(len)..(start + SECTOR).min(len)
 }

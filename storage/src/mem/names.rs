@@ -32,18 +32,20 @@ pub(super) enum NameChange {
 }
 
 impl NameChange {
-    pub(super) fn dir(&self) -> &str {
+    /// The name that is created or removed.
+    pub(super) fn path(&self) -> &str {
         match self {
-            Self::Create { path, .. } | Self::Remove { path } => parent(path),
-            Self::Rename { to, .. } => parent(to),
+            Self::Create { path, .. } | Self::Remove { path } => path,
+            Self::Rename { to, .. } => to,
         }
     }
 
+    pub(super) fn dir(&self) -> &str {
+        parent(self.path())
+    }
+
     pub(super) fn is_below(&self, prefix: &str) -> bool {
-        match self {
-            Self::Create { path, .. } | Self::Remove { path } => path.starts_with(prefix),
-            Self::Rename { to, .. } => to.starts_with(prefix),
-        }
+        self.path().starts_with(prefix)
     }
 
     /// The directory `prefix` (with its slash) was renamed to `moved_to`.

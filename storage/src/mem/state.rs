@@ -177,5 +177,6 @@ impl State {
         }
         inode.durable = image.clone();
         inode.live = image;
+        inode.unreadable.values_mut().for_each(|is_cached| *is_cached = false);
     }
 }

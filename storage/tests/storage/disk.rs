@@ -290,3 +290,50 @@ fn a_sector_with_unsynced_data_is_not_synced() {
     let after = disk.after_power_cut(1).open("a", OpenMode::Read).unwrap();
     assert_eq!(read(&after, 0, 9), [1, 1, 1, 1, 1, 1, 1, b'x', 1]);
 }
+
+/// A disk with the synced file "a", whose last write replaced the ones in two sectors by twos.
+fn overwritten_file() -> SimDisk {
+    let disk = SimDisk::new(1);
+    let file = disk.open("a", OpenMode::CreateNew).unwrap();
+    for (position, bytes) in [(0, &[1; 1536][..]), (512, &[2; 1024])] {
+        file.write_at(position, &[bytes]).unwrap();
+        file.sync().unwrap();
+    }
+    disk.sync_dir("").unwrap();
+    disk
+}
+
+#[test]
+fn a_lost_or_torn_write_leaves_the_previous_content() {
+    for (from, expected) in [(1, [1, 1, 1]), (2, [1, 2, 1])] {
+        let disk = overwritten_file();
+        assert_eq!(disk.last_write("a"), [1, 2]);
+        disk.lose_last_write("a", from, true);
+        let bytes = read(&disk.open("a", OpenMode::Read).unwrap(), 0, 1536);
+        assert_eq!([bytes[0], bytes[512], bytes[1024]], expected);
+    }
+}
+
+#[test]
+fn an_unreadable_sector_fails_once_it_is_uncached_and_until_it_is_written() {
+    let disk = overwritten_file();
+    let file = disk.open("a", OpenMode::Write).unwrap();
+    disk.inject_fault("a", DiskFault::Unreadable { sector: 1 }, false);
+    assert_eq!(read(&file, 512, 1), [2]);
+    disk.evict_all();
+    assert_eq!(file.read_at(500, &mut [0; 13]).unwrap_err().raw_os_error(), Some(5));
+    assert_eq!(read(&file, 500, 12), [1; 12]);
+    file.write_at(512, &[&[3; 512]]).unwrap();
+    assert_eq!(read(&file, 512, 1), [3]);
+}
+
+#[test]
+fn a_backup_restores_lost_and_shortened_files() {
+    let disk = overwritten_file();
+    let backup = disk.copy();
+    disk.shorten("a", 700);
+    assert_eq!(disk.after_power_cut(1).synced_bytes("a").len(), 700);
+    disk.lose_file("a");
+    assert!(disk.after_power_cut(1).files().is_empty());
+    assert_eq!(disk.restored_from(&backup).after_power_cut(1).synced_bytes("a").len(), 1536);
+}

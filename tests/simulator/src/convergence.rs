@@ -6,11 +6,13 @@ use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 use super::clients::{ClientEvent, PRODUCERS};
 use super::coverage::Branch;
 use super::crate_producer::CrateEvent;
-use super::invariants::CheckResult;
+use super::invariants::{CheckResult, readable};
 use super::world::{Convergence, Event, World, index_of, stuck};
 
 /// The time limit.
 const CONVERGENCE_US_MAX: u64 = 60_000_000;
+/// How long a cluster runs that need not recover.
+const STOP_US: u64 = 15_000_000;
 const CHECK_INTERVAL_US: u64 = 250_000;
 /// In a stable cluster, all transactions end within this time after their timeout. If a coordinator
 /// moves, the timeout starts again, because the wall clocks of brokers differ.
@@ -34,6 +36,11 @@ impl World {
     }
 
     pub(super) fn check_convergence(&mut self) -> CheckResult {
+        if self.damages.has_lost() {
+            self.is_over = self.check_aftermath()?;
+            self.after(CHECK_INTERVAL_US, Event::CheckConvergence);
+            return Ok(());
+        }
         let is_filling = self.full_disks.is_under_way();
         let why_not_converged = if is_filling { None } else { self.why_not_converged() };
         if why_not_converged.is_none() && !self.fill_disks()? {
@@ -48,11 +55,18 @@ impl World {
         }
         match why_not_converged {
             None => {
+                self.check_acknowledged_is_readable()?;
                 self.check_transactions()?;
                 self.coverage.hit(Branch::Healed);
                 self.trace.line(self.now_us, format_args!("AT REST"));
                 self.is_over = true;
                 Ok(())
+            }
+            Some(what) if self.may_stop() && self.now_us > self.convergence.healed_us + STOP_US => {
+                self.coverage.hit(Branch::StoppedBeyondPromise);
+                self.trace.line(self.now_us, format_args!("STOPPED: {what}"));
+                self.is_over = true;
+                self.check_last_copies()
             }
             Some(what) if self.now_us > self.convergence.until_us => {
                 for machine in &self.machines {
@@ -78,6 +92,9 @@ impl World {
         if self.now_us < self.convergence.healed_us + 2 * CHECK_INTERVAL_US {
             return Some("the minimum waiting time has not passed".to_owned());
         }
+        if let Some(what) = self.unrepaired_disk() {
+            return Some(what);
+        }
         // Producers stop when each has an acknowledgement for a record that it sent after the
         // repair.
         if let Some(what) = self.clients.why_not_converged(self.convergence.healed_us) {
@@ -100,9 +117,6 @@ impl World {
         }
         if !self.transactions.is_idle() {
             return Some("producers have not finished their transactions".to_owned());
-        }
-        if self.corrupt_log.is_some() {
-            return Some("a corrupt log is not repaired".to_owned());
         }
         if let Some(what) = self.stray_logs() {
             return Some(what);
@@ -155,6 +169,23 @@ impl World {
             return Some(what);
         }
         self.compare_replicas()
+    }
+
+    /// Reads the records of all partitions as a consumer does, and the offsets of all groups.
+    fn check_acknowledged_is_readable(&self) -> CheckResult {
+        let invariants = &self.invariants;
+        for machine in &self.machines {
+            let Some(broker) = &machine.broker else { continue };
+            for tp in self.clients.all_tips() {
+                if invariants.newest.is_leader(tp, machine.id) {
+                    readable::check(tp, (machine.id, broker), invariants)?;
+                }
+            }
+            for coordinator in broker.coordinators() {
+                invariants.groups.on_coordinator(machine.id, &coordinator, &invariants.newest)?;
+            }
+        }
+        Ok(())
     }
 
     /// The first offset that all replicas have.

@@ -51,14 +51,68 @@ branches! {
     SlowDisk => "disk slow",
     /// A sync or a write failed.
     FailedDisk => "sync or write failed",
-    /// A disk corrupted a log.
-    CorruptLog => "disk corrupted a log",
-    /// The corruption was found, and the replica left the ISR.
-    CorruptReplicaWithdrew => "replica with corrupt log left the ISR",
-    /// A start found the corruption.
-    StartWithCorruption => "start with a corrupt log",
-    /// The corruption was repaired.
-    CorruptionRepaired => "corrupt log repaired",
+    /// A disk was replaced by an empty one.
+    EmptyDisk => "damage: empty disk",
+    /// A backup was restored and marked as in doubt.
+    MarkedCopy => "damage: old copy with the mark",
+    /// A backup was restored without the mark.
+    UnmarkedCopy => "damage: old copy without the mark",
+    /// A bit of a file flipped.
+    FlippedBit => "damage: flipped bit",
+    /// A sector of a file was replaced by zeros.
+    ZeroedSector => "damage: zeroed sector",
+    /// The last write to a file was lost.
+    LostWrite => "damage: lost write",
+    /// The end of the last write to a file was lost.
+    TornWrite => "damage: torn write",
+    /// A write reached the wrong sector or the wrong file.
+    MisdirectedWrite => "damage: misdirected write",
+    /// Reads of a sector failed.
+    ReadError => "damage: read error",
+    /// A file lost its end.
+    ShortenedFile => "damage: shortened file",
+    /// A file disappeared.
+    MissingFile => "damage: missing file",
+    /// A directory disappeared.
+    MissingDirectory => "damage: missing directory",
+    /// A segment was damaged.
+    DamagedSegment => "damaged file: segment",
+    /// An index was damaged.
+    DamagedIndex => "damaged file: index",
+    /// A producer snapshot was damaged.
+    DamagedSnapshot => "damaged file: snapshot",
+    /// A `partition.state` was damaged.
+    DamagedPartitionState => "damaged file: partition.state",
+    /// A checkpoint was damaged.
+    DamagedCheckpoint => "damaged file: checkpoint",
+    /// A journal was damaged.
+    DamagedJournal => "damaged file: journal",
+    /// A file of the metadata log was damaged.
+    DamagedMetadata => "damaged file: metadata log",
+    /// A file of another kind was damaged.
+    DamagedOtherFile => "damaged file: other",
+    /// A disk was damaged while a partition or the quorum had no leader.
+    DamageDuringElection => "damage during an election",
+    /// A disk was damaged while another broker was down.
+    DamageWhileOthersDown => "damage while another broker is down",
+    /// A disk was damaged, and all brokers crashed.
+    DamageWithAllDown => "damage with a crash of all brokers",
+    /// Two disks were damaged at the same time.
+    TwoDisksDamaged => "two disks damaged",
+    /// A broker started with a damaged disk.
+    StartWithDamage => "start with a damaged disk",
+    /// A broker was complete again without a restart.
+    RepairedWhileRunning => "complete after damage without a restart",
+    /// A damaged disk was repaired.
+    DamageRepaired => "damaged disk repaired",
+    /// A disk had returned to an earlier state, and no reachable broker could know.
+    UnrecognisedCopy => "loss: old state not recognisable",
+    /// Records were lost after more damage than the topics tolerate.
+    LossBeyondPromise => "loss: too many damaged disks",
+    /// The cluster stopped after more damage than it tolerates.
+    StoppedBeyondPromise => "stop: too many damaged disks",
+    /// The last copy of a batch was set aside.
+    LastCopySetAside => "last copy set aside",
     /// A disk had no room for a while.
     FullDisk => "disk full",
     /// A broker did not start because its disk was full.

@@ -8,8 +8,8 @@
 //!
 //! - `world`: the events. `event_queue`: their order. `step`: the steps of a broker. `wires`: its
 //!   messages. `machine`: its process, disk and clocks. `network`, `random` and `trace` are in
-//!   `varve_broker::simulation`. `nemesis`: the faults. `corruption` and `corrupt_log`: corrupt
-//!   disks. `convergence`: the stable state at the end.
+//!   `varve_broker::simulation`. `nemesis`: the faults. `damage`: damaged disks.
+//!   `convergence`: the stable state at the end.
 //! - `clients`: a producer and a reader. `crate_producer`: the producer of the client crate.
 //!   `members`: consumer groups. `consumers`: how they read, with the consumer of the client crate.
 //!   `transactions`: transactional producers, some of which are replaced while they run, and a
@@ -33,9 +33,8 @@ mod administrator;
 mod clients;
 mod consumers;
 mod convergence;
-mod corrupt_log;
-mod corruption;
 mod crate_producer;
+pub mod damage;
 mod event_queue;
 mod frame_order;
 mod full_disks;

@@ -5,7 +5,7 @@ use varve_protocol::vocabulary::BrokerId;
 use varve_storage::config::{CompactionMemory, ShardOptions};
 use varve_storage::{Disk, SimDisk, SpaceLimits};
 
-use super::profile::Profile;
+use super::profile::{Fault, Profile};
 use super::random::Random;
 
 /// The initial time of the wall clocks, in milliseconds: a day in 2026.
@@ -21,6 +21,12 @@ pub(super) struct Machine {
     pub(super) broker: Option<SimulatedBroker>,
     /// Counts the runs of its process.
     pub(super) run: u64,
+    /// The last run in which the broker was unfenced.
+    pub(super) served_run: u64,
+    /// The time at which the process started.
+    pub(super) started_us: u64,
+    /// The process does not start before this time.
+    pub(super) down_until_us: u64,
     /// Whether the machine has power.
     pub(super) is_on: bool,
     /// The process is paused until this time.
@@ -29,8 +35,8 @@ pub(super) struct Machine {
     pub(super) slow_until_us: u64,
     /// Whether a write or sync has failed in this run.
     pub(super) has_failed: bool,
-    /// Whether the disk has corrupted a log that is not repaired yet.
-    pub(super) has_disk_fault: bool,
+    /// Whether the disk has ever been damaged.
+    pub(super) was_damaged: bool,
     /// Whether the disk is full.
     pub(super) is_full: bool,
     /// When the broker must be woken.
@@ -53,11 +59,14 @@ impl Machine {
             disk: SimDisk::new(seed),
             broker: None,
             run: 0,
+            served_run: 0,
+            started_us: 0,
+            down_until_us: 0,
             is_on: true,
             paused_until_us: 0,
             slow_until_us: 0,
             has_failed: false,
-            has_disk_fault: false,
+            was_damaged: false,
             is_full: false,
             wake_us: None,
             monotonic_ms: i64::from(id.0) * 7_919,
@@ -84,6 +93,12 @@ impl Machine {
     /// The broker, if its process is running and not paused.
     pub(super) fn responding_broker(&self, now_us: u64) -> Option<&SimulatedBroker> {
         self.broker.as_ref().filter(|_| self.paused_until_us <= now_us)
+    }
+
+    /// Whether the broker has run without a fault since this time.
+    pub(super) fn has_worked_since(&self, since_us: u64) -> bool {
+        let disturbed_us = self.started_us.max(self.paused_until_us).max(self.slow_until_us);
+        self.broker.is_some() && disturbed_us <= since_us && !self.has_failed && !self.is_full
     }
 
     /// The monotonic and the wall clock, in milliseconds.
@@ -124,6 +139,7 @@ impl Machine {
     ) -> Result<(), StartError> {
         self.run += 1;
         self.is_on = true;
+        self.started_us = now_us;
         let id = self.id;
         let name = |n: u64| u128::from(seed.rotate_left(17) ^ n) << 64 | u128::from(n + 1);
         let number = u64::try_from(id.0).expect("broker ids are not negative");
@@ -137,8 +153,8 @@ impl Machine {
             seed: seed ^ number << 56 ^ self.run << 40,
             snapshot_bytes: 4_096,
             lag_ms_max: profile.lag_ms_max,
-            scrub_ms: profile.has_corruption().then_some(profile.scrub_ms),
-            has_disk_fault: self.has_disk_fault,
+            scrub_ms: profile.has(Fault::DiskDamage).then_some(profile.scrub_ms),
+            has_disk_fault: self.was_damaged,
             space: SPACE,
             shard: self.storage.clone(),
         };

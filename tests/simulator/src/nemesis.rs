@@ -17,6 +17,9 @@ impl World {
         self.after(self.profile.faults_us, Event::Heal);
         let delay_us = 500_000 + self.random.skewed(self.profile.fault_every_us);
         self.after(delay_us, Event::InjectFault);
+        if self.profile.has(Fault::DiskDamage) {
+            self.after(0, Event::FaultStep(FaultStep::Backup));
+        }
         // In a third of all seeds, one broker is silent for so long that others replace it.
         if self.seed.is_multiple_of(3) {
             let delay_us = self.random.between(2_000_000, self.profile.faults_us / 2);
@@ -35,9 +38,6 @@ impl World {
         let count = self.machines.len();
         let other = (target + 1 + self.random.index(count - 1)) % count;
         self.trace.note(&[self.now_us, fault as u64, target as u64]);
-        if self.corrupt_log.as_ref().is_some_and(|corrupt_log| !corrupt_log.allows(fault, target)) {
-            return Ok(());
-        }
         let id = self.machines[target].id;
         self.trace.line(self.now_us, format_args!("FAULT {fault:?} on {id}"));
         match fault {
@@ -80,11 +80,13 @@ impl World {
             }
             Fault::Reset => {
                 self.coverage.hit(Branch::Reset);
+                self.damages.disconnected_us = self.now_us;
                 let arrivals = self.network.reset(target, other, self.now_us);
                 self.deliver(arrivals);
             }
             Fault::ClockJump => {
                 self.coverage.hit(Branch::ClockJump);
+                self.damages.last_copies.on_expiry();
                 // The jump is shorter than a day, after which brokers forget an inactive producer.
                 let hours = i64::try_from(self.random.below(21)).expect("it is small") - 10;
                 self.machines[target].wall_ms += hours * 3_600_000;
@@ -111,6 +113,7 @@ impl World {
             }
             Fault::FullDisk => {
                 self.coverage.hit(Branch::FullDisk);
+                self.damages.last_copies.on_expiry();
                 let room = self.random.below(30_000);
                 let machine = &mut self.machines[target];
                 machine.disk.set_capacity(Some(machine.disk.bytes_used() + room));
@@ -125,7 +128,7 @@ impl World {
                 let between = pairs.filter(|(from, to)| sides[*from] != sides[*to]);
                 self.stall(&between.collect::<Vec<_>>());
             }
-            Fault::Corruption => self.inject_disk_fault_when_healthy(target, 0),
+            Fault::DiskDamage => self.begin_damage(),
             Fault::BackToBack => {
                 self.kill_leader();
                 let delay_us = self.random.skewed(400_000);
@@ -145,15 +148,12 @@ impl World {
                 self.lose_power(index)
             }
             FaultStep::Repair(..) => {}
-            FaultStep::Again if !self.is_healed && self.corrupt_log.is_none() => {
+            FaultStep::Again if !self.is_healed => {
                 self.coverage.hit(Branch::BackToBack);
                 self.kill_leader();
             }
             FaultStep::Again => {}
             FaultStep::Silence if self.is_healed => {}
-            FaultStep::Silence if self.corrupt_log.is_some() => {
-                self.after(100_000, Event::FaultStep(fault_step));
-            }
             FaultStep::Silence => {
                 self.coverage.hit(Branch::SilentBroker);
                 let index = self.random.index(self.machines.len());
@@ -161,9 +161,8 @@ impl World {
                 self.trace.line(self.now_us, format_args!("FAULT {id} is silent"));
                 self.pause(index, 3_000_000);
             }
-            FaultStep::DiskFault(index, waited) => {
-                self.inject_disk_fault_when_healthy(index, waited)
-            }
+            FaultStep::Backup => self.take_backup(),
+            FaultStep::Damage => self.damage_disk(),
         }
         Ok(())
     }
@@ -184,9 +183,11 @@ impl World {
 
     /// Before a process starts, its settings may change, or a power cut may be scheduled.
     pub(super) fn prepare_start(&mut self, index: usize) {
-        let is_calm = self.is_healed || self.corrupt_log.is_some();
-        self.prepare_address(index, !is_calm);
-        if is_calm {
+        if self.damages.has(index) {
+            self.machines[index].disk.evict_all();
+        }
+        self.prepare_address(index, !self.is_healed);
+        if self.is_healed {
             return;
         }
         if self.profile.resizes && self.random.one_in(2) {
@@ -201,7 +202,10 @@ impl World {
 
     /// Ends all faults and repairs everything.
     pub(super) fn heal(&mut self) -> CheckResult {
-        if self.profile.changes_addresses && self.corrupt_log.is_none() && self.random.one_in(2) {
+        if self.is_healed {
+            return Ok(());
+        }
+        if self.profile.changes_addresses && self.random.one_in(2) {
             // No broker has the address that the others remember, and there is no later fault that
             // could restart them.
             (0..self.machines.len()).for_each(|index| self.lose_power(index));
@@ -216,7 +220,8 @@ impl World {
             self.make_room(from);
             let machine = &mut self.machines[from];
             machine.paused_until_us = machine.paused_until_us.min(self.now_us);
-            machine.slow_until_us = 0;
+            machine.slow_until_us = machine.slow_until_us.min(self.now_us);
+            machine.down_until_us = 0;
             if machine.broker.is_none() {
                 let delay_us = self.random.below(1_000_000);
                 self.after(delay_us, Event::Start(from));
@@ -234,7 +239,7 @@ impl World {
         machine.is_full = false;
     }
 
-    fn kill_leader(&mut self) {
+    pub(super) fn kill_leader(&mut self) {
         let image = &self.invariants.newest.image;
         let of_partition = image.topics().find_map(|topic| topic.partitions.first()?.leader);
         let controls = |broker: &SimulatedBroker| broker.metadata().status.role.is_leader;
@@ -244,9 +249,13 @@ impl World {
         let is_controller = self.random.one_in(2);
         let victim = if is_controller { controller.or(of_partition) } else { of_partition };
         if let Some(victim) = victim {
-            let victim = index_of(victim);
-            if self.random.one_in(2) { self.kill(victim) } else { self.lose_power(victim) }
+            self.crash(index_of(victim));
         }
+    }
+
+    /// Kills the process, or cuts the power of its machine.
+    pub(super) fn crash(&mut self, index: usize) {
+        if self.random.one_in(2) { self.kill(index) } else { self.lose_power(index) }
     }
 
     /// Kills the process. The operating system continues.
@@ -320,6 +329,9 @@ impl World {
     }
 
     fn flow(&mut self, from: usize, to: usize) {
+        if self.network.is_stalled(from, to) {
+            self.damages.disconnected_us = self.now_us;
+        }
         let at_us = self.now_us + self.random.skewed(self.profile.latency_us);
         let arrivals = self.network.flow(from, to, at_us);
         self.deliver(arrivals);

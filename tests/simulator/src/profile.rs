@@ -85,8 +85,10 @@ pub struct Profile {
     pub transactions: bool,
     /// The timestamps of the records.
     pub timestamps: Timestamps,
-    /// The interval of the corruption check of all logs on a broker, in runs with corrupt disks.
+    /// The interval of the corruption check of all logs on a broker, in runs with damaged disks.
     pub scrub_ms: i64,
+    /// The number of disks that may be damaged at the same time.
+    pub damaged_disks_max: usize,
     /// The possible faults with their weights.
     pub weights: Vec<(Fault, u64)>,
 }
@@ -137,8 +139,8 @@ pub enum Fault {
     FullDisk,
     /// The machines are split into two partitions.
     Split,
-    /// A disk silently corrupts data.
-    Corruption,
+    /// A disk is replaced, restored from a backup, or damages a file.
+    DiskDamage,
     /// The leader of a partition or of the quorum fails, and soon afterwards its successor.
     BackToBack,
 }
@@ -159,7 +161,7 @@ const FAULTS: [Fault; 17] = [
     Fault::FailWrite,
     Fault::FullDisk,
     Fault::Split,
-    Fault::Corruption,
+    Fault::DiskDamage,
     Fault::BackToBack,
 ];
 
@@ -236,6 +238,7 @@ impl Profile {
             changes_addresses: pick(&[0, 0, 1]) == 1,
             fills_disks: pick(&[0, 0, 0, 0, 1]) == 1,
             transactions: false,
+            damaged_disks_max: usize::try_from(pick(&[1, 1, 1, 1, 2])).expect("it is small"),
             timestamps: match pick(&[0, 1, 2, 3]) {
                 0 => Timestamps::Present,
                 1 => Timestamps::Missing,
@@ -248,7 +251,13 @@ impl Profile {
         }
         for fault in FAULTS {
             // Some runs lack some faults, so that the other ones occur more often.
-            let weight = [0, 1, 1, 4][random.index(4)];
+            let is_enabled = super::damage::ENABLED.load(std::sync::atomic::Ordering::Relaxed) != 0;
+            let weights = match fault {
+                Fault::DiskDamage if !is_enabled => [0; 4],
+                Fault::DiskDamage => [0, 1, 6, 24],
+                _ => [0, 1, 1, 4],
+            };
+            let weight = weights[random.index(4)];
             profile.weights.push((fault, weight));
         }
         if profile.weights.iter().all(|(_, weight)| *weight == 0) {
@@ -264,12 +273,6 @@ impl Profile {
     #[must_use]
     pub fn loses_records(&self) -> bool {
         self.deletes || self.retains
-    }
-
-    /// Whether disks corrupt data.
-    #[must_use]
-    pub fn has_corruption(&self) -> bool {
-        self.has(Fault::Corruption)
     }
 
     /// Whether this fault can occur.

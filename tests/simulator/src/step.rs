@@ -67,8 +67,15 @@ impl World {
         let metadata = broker.metadata();
         let role = metadata.status.role;
         let positions = [role.term, metadata.status.commit, metadata.shown];
-        let observation = (&*broker, metadata, role_views);
-        self.invariants.after_step((id, run, clock.1), observation, &mut self.coverage)?;
+        let is_unfenced = || metadata.image.broker(id).is_some_and(|own| !own.is_fenced);
+        if machine.served_run != run && broker.epoch() >= 0 && is_unfenced() {
+            machine.served_run = run;
+        }
+        if !self.damages.has_lost() {
+            let (step, observation) = ((id, run, clock.1), (&*broker, metadata, role_views));
+            let checked = self.invariants.after_step(step, observation, &mut self.coverage);
+            checked.or_else(|violation| self.excuse(violation))?;
+        }
         let is_slow = self.machines[index].slow_until_us > now_us;
         let sync_us = self.profile.sync_us * if is_slow { 100 } else { 1 };
         let spent_us: u64 = (0..syncs.min(8)).map(|_| self.random.skewed(sync_us)).sum();
@@ -168,6 +175,7 @@ impl World {
                 }
                 self.after(delay_us, Event::Work { machine: (index, run), work });
             }
+            _ if self.damages.has_lost() => {}
             Output::Produced(number, result) => self.on_produced(index, number, result)?,
             Output::Changed(number, result) => self.on_changed(number, result)?,
             Output::Coordinated(number, answer) => self.on_coordinated(index, number, answer)?,

@@ -9,9 +9,9 @@ use varve_storage::Disk;
 
 use super::clients::{ClientEvent, Clients};
 use super::consumers::{FetchEvent, Fetches};
-use super::corrupt_log::CorruptLog;
 use super::coverage::{Branch, Coverage};
 use super::crate_producer::{CrateEvent, CrateProducer};
+use super::damage::Damages;
 use super::event_queue::EventQueue;
 use super::full_disks::FullDisks;
 use super::invariants::{CheckResult, Invariants, Violation};
@@ -71,7 +71,8 @@ pub(super) enum Event {
     Client(ClientEvent),
     InjectFault,
     FaultStep(FaultStep),
-    CheckRepair,
+    /// Checks whether the disk of this machine is repaired.
+    CheckRepair(usize),
     Heal,
     CheckConvergence,
 }
@@ -86,11 +87,12 @@ pub(super) enum FaultStep {
     Repair(usize, u64),
     /// The new leader fails too.
     Again,
-    /// A broker becomes silent, as soon as no log is corrupt.
+    /// A broker becomes silent.
     Silence,
-    /// A disk corrupts a log when the cluster is healthy. The number counts how often this was
-    /// postponed.
-    DiskFault(usize, u32),
+    /// A disk is copied.
+    Backup,
+    /// A disk is damaged.
+    Damage,
 }
 
 /// The state of the simulation.
@@ -104,7 +106,7 @@ pub(super) struct World {
     pub(super) network: Network,
     /// Whether the faults have ended.
     pub(super) is_healed: bool,
-    pub(super) corrupt_log: Option<CorruptLog>,
+    pub(super) damages: Damages,
     /// The partitions whose metadata the current broker has processed in this step.
     pub(super) roles_changed: Vec<TopicIdPartition>,
     pub(super) clients: Clients,
@@ -191,7 +193,7 @@ impl World {
             machines,
             network: Network::default(),
             is_healed: false,
-            corrupt_log: None,
+            damages: Damages::default(),
             roles_changed: Vec::new(),
             convergence: Convergence::default(),
             full_disks: FullDisks::default(),
@@ -291,10 +293,14 @@ impl World {
                 };
                 self.step(machine, run, name, |broker| broker.run(work))
             }
+            Event::Client(_) if self.damages.has_lost() => Ok(()),
             Event::Client(event) => self.client(event),
             Event::InjectFault => self.inject_next_fault(),
             Event::FaultStep(fault_step) => self.fault_step(fault_step),
-            Event::CheckRepair => self.check_repair(),
+            Event::CheckRepair(index) => {
+                self.check_repair(index);
+                Ok(())
+            }
             Event::Heal => self.heal(),
             Event::CheckConvergence => self.check_convergence(),
         }
@@ -315,6 +321,11 @@ impl World {
 
     fn start(&mut self, index: usize) -> CheckResult {
         if self.machines[index].broker.is_some() {
+            return Ok(());
+        }
+        let down_until_us = self.machines[index].down_until_us;
+        if down_until_us > self.now_us {
+            self.at(down_until_us, Event::Start(index));
             return Ok(());
         }
         self.prepare_start(index);
@@ -342,8 +353,8 @@ impl World {
             }
             return Err(refused(id, &error));
         }
-        if self.machines[index].has_disk_fault {
-            self.coverage.hit(Branch::StartWithCorruption);
+        if self.damages.has(index) {
+            self.coverage.hit(Branch::StartWithDamage);
         }
         let delay_us = self.random.below(100_000);
         let arrivals = self.network.on_machine_back(index, now_us + delay_us);

@@ -143,11 +143,18 @@ impl SimulatedBroker {
     /// they cannot be read to the end.
     #[must_use]
     pub fn records(&self, tp: &TopicIdPartition, from: Offset) -> Option<Bytes> {
-        self.shard.as_ref()?.with(|core| {
-            let reader = core.reader(tp)?;
-            let end = reader.log_end();
-            let mut records = BytesMut::new();
-            let mut next = from;
+        let (records, is_complete) = self.readable_records(tp, from);
+        is_complete.then_some(records)
+    }
+
+    /// Returns the records of a replica from an offset up to the first one that cannot be read, and
+    /// whether they reach the end of the log.
+    #[must_use]
+    pub fn readable_records(&self, tp: &TopicIdPartition, from: Offset) -> (Bytes, bool) {
+        let mut records = BytesMut::new();
+        let reached_end = self.shard.as_ref().and_then(|shard| {
+            let reader = shard.with(|core| core.reader(tp))?;
+            let (mut next, end) = (from, reader.log_end());
             loop {
                 // One read may end after some segments, or before corruption. A read that starts at
                 // corruption fails.
@@ -156,13 +163,14 @@ impl SimulatedBroker {
                     records.extend_from_slice(&slice.bytes().ok()?);
                 }
                 if read.next_offset >= end {
-                    return Some(records.freeze());
+                    return Some(());
                 }
                 if read.next_offset <= next {
                     return None;
                 }
                 next = read.next_offset;
             }
-        })
+        });
+        (records.freeze(), reached_end.is_some())
     }
 }

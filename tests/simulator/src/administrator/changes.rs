@@ -26,7 +26,7 @@ impl World {
     pub(crate) fn administer(&mut self) -> CheckResult {
         self.after(self.profile.administer_every_us, Event::Client(ClientEvent::Administer));
         self.learn_topics();
-        if self.profile.deletes && self.may_disturb() && self.random.one_in(4) {
+        if self.profile.deletes && !self.is_healed && self.random.one_in(4) {
             self.delete_records()?;
         }
         if self.full_disks.is_under_way() {
@@ -39,6 +39,9 @@ impl World {
     /// Sends a change to the controller, if a broker knows that it is the controller.
     pub(crate) fn submit(&mut self, change: impl Into<ClusterChange>) -> CheckResult {
         let change = change.into();
+        if let ClusterChange::Reassign(_) = &change {
+            self.damages.last_copies.on_expiry();
+        }
         let controller = (0..self.machines.len()).find(|index| {
             let machine = &self.machines[*index];
             let broker = machine.responding_broker(self.now_us);
@@ -50,12 +53,6 @@ impl World {
         let run = self.machines[controller].run;
         self.trace.line(self.now_us, format_args!("administrator: {change:?}"));
         self.step(controller, run, "change", |broker| broker.change(number, change))
-    }
-
-    /// Whether replicas may be moved. They may not after the faults have ended, or while a replica
-    /// is corrupt, because then only some replicas have all records.
-    fn may_disturb(&self) -> bool {
-        !self.is_healed && self.corrupt_log.is_none()
     }
 
     fn learn_topics(&mut self) {
@@ -122,7 +119,7 @@ impl World {
             let topics = vec![topic];
             return Some(CreateTopics { topics, validate_only: false }.into());
         }
-        let is_busy = self.now_us > QUIET_US && self.may_disturb();
+        let is_busy = self.now_us > QUIET_US && !self.is_healed;
         if is_busy && let Some(undo) = self.clients.administrator.undo.take() {
             return Some(Reassign(vec![undo]).into());
         }

@@ -168,10 +168,7 @@ impl World {
                 let index = usize::try_from(partition).expect("it is an index");
                 let latest = &mut self.producer.acknowledged_made_us[index];
                 *latest = (*latest).max(Some(made_us));
-                match committed.is_unknown(self.clients.tps()[index], *offset) {
-                    true => Ok(()),
-                    false => committed.records.on_written(*record, *offset),
-                }
+                committed.records.on_written(*record, *offset)
             }
             Err(error) if error.possibly_written() => {
                 self.coverage.hit(Branch::CrateUnknown);

@@ -3,8 +3,8 @@
 //!
 //! There are two exceptions, because a leader may act on outdated metadata. First, a replica that
 //! the administrator removes deletes its log. A leader that does not know this yet may still count
-//! its earlier reports. Second, a replica with a corrupt log truncates it after leaving the ISR,
-//! which its leader may not know yet.
+//! its earlier reports. Second, a replica with a damaged disk can lose records at a restart, which
+//! its leader may not know yet.
 
 use varve_protocol::vocabulary::{BrokerId, Offset, TopicIdPartition};
 
@@ -57,9 +57,6 @@ impl Acknowledged {
         demand: &Demand<'_>,
     ) -> CheckResult {
         self.count += 1;
-        if committed.is_unknown(sent.tp, offset.0) {
-            return Ok(());
-        }
         let known = committed.of(sent.tp);
         let Ok(at) = known.binary_search_by_key(&offset.0, |batch| batch.base) else {
             let what = format!(
@@ -74,11 +71,14 @@ impl Acknowledged {
             return violated("A5: an acknowledgement contains the offset of its batch", what);
         }
         let is_in = |log: &ReplicaLog| {
-            log.is_unread() || (log.durable >= batch.next && log.batches.get(at) == Some(&batch))
+            let is_unknown = log.has_unknown_end && log.end() < batch.next;
+            is_unknown || (log.durable >= batch.next && log.batches.get(at) == Some(&batch))
         };
         let holds = |id: &&BrokerId| {
             let given_up = || replicas.given_up(sent.tp, **id).filter(|_| demand.is_behind);
-            replicas.get(sent.tp, **id).is_some_and(is_in) || given_up().is_some_and(is_in)
+            replicas.get(sent.tp, **id).is_some_and(is_in)
+                || given_up().is_some_and(is_in)
+                || (demand.is_behind && replicas.is_damaged(**id))
         };
         let holders = demand.brokers.iter().filter(holds).count();
         if holders < demand.min_insync {

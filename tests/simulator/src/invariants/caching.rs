@@ -21,6 +21,8 @@ pub(super) struct Caching {
     topics: BTreeSet<TopicId>,
     /// By broker: the topics without caching, according to its metadata after its last step.
     syncing: BTreeMap<BrokerId, BTreeSet<TopicId>>,
+    /// The brokers whose disk has ever been damaged.
+    pub(super) damaged: BTreeSet<BrokerId>,
     replicas: BTreeMap<(TopicIdPartition, BrokerId), ReplicaState>,
 }
 
@@ -73,8 +75,9 @@ impl Caching {
             *replica = ReplicaState::default();
         }
         if replica.run != seen.run {
-            let is_whole = start.0 == end || records(&tp, start).is_some();
-            if end < replica.kept || !is_whole {
+            let is_whole = start.0 == end || records(&tp, start).1;
+            // The simulator does not wait for the repair of these logs, which may have no copy.
+            if (end < replica.kept || !is_whole) && !self.damaged.contains(&seen.id) {
                 let what = format!("{tp} on {}: {replica:?}, now {:?}", seen.id, view.log);
                 return violated(
                     "records that are durable without write.caching survive a crash",

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use varve_broker::shard::ReplicaRole;
 use varve_broker::simulation::ReplicaView;
-use varve_protocol::vocabulary::{LeaderEpoch, TopicIdPartition};
+use varve_protocol::vocabulary::TopicIdPartition;
 
 use super::records::Records;
 use super::replica_log::{BatchMark, ReplicaLog, Replicas};
@@ -25,11 +25,6 @@ pub struct Committed {
 #[derive(Debug, Default)]
 struct CommittedLog {
     batches: Vec<BatchMark>,
-    /// The highest epoch in which a broker led.
-    epoch: LeaderEpoch,
-    /// The leader's log is corrupt and cannot be read until it is repaired. What it commits is read
-    /// from equal replicas.
-    is_led_unread: bool,
     /// By producer: its epoch, its next sequence in that epoch, and the offset after its last
     /// batch.
     producers: BTreeMap<i64, (i16, i32, i64)>,
@@ -40,14 +35,6 @@ impl Committed {
     #[must_use]
     pub fn of(&self, tp: TopicIdPartition) -> &[BatchMark] {
         self.partitions.get(&tp).map_or(&[], |log| &log.batches)
-    }
-
-    /// Whether it is unknown if this offset is committed, because only a leader with a corrupt log
-    /// may have it.
-    #[must_use]
-    pub fn is_unknown(&self, tp: TopicIdPartition, offset: i64) -> bool {
-        let is_led_unread = self.partitions.get(&tp).is_some_and(|log| log.is_led_unread);
-        is_led_unread && offset >= self.end(tp)
     }
 
     /// The end of the committed batches.
@@ -66,25 +53,8 @@ impl Committed {
         let Some(log) = replicas.get(tp, seen.id) else { return Ok(()) };
         let committed = self.partitions.entry(tp).or_default();
         let high_watermark = view.positions.high_watermark.0;
-        let is_leader = view.role.name == ReplicaRole::Leader;
-        let epoch = view.role.leader_epoch;
-        if is_leader && epoch >= committed.epoch {
-            (committed.epoch, committed.is_led_unread) = (epoch, log.is_unread());
-        }
-        if committed.is_led_unread {
-            let in_sync = view.isr.as_ref().filter(|_| is_leader).map(|isr| isr.members().iter());
-            let donors = in_sync.into_iter().flatten().chain([&seen.id]);
-            let donors = donors.filter_map(|id| replicas.get(tp, *id));
-            let holds =
-                |it: &&ReplicaLog| !it.is_unread() && it.batches.starts_with(&committed.batches);
-            if let Some(donor) = donors.filter(holds).max_by_key(|donor| donor.end()) {
-                committed.add_all(tp, donor, high_watermark, &mut self.records)?;
-            }
-        } else if is_leader {
+        if view.role.name == ReplicaRole::Leader {
             committed.add_all(tp, log, high_watermark, &mut self.records)?;
-        }
-        if log.is_unread() {
-            return Ok(());
         }
         let Some(log) = replicas.get_mut(tp, seen.id) else { return Ok(()) };
         while let (Some(own), Some(known)) =

@@ -87,6 +87,12 @@ impl DeletionRules {
             || self.skewed[&skew_ms].len() > seen.metadata.status.membership.voters.len() / 2
     }
 
+    /// The highest offset of any DeleteRecords request.
+    #[must_use]
+    pub fn requested(&self, tp: TopicIdPartition) -> i64 {
+        self.requested.get(&tp).copied().unwrap_or(0)
+    }
+
     /// Whether retention has deleted records of a partition.
     pub(super) fn has_retained(&self, tp: TopicIdPartition) -> bool {
         self.retained.contains(&tp)
@@ -125,26 +131,29 @@ impl DeletionRules {
         &mut self,
         seen: &Seen,
         tp: TopicIdPartition,
-        (view, known, has_disk_fault): (&ReplicaView, (&Committed, &Compaction), bool),
+        (view, known, is_excused): (&ReplicaView, (&Committed, &Compaction), bool),
         coverage: &mut Coverage,
     ) -> CheckResult {
         let start = view.log.0.0;
         let allowed = self.allowed.get(&(tp, seen.id)).copied().unwrap_or(0);
         if start > allowed {
             let led = self.led.get(&tp).copied().unwrap_or(0);
-            let requested = self.requested.get(&tp).copied().unwrap_or(0);
             let is_leader = view.role.name == ReplicaRole::Leader;
             let has_role_view = seen.role_views.iter().any(|(other, _)| *other == tp);
             let followed = if is_leader && !has_role_view { 0 } else { led };
-            let from = allowed.max(followed).max(requested);
-            // Any part of a corrupt log may be invalid. The replica copies it again.
-            if start > from && !has_disk_fault {
-                if view.role.name == ReplicaRole::Follower && !has_role_view {
+            let from = allowed.max(followed).max(self.requested(tp));
+            if start > from {
+                let checked = if view.role.name == ReplicaRole::Follower && !has_role_view {
                     let what =
                         format!("{tp} on {}: starts at {start}, no leader after {from}", seen.id);
-                    return violated("a follower takes its log start from the leader", what);
+                    violated("a follower takes its log start from the leader", what)
+                } else {
+                    self.check_retention(seen, tp, (allowed, from), (view, known), coverage)
+                };
+                if checked.is_err() {
+                    // A damaged log must get its first records back before it is in sync.
+                    return if is_excused { Ok(()) } else { checked };
                 }
-                self.check_retention(seen, tp, (allowed, from), (view, known), coverage)?;
                 self.retained.insert(tp);
             }
             self.allowed.insert((tp, seen.id), start);

@@ -68,7 +68,7 @@ impl HighWatermarks {
                 .iter()
                 .find(|(id, _)| *id == member)
                 .and_then(|(_, reported)| *reported);
-            let known = replicas.get(tp, member).filter(|log| !log.is_unread());
+            let known = replicas.get(tp, member).filter(|log| !log.has_unknown_end);
             let holds = known.map_or(0, |log| log.durable);
             // A replica that has left the ISR may be gone, even if this leader does not know it
             // yet.

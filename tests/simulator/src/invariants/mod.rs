@@ -22,6 +22,7 @@ mod membership;
 mod monotonic;
 mod quorum_commit;
 mod quorum_log;
+pub(crate) mod readable;
 mod records;
 mod replica_log;
 mod seen;
@@ -52,8 +53,8 @@ use replica_log::Records;
 pub use replica_log::{BatchMark, Replicas};
 pub use seen::Seen;
 pub use transactions::{TransactionalRecord, Transactions};
-pub(super) use violation::violated;
 pub use violation::{CheckResult, Violation};
+pub(super) use violation::{is_about_quorum, violated};
 
 use super::coverage::{Branch, Coverage};
 
@@ -163,16 +164,14 @@ impl Invariants {
             partitions,
             replicas,
         };
-        let records = |tp: &TopicIdPartition, from: Offset| broker.records(tp, from);
+        let records = |tp: &TopicIdPartition, from: Offset| broker.readable_records(tp, from);
         self.check(seen, &records, coverage)
     }
 
     fn check(&mut self, seen: Seen, records: Records<'_>, coverage: &mut Coverage) -> CheckResult {
         if let Some(durable_log) = &seen.durable_log {
-            if self.monotonic.is_new_run(seen.id, seen.run)
-                && let Some(before) = self.durable_logs.get(&seen.id)
-            {
-                quorum_log::check(seen.id, before, durable_log)?;
+            if self.monotonic.is_new_run(seen.id, seen.run) {
+                self.on_reopened_metadata(seen.id, durable_log)?;
             }
             self.monotonic.on_vote(seen.id, durable_log, coverage)?;
             self.quorum.on_log(seen.id, durable_log, self.durable_logs.get(&seen.id), coverage)?;
@@ -200,6 +199,7 @@ impl Invariants {
             let known = (&self.replicas, &self.newest);
             self.high_watermarks.check(&seen, *tp, view, known)?;
             self.last_stable.check(&seen, *tp, view)?;
+            self.replicas.complete(*tp, seen.id, view);
             self.committed.on_view(&seen, *tp, view, &mut self.replicas)?;
         }
         if let Some(tps) = &seen.partitions {
@@ -216,37 +216,7 @@ impl Invariants {
                 self.caching.check(&seen, *tp, (view, records), coverage)?;
                 continue;
             }
-            let known = (records, &self.committed);
-            let mut changed =
-                self.replicas.on_view(&seen, *tp, view, known, (&mut self.compaction, coverage))?;
-            // A compacted log that may have missed tombstones is emptied.
-            let is_emptied = self.compaction.is_compacted(*tp) && view.log.0 == view.log.2;
-            if (changed.has_disk_fault || is_emptied) && !self.newest.holds(*tp, seen.id) {
-                // A replica that has left the ISR may copy its whole log again.
-                changed.cut.clear();
-                changed.reopened = None;
-            }
-            let batches = self.replicas.batches(*tp, seen.id);
-            self.deletion_rules.on_batches(&seen, &changed, batches);
-            durable::check(&changed, batches, coverage)?;
-            let known = (&self.committed, &self.newest);
-            truncation::check(&changed, view, known, coverage)?;
-            epochs::check(&changed, batches, (view, &self.compaction))?;
-            self.log_starts.check(
-                &seen,
-                *tp,
-                (view, &self.newest, &self.deletion_rules),
-                coverage,
-            )?;
-            let rules = &mut self.deletion_rules;
-            let has_disk_fault = changed.has_disk_fault && !self.newest.holds(*tp, seen.id);
-            let known = (&self.committed, &self.compaction);
-            rules.check(&seen, *tp, (view, known, has_disk_fault), coverage)?;
-            self.leaders.check(&seen, *tp, view)?;
-            let known = (&self.replicas, &self.newest);
-            self.high_watermarks.check(&seen, *tp, view, known)?;
-            self.last_stable.check(&seen, *tp, view)?;
-            self.committed.on_view(&seen, *tp, view, &mut self.replicas)?;
+            self.check_replica(&seen, (*tp, view), records, coverage)?;
         }
         let views = seen.role_views.iter().chain(&seen.replicas);
         self.changed.extend(views.map(|(tp, _)| *tp));
@@ -258,6 +228,87 @@ impl Invariants {
         self.deletion_rules.after_step(&seen);
         self.caching.after_step(&seen);
         Ok(())
+    }
+
+    fn on_reopened_metadata(&mut self, id: BrokerId, durable_log: &DurableLogState) -> CheckResult {
+        let Some(before) = self.durable_logs.get(&id) else { return Ok(()) };
+        let checked = quorum_log::check(id, before, durable_log);
+        if checked.is_err() && self.replicas.is_damaged(id) {
+            self.quorum.lost_logs.entry(id).or_default().extend(self.durable_logs.remove(&id));
+            self.monotonic.forget_votes(id);
+            return Ok(());
+        }
+        checked
+    }
+
+    fn check_replica(
+        &mut self,
+        seen: &Seen,
+        (tp, view): (TopicIdPartition, &ReplicaView),
+        records: Records<'_>,
+        coverage: &mut Coverage,
+    ) -> CheckResult {
+        let known = (records, &self.committed);
+        let changed =
+            self.replicas.on_view(seen, tp, view, known, (&mut self.compaction, coverage))?;
+        // A log on a damaged disk may lose records, and a compacted log that may have missed
+        // tombstones is emptied. Neither happens while it is in sync.
+        let is_emptied = self.compaction.is_compacted(tp) && view.log.0 == view.log.2;
+        let is_excused =
+            (self.replicas.is_damaged(seen.id) || is_emptied) && !self.newest.holds(tp, seen.id);
+        let batches = self.replicas.batches(tp, seen.id);
+        self.deletion_rules.on_batches(seen, &changed, batches);
+        if !is_excused {
+            durable::check(&changed, batches, coverage)?;
+            truncation::check(&changed, view, (&self.committed, &self.newest), coverage)?;
+        }
+        if self.replicas.get(tp, seen.id).is_some_and(|log| !log.has_derived) {
+            epochs::check(&changed, batches, (view, &self.compaction))?;
+        }
+        self.log_starts.check(seen, tp, (view, &self.newest, &self.deletion_rules), coverage)?;
+        let known = (&self.committed, &self.compaction);
+        self.deletion_rules.check(seen, tp, (view, known, is_excused), coverage)?;
+        self.leaders.check(seen, tp, view)?;
+        self.high_watermarks.check(seen, tp, view, (&self.replicas, &self.newest))?;
+        self.last_stable.check(seen, tp, view)?;
+        self.committed.on_view(seen, tp, view, &mut self.replicas)
+    }
+
+    /// The disk of a broker is damaged. Until it is repaired, its own logs may lose data.
+    pub fn on_damaged(&mut self, id: BrokerId) {
+        self.replicas.on_damaged(id);
+        self.caching.damaged.insert(id);
+    }
+
+    /// The disk of a broker is repaired.
+    pub fn on_repaired(&mut self, id: BrokerId) {
+        self.replicas.on_repaired(id);
+        self.quorum.lost_logs.remove(&id);
+        self.last_seen.entry(id).or_default().replicas.clear();
+    }
+
+    /// Whether a broker's log has all committed records of a partition.
+    #[must_use]
+    pub fn has_all_records(&self, tp: TopicIdPartition, id: BrokerId) -> bool {
+        strong_isr::has_all(self.replicas.get(tp, id), &self.committed, tp)
+    }
+
+    /// Whether a broker's metadata log has all committed entries.
+    #[must_use]
+    pub fn has_all_metadata(&self, id: BrokerId) -> bool {
+        self.durable_logs.get(&id).is_some_and(|durable_log| self.quorum.has_all(durable_log))
+    }
+
+    /// Returns a leader that lacks committed records, or that has records which no replica can read.
+    #[must_use]
+    pub fn incomplete_leader(&self) -> Option<(TopicIdPartition, BrokerId)> {
+        let topics = self.newest.image.topics();
+        let partitions = topics.flat_map(|it| it.topic_id_partitions().zip(&it.partitions));
+        let mut leaders = partitions.filter_map(|(tp, partition)| Some((tp, partition.leader?)));
+        leaders.find(|(tp, id)| {
+            let has_unknown_end = self.replicas.get(*tp, *id).is_some_and(|it| it.has_unknown_end);
+            has_unknown_end || !self.has_all_records(*tp, *id)
+        })
     }
 
     /// A leader of this epoch has confirmed that everything before this offset is deleted.

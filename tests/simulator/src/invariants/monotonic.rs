@@ -30,6 +30,11 @@ impl Monotonic {
         self.known.get(&id).is_none_or(|known| known.run != run)
     }
 
+    /// A broker restarts with a damaged disk. Election safety must hold all the same.
+    pub(super) fn forget_votes(&mut self, id: BrokerId) {
+        self.votes.retain(|(voter, _), _| *voter != id);
+    }
+
     /// A voter grants only one vote in each term, even after a crash.
     pub(super) fn on_vote(
         &mut self,

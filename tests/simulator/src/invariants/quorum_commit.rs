@@ -21,9 +21,18 @@ pub(super) struct QuorumCommit {
     commit: u64,
     /// The last term in which each broker led.
     led: BTreeMap<BrokerId, u64>,
+    /// The logs that brokers had before they restarted with a damaged disk. A leader may still
+    /// count what they confirmed then.
+    pub(super) lost_logs: BTreeMap<BrokerId, Vec<DurableLogState>>,
 }
 
 impl QuorumCommit {
+    /// Whether a log has all committed entries.
+    pub(super) fn has_all(&self, durable_log: &DurableLogState) -> bool {
+        let mut committed = self.committed.range(durable_log.snapshot_index + 1..);
+        committed.all(|(index, entry)| durable_log.entries.get(index) == Some(entry))
+    }
+
     /// Checks the log of a member after a change.
     pub(super) fn on_log(
         &mut self,
@@ -105,7 +114,8 @@ impl QuorumCommit {
         for index in self.commit + 1..=status.commit {
             let Some(entry) = own.entries.get(&index) else { continue };
             let holds = |id: &&BrokerId| {
-                durable_logs.get(id).is_some_and(|durable_log| {
+                let lost = self.lost_logs.get(id).into_iter().flatten();
+                durable_logs.get(id).into_iter().chain(lost).any(|durable_log| {
                     durable_log.snapshot_index >= index
                         || durable_log.entries.get(&index) == Some(entry)
                 })

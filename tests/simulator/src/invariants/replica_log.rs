@@ -1,9 +1,12 @@
 //! The observed contents of every replica, batch by batch. This is not an invariant, but the data
 //! that several of them use.
+//!
+//! A damaged disk may not return some batches of a log. Batches with the same offset and leader
+//! epoch are identical on all replicas, so the log's epochs show which batches it stands for.
 
 mod update;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use varve_protocol::records::BatchHeader;
@@ -54,12 +57,13 @@ pub struct ReplicaLog {
     pub durable: i64,
     /// The number of batches from the start that are known to equal the committed ones.
     pub agreeing: usize,
-    /// Whether the disk has corrupted the log and it is not repaired yet; see
-    /// [`super::super::corruption`].
-    pub has_disk_fault: bool,
+    /// Whether some of the batches could not be read, and were derived from the epochs.
+    pub has_derived: bool,
+    /// Whether the log is longer than `batches`. It has a batch that no replica could read yet.
+    pub has_unknown_end: bool,
     /// The size at the last read. A change of the size alone means compaction.
     size_bytes: u64,
-    /// Whether the latest contents could not be read.
+    /// Whether all batches must be read again.
     is_stale: bool,
     /// Whether a power cut or a disk fault interrupted a step, which may have been truncating
     /// uncommitted records.
@@ -67,12 +71,6 @@ pub struct ReplicaLog {
 }
 
 impl ReplicaLog {
-    /// Whether the present contents are unknown, because the log is corrupt.
-    #[must_use]
-    pub fn is_unread(&self) -> bool {
-        self.is_stale
-    }
-
     /// The end of the log.
     #[must_use]
     pub fn end(&self) -> i64 {
@@ -80,16 +78,22 @@ impl ReplicaLog {
     }
 }
 
-/// Reads the records of a replica from an offset on. Returns `None` if they cannot be read.
-pub(super) type Records<'a> = &'a dyn Fn(&TopicIdPartition, Offset) -> Option<Bytes>;
+/// Reads the records of a replica from an offset on, as far as they can be read. Also returns
+/// whether they reach the end of the log.
+pub(super) type Records<'a> = &'a dyn Fn(&TopicIdPartition, Offset) -> (Bytes, bool);
+
+/// The batches that any replica of a partition ever had, by leader epoch and base offset.
+type Written = BTreeMap<(i32, i64), BatchMark>;
 
 /// All replicas.
 #[derive(Debug, Default)]
 pub struct Replicas {
     logs: BTreeMap<(TopicIdPartition, BrokerId), ReplicaLog>,
-    /// The last contents of logs that were deleted with their replica, or truncated because of
-    /// corruption.
+    /// The last contents of logs that were deleted with their replica.
     given_up: BTreeMap<(TopicIdPartition, BrokerId), ReplicaLog>,
+    written: BTreeMap<TopicIdPartition, Written>,
+    /// The brokers whose disk is damaged and not repaired yet.
+    damaged: BTreeSet<BrokerId>,
 }
 
 /// The changes to the log of one replica.
@@ -103,8 +107,6 @@ pub(super) struct Changed {
     pub(super) cut: Vec<BatchMark>,
     /// The number of batches from the start that were already compared with the same epochs.
     pub(super) known: usize,
-    /// Whether the disk has corrupted the log.
-    pub(super) has_disk_fault: bool,
 }
 
 impl Replicas {
@@ -114,7 +116,7 @@ impl Replicas {
         self.logs.get(&(tp, id))
     }
 
-    /// The last contents of a replica before it was deleted, or truncated because of corruption.
+    /// The last contents of a replica before it was deleted.
     #[must_use]
     pub fn given_up(&self, tp: TopicIdPartition, id: BrokerId) -> Option<&ReplicaLog> {
         self.given_up.get(&(tp, id))
@@ -132,17 +134,22 @@ impl Replicas {
         }
     }
 
-    /// A disk corrupts a replica.
-    pub fn on_disk_fault(&mut self, tp: TopicIdPartition, id: BrokerId) {
-        if let Some(log) = self.logs.get_mut(&(tp, id)) {
-            log.has_disk_fault = true;
-        }
+    /// Whether the disk of a broker is damaged and not repaired yet.
+    #[must_use]
+    pub fn is_damaged(&self, id: BrokerId) -> bool {
+        self.damaged.contains(&id)
     }
 
-    /// The whole log is readable again.
-    pub fn on_repaired(&mut self, tp: TopicIdPartition, id: BrokerId) {
-        if let Some(log) = self.logs.get_mut(&(tp, id)) {
-            log.has_disk_fault = false;
+    pub(super) fn on_damaged(&mut self, id: BrokerId) {
+        self.damaged.insert(id);
+    }
+
+    /// The logs of a broker are compared with the committed records again, because a repair may
+    /// have written other batches.
+    pub(super) fn on_repaired(&mut self, id: BrokerId) {
+        self.damaged.remove(&id);
+        for ((_, owner), log) in &mut self.logs {
+            log.is_stale |= *owner == id;
         }
     }
 

@@ -1,5 +1,6 @@
 //! R1, R2 (StrongIsr and WeakIsr in the TLA+ model): every committed record is durable on every
-//! member of the last committed ISR, because any of them may be elected.
+//! member of the last committed ISR, because any of them may be elected. The same holds for eligible
+//! replicas (KIP-966), unless their disk is damaged.
 
 use varve_protocol::vocabulary::TopicIdPartition;
 
@@ -20,29 +21,41 @@ pub(super) fn check(
             if !is_changed(tp) {
                 continue;
             }
-            let known = committed.of(tp);
-            let end = committed.end(tp);
-            for id in &partition.isr {
+            let eligible = partition.elr.iter().filter(|id| !replicas.is_damaged(**id));
+            for id in partition.isr.iter().chain(eligible) {
                 let log = replicas.get(tp, *id);
-                if log.is_some_and(|log| log.is_unread()) {
+                if has_all(log, committed, tp) || log.is_some_and(|log| log.has_unknown_end) {
                     continue;
                 }
+                let known = committed.of(tp);
                 let (agreeing, durable) =
                     log.map_or((0, 0), |log| (agreeing(known, log), log.durable));
-                if agreeing < known.len() || durable < end {
-                    let what = format!(
-                        "{tp}: {id} is in sync ({:?}, epoch {}), matches in {agreeing} of {} \
-                         batches and has {durable} of {end} durable",
-                        partition.isr,
-                        partition.partition_epoch,
-                        known.len()
-                    );
-                    return violated("R1: in-sync replicas have all committed records", what);
-                }
+                let what = format!(
+                    "{tp}: {id} matches in {agreeing} of {} batches and has {durable} of {} \
+                     durable; {partition:?}",
+                    known.len(),
+                    committed.end(tp)
+                );
+                return violated(
+                    "R1: in-sync and eligible replicas have all committed records",
+                    what,
+                );
             }
         }
     }
     Ok(())
+}
+
+/// Whether all committed records are durable in a log.
+pub(super) fn has_all(
+    log: Option<&ReplicaLog>,
+    committed: &Committed,
+    tp: TopicIdPartition,
+) -> bool {
+    let known = committed.of(tp);
+    let holds =
+        |log: &ReplicaLog| agreeing(known, log) >= known.len() && log.durable >= committed.end(tp);
+    known.is_empty() || log.is_some_and(holds)
 }
 
 /// The number of batches from the start that equal the committed ones.

@@ -12,6 +12,11 @@ pub struct Violation {
 /// The result of an invariant.
 pub type CheckResult = Result<(), Violation>;
 
+/// Whether a violation shows that the quorum has two histories.
+pub(crate) fn is_about_quorum(violation: &Violation) -> bool {
+    ["leader completeness", "election safety", "log matching"].contains(&violation.invariant)
+}
+
 /// Creates a violation of `invariant`.
 pub(crate) fn violated(invariant: &'static str, what: String) -> CheckResult {
     Err(Violation { invariant, what })

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use varve_broker::simulation::ReplicaView;
 use varve_protocol::records::Batches;
-use varve_protocol::vocabulary::{Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, Offset, TopicIdPartition};
 
-use super::{BatchMark, Changed, Records, ReplicaLog, Replicas, mark};
+use super::{BatchMark, Changed, Records, ReplicaLog, Replicas, Written, mark};
 use crate::coverage::Coverage;
 use crate::invariants::{Committed, Compaction, Seen, Violation};
 
@@ -25,53 +25,58 @@ impl Replicas {
         }
         log.created_version = view.created_version;
         let (start, durable, end) = view.log;
-        let (id, has_disk_fault) = (seen.id, log.has_disk_fault);
+        let (id, is_damaged) = (seen.id, self.damaged.contains(&seen.id));
+        let written = self.written.entry(tp).or_default();
         let is_compacted = compaction.is_compacted(tp);
+        let (had_derived, mut has_derived) = (log.has_derived, false);
         let mut from = |from: i64| {
-            let first = Offset(from).max(start);
-            let records = records(&tp, first).unwrap_or_default();
-            let actual = match is_compacted {
-                true => compaction.restored(
-                    (tp, id),
-                    (start.0, first.0),
-                    records,
-                    (committed, coverage),
-                )?,
-                false => marks(records)?,
-            };
+            let mut actual: Vec<BatchMark> = Vec::new();
+            let next = |actual: &[BatchMark]| actual.last().map_or(from.max(start.0), |it| it.next);
+            while next(&actual) < end.0 {
+                let first = next(&actual);
+                let (records, is_complete) = records(&tp, Offset(first));
+                // A tombstone may be among the batches that cannot be read.
+                let offsets = (if had_derived || has_derived { first } else { start.0 }, first);
+                let read = match is_compacted {
+                    true => {
+                        compaction.restored((tp, id), offsets, records, (committed, coverage))?
+                    }
+                    false => marks(records)?,
+                };
+                written.extend(read.iter().map(|batch| ((batch.epoch, batch.base), *batch)));
+                actual.extend(read);
+                if is_complete || !is_damaged {
+                    break;
+                }
+                has_derived = true;
+                // A log does not know the epochs of batches that compaction has removed.
+                let known = if is_compacted { committed.of(tp) } else { &[] };
+                let Some(batch) = derived(next(&actual), view, (written, known)) else { break };
+                actual.push(batch);
+            }
             deleted(tp, from, start.min(end), committed, actual)
         };
-        let mut changed =
-            Changed { tp, id, reopened: None, cut: Vec::new(), known: 0, has_disk_fault };
+        let mut changed = Changed { tp, id, reopened: None, cut: Vec::new(), known: 0 };
         let mut differs = log.end() > end.0 || log.start != start.0 || !agrees(log, view);
         if is_compacted && !differs && log.run == seen.run {
             let new = if log.end() < end.0 { from(log.end())? } else { Vec::new() };
             let new_bytes: usize = new.iter().map(|batch| batch.bytes).sum();
             differs = log.size_bytes + new_bytes as u64 != view.size_bytes;
         }
-        if log.has_disk_fault {
-            let is_read_anew = differs || log.is_stale || log.run != seen.run;
-            let first = if is_read_anew { start } else { Offset(log.end()).max(start) };
-            if records(&tp, first).is_none() {
-                (log.run, log.is_stale) = (seen.run, true);
-                changed.known = log.batches.len();
-                return Ok(changed);
-            }
-        }
         if log.run != seen.run {
             changed.reopened = Some(std::mem::take(log));
-            (log.run, log.created_version, log.has_disk_fault) =
-                (seen.run, view.created_version, changed.has_disk_fault);
+            (log.run, log.created_version) = (seen.run, view.created_version);
         } else if differs || log.is_stale {
+            if std::mem::take(&mut log.has_derived) {
+                // The epochs were not compared with the batches in the meantime.
+                log.epochs.clear();
+            }
             log.is_stale = false;
             // One step may truncate and append, so the remaining batches are found by reading the
             // log. Before its start, a log may have batches that were never committed: a follower
             // truncates only down to the start of its leader's log, and the rest cannot be read.
             let whole = from(0)?;
             let kept = log.batches.iter().zip(&whole).take_while(|(old, new)| old == new).count();
-            if log.has_disk_fault && kept < log.batches.len() {
-                self.given_up.insert((tp, id), log.clone());
-            }
             changed.cut = log.batches.split_off(kept);
             log.agreeing = log.agreeing.min(kept);
             log.durable = log.durable.min(log.end());
@@ -80,7 +85,10 @@ impl Replicas {
         if log.end() < end.0 {
             log.batches.extend(from(log.end())?);
         }
-        if log.end() != end.0 && start != end {
+        log.has_derived |= has_derived;
+        log.has_unknown_end = has_derived && log.end() < end.0;
+        log.is_stale = log.has_unknown_end;
+        if log.end() != end.0 && start != end && !log.has_unknown_end {
             let what = format!("{tp} on {}: ends at {end}, its batches at {}", seen.id, log.end());
             return Err(Violation { invariant: "R11: a log has no gaps", what });
         }
@@ -92,6 +100,41 @@ impl Replicas {
         }
         Ok(changed)
     }
+
+    /// Adds the batches to a log with an unknown end that other replicas have received by now.
+    pub(in crate::invariants) fn complete(
+        &mut self,
+        tp: TopicIdPartition,
+        id: BrokerId,
+        view: &ReplicaView,
+    ) {
+        let log = self.logs.get_mut(&(tp, id)).filter(|log| log.has_unknown_end);
+        let (Some(log), Some(written)) = (log, self.written.get(&tp)) else { return };
+        while let Some(batch) = derived(log.end(), view, (written, &[])) {
+            log.batches.push(batch);
+        }
+    }
+}
+
+/// The batch that a log has at an offset, according to its epochs. If no replica had such a batch,
+/// it is the one among `others`.
+fn derived(
+    offset: i64,
+    view: &ReplicaView,
+    (written, others): (&Written, &[BatchMark]),
+) -> Option<BatchMark> {
+    let contains = |batch: &&BatchMark| batch.base <= offset && offset < batch.next;
+    let by_epoch = epoch_at(view, offset).and_then(|epoch| {
+        let earlier = written.range((epoch, 0)..=(epoch, offset));
+        earlier.map(|(_, batch)| batch).next_back().filter(contains)
+    });
+    let batch = by_epoch.or_else(|| others.iter().find(contains));
+    batch.copied().filter(|batch| batch.next <= view.log.2.0)
+}
+
+fn epoch_at(view: &ReplicaView, offset: i64) -> Option<i32> {
+    let after = view.epochs.partition_point(|(_, start)| start.0 <= offset);
+    after.checked_sub(1).map(|index| view.epochs[index].0.0)
 }
 
 /// Completes the batches of a log that starts at `start` with the committed ones from `from` on,
@@ -122,9 +165,7 @@ fn deleted(
 /// Whether the last batch is still the one that was seen.
 fn agrees(log: &ReplicaLog, view: &ReplicaView) -> bool {
     let Some(last) = log.batches.last() else { return true };
-    let base = last.base.max(view.log.0.0);
-    let after = view.epochs.partition_point(|(_, start)| start.0 <= base);
-    after.checked_sub(1).is_some_and(|index| view.epochs[index].0.0 == last.epoch)
+    epoch_at(view, last.base.max(view.log.0.0)) == Some(last.epoch)
 }
 
 fn marks(records: Bytes) -> Result<Vec<BatchMark>, Violation> {

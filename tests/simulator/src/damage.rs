@@ -1,0 +1,240 @@
+//! Damaged disks: empty ones, old copies, and damage to files of every kind.
+//!
+//! There is one restriction: only `Profile::damaged_disks_max` disks are damaged at a time, until
+//! their damage is repaired. Damage occurs at any moment, and all other faults continue.
+//!
+//! ```text
+//! intact ── damage ──► damaged ── complete, restarted, and complete again ──► intact
+//!                       │    ▲
+//!                       └────┘ more damage
+//! ```
+
+mod files;
+mod last_copies;
+mod loss;
+mod repair;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU32;
+
+use varve_storage::SimDisk;
+
+use self::last_copies::LastCopies;
+use self::loss::Aftermath;
+use super::coverage::Branch;
+use super::world::{Event, FaultStep, World, index_of};
+
+/// The kinds of damage that are enabled, as bits.
+pub static ENABLED: AtomicU32 = AtomicU32::new(0);
+
+/// The number of backups that each machine keeps.
+const BACKUPS_MAX: usize = 3;
+
+/// The damage of all disks.
+#[derive(Debug, Default)]
+pub(super) struct Damages {
+    /// The disks that are not repaired yet, by machine.
+    disks: BTreeMap<usize, Damage>,
+    /// By machine, oldest first.
+    backups: BTreeMap<usize, Vec<Backup>>,
+    /// More disks are damaged than the topics tolerate, and no intact disk is sure to have
+    /// everything. The cluster may stop, or lose records.
+    is_exposed: bool,
+    /// The last time at which a link between two brokers was stalled or reset.
+    pub(super) disconnected_us: u64,
+    pub(super) last_copies: LastCopies,
+    aftermath: Option<Aftermath>,
+}
+
+/// The damage of one disk.
+#[derive(Debug, Default)]
+struct Damage {
+    /// The run of the process at the last damage. Most files are read only at a start.
+    run: u64,
+    /// Until this time, the page cache may hide the damage.
+    cached_until_us: u64,
+    /// The newest records may be gone without a trace.
+    may_hide_records: bool,
+    /// The number of copies of the quorum's state that may be outdated without a trace.
+    outdated_quorum_copies: u32,
+    /// The disk was replaced, so that the broker must be in doubt about all its logs.
+    is_recognisable: bool,
+}
+
+#[derive(Debug)]
+struct Backup {
+    disk: SimDisk,
+    /// The run of the process at the time of the backup.
+    run: u64,
+}
+
+impl Damages {
+    /// Whether the disk of a machine is damaged.
+    pub(super) fn has(&self, index: usize) -> bool {
+        self.disks.contains_key(&index)
+    }
+
+    pub(super) fn is_repaired(&self) -> bool {
+        self.disks.is_empty()
+    }
+
+    /// Whether the cluster has lost records or metadata in a way that no design can prevent.
+    pub(super) fn has_lost(&self) -> bool {
+        self.aftermath.is_some()
+    }
+}
+
+impl World {
+    /// Copies the disk of a machine, whether its broker runs or not.
+    pub(super) fn take_backup(&mut self) {
+        if self.is_healed {
+            return;
+        }
+        let delay_us = self.random.skewed(self.profile.faults_us / 30);
+        self.after(delay_us, Event::FaultStep(FaultStep::Backup));
+        let index = self.random.index(self.machines.len());
+        let machine = &self.machines[index];
+        // A snapshot of the device lacks data that was not synced.
+        let disk = match self.random.one_in(2) {
+            true => machine.disk.after_power_cut(self.random.draw()),
+            false => machine.disk.copy(),
+        };
+        self.trace.line(self.now_us, format_args!("{}'s disk is copied", machine.id));
+        let backups = self.damages.backups.entry(index).or_default();
+        backups.push(Backup { disk, run: machine.run });
+        if backups.len() > BACKUPS_MAX {
+            backups.remove(self.random.index(BACKUPS_MAX));
+        }
+    }
+
+    /// Damages a disk, often right after another fault.
+    pub(super) fn begin_damage(&mut self) {
+        let delay_us = match self.random.index(4) {
+            0 => {
+                self.kill_leader();
+                self.random.skewed(200_000)
+            }
+            1 => {
+                // The others commit records and metadata that this broker lacks.
+                let (index, down_us) = (self.random.index(self.machines.len()), 1_500_000);
+                self.crash(index);
+                self.machines[index].down_until_us = self.now_us + self.random.skewed(down_us);
+                self.random.below(down_us)
+            }
+            _ => 0,
+        };
+        self.after(delay_us, Event::FaultStep(FaultStep::Damage));
+    }
+
+    pub(super) fn damage_disk(&mut self) {
+        if self.is_healed {
+            return;
+        }
+        let index = self.choose_disk();
+        self.count_situation(index);
+        let crashes = self.random.index(6);
+        let is_first = !self.damages.has(index);
+        let mut damage = self.damages.disks.remove(&index).unwrap_or_default();
+        match self.random.index(10) {
+            0 if is_enabled(1) => self.replace_disk(index, &mut damage),
+            1 | 2 if is_enabled(2) => self.restore_backup(index, &mut damage),
+            _ => self.damage_file(index, &mut damage),
+        }
+        let machine = &mut self.machines[index];
+        machine.was_damaged = true;
+        damage.run = machine.run;
+        damage.cached_until_us = self.now_us + self.random.skewed(500_000);
+        self.invariants.on_damaged(machine.id);
+        self.damages.disks.insert(index, damage);
+        if is_first {
+            self.schedule_repair_check(index);
+        }
+        if self.damages.disks.len() > 1 {
+            self.coverage.hit(Branch::TwoDisksDamaged);
+        }
+        self.note_exposure();
+        self.list_last_copies();
+        match crashes {
+            0 => self.crash(index),
+            1 | 2 => self.crash_all_and_delay_one(index),
+            _ => {}
+        }
+    }
+
+    /// Prefers the leaders of partitions, because damage does the most harm there.
+    fn choose_disk(&mut self) -> usize {
+        let damaged: Vec<usize> = self.damages.disks.keys().copied().collect();
+        if damaged.len() >= self.profile.damaged_disks_max {
+            return damaged[self.random.index(damaged.len())];
+        }
+        let tps = self.clients.all_tips();
+        let tp = tps.get(self.random.index(2 * tps.len() + 1));
+        let leader = tp.and_then(|tp| self.invariants.newest.image.partition(tp)?.leader);
+        leader.map_or_else(|| self.random.index(self.machines.len()), index_of)
+    }
+
+    fn count_situation(&mut self, index: usize) {
+        let image = &self.invariants.newest.image;
+        let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
+        let mut brokers = self.machines.iter().filter_map(|machine| machine.broker.as_ref());
+        if partitions.any(|partition| partition.leader.is_none())
+            || !brokers.any(|broker| broker.metadata().status.role.is_leader)
+        {
+            self.coverage.hit(Branch::DamageDuringElection);
+        }
+        let mut others = (0..self.machines.len()).filter(|other| *other != index);
+        if others.any(|other| self.machines[other].broker.is_none()) {
+            self.coverage.hit(Branch::DamageWhileOthersDown);
+        }
+    }
+
+    /// All brokers crash. One with an intact disk returns much later than the others.
+    fn crash_all_and_delay_one(&mut self, damaged: usize) {
+        self.coverage.hit(Branch::DamageWithAllDown);
+        let count = self.machines.len();
+        (0..count).for_each(|index| self.crash(index));
+        let late = (damaged + 1 + self.random.index(count - 1)) % count;
+        self.machines[late].down_until_us = self.now_us + self.random.skewed(2_000_000);
+    }
+
+    fn replace_disk(&mut self, index: usize, damage: &mut Damage) {
+        self.coverage.hit(Branch::EmptyDisk);
+        self.restore(index, &SimDisk::new(0));
+        self.trace.line(self.now_us, format_args!("DAMAGE {}: empty disk", index + 1));
+        *damage = Damage { is_recognisable: true, ..Damage::default() };
+    }
+
+    fn restore_backup(&mut self, index: usize, damage: &mut Damage) {
+        let Some(backups) = self.damages.backups.get(&index) else {
+            return self.replace_disk(index, damage);
+        };
+        let backup = &backups[self.random.index(backups.len())];
+        let (disk, run) = (backup.disk.copy(), backup.run);
+        let is_marked = self.random.one_in(2);
+        if is_marked {
+            //MARK
+        }
+        self.coverage.hit(if is_marked { Branch::MarkedCopy } else { Branch::UnmarkedCopy });
+        self.restore(index, &disk);
+        let line = format_args!("DAMAGE {}: copy of run {run}, marked: {is_marked}", index + 1);
+        self.trace.line(self.now_us, line);
+        // The metadata shows in which run the broker last served.
+        let is_recognisable = is_marked || run < self.machines[index].served_run;
+        *damage = Damage {
+            may_hide_records: !is_recognisable,
+            outdated_quorum_copies: if is_marked { 0 } else { 2 },
+            is_recognisable,
+            ..Damage::default()
+        };
+    }
+
+    fn restore(&mut self, index: usize, backup: &SimDisk) {
+        self.crash(index);
+        let machine = &mut self.machines[index];
+        machine.disk = machine.disk.restored_from(backup);
+    }
+}
+
+fn is_enabled(bit: u32) -> bool {
+    ENABLED.load(std::sync::atomic::Ordering::Relaxed) & bit != 0
+}

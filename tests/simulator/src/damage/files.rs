@@ -1,0 +1,165 @@
+//! Damage to one file.
+
+use varve_storage::DiskFault;
+
+use super::{Damage, is_enabled};
+use crate::coverage::Branch;
+use crate::world::World;
+
+const SECTOR_BYTES: u64 = 512;
+
+/// The kinds of files. The more often a kind is listed, the more often it is damaged.
+const KINDS: [Branch; 13] = [
+    Branch::DamagedSegment,
+    Branch::DamagedSegment,
+    Branch::DamagedSegment,
+    Branch::DamagedSegment,
+    Branch::DamagedJournal,
+    Branch::DamagedJournal,
+    Branch::DamagedMetadata,
+    Branch::DamagedMetadata,
+    Branch::DamagedIndex,
+    Branch::DamagedSnapshot,
+    Branch::DamagedPartitionState,
+    Branch::DamagedCheckpoint,
+    Branch::DamagedOtherFile,
+];
+
+const FAULTS: [Branch; 9] = [
+    Branch::FlippedBit,
+    Branch::ZeroedSector,
+    Branch::LostWrite,
+    Branch::TornWrite,
+    Branch::MisdirectedWrite,
+    Branch::ReadError,
+    Branch::ShortenedFile,
+    Branch::MissingFile,
+    Branch::MissingDirectory,
+];
+
+impl World {
+    pub(super) fn damage_file(&mut self, index: usize, damage: &mut Damage) {
+        let files = self.machines[index].disk.files();
+        let exists = |kind: &Branch| files.iter().any(|path| kind_of(path) == *kind);
+        let kinds: Vec<_> = KINDS
+            .into_iter()
+            .filter(exists)
+            .filter(|kind| {
+                is_enabled(match kind {
+                    Branch::DamagedSegment | Branch::DamagedIndex | Branch::DamagedSnapshot => 4,
+                    Branch::DamagedMetadata => 16,
+                    _ => 8,
+                })
+            })
+            .collect();
+        if kinds.is_empty() {
+            return;
+        }
+        let kind = kinds[self.random.index(kinds.len())];
+        let of_kind: Vec<_> = files.iter().filter(|path| kind_of(path) == kind).collect();
+        let path = of_kind[self.random.index(of_kind.len())];
+        let mut fault = FAULTS[self.random.index(FAULTS.len())];
+        if fault == Branch::MissingDirectory && !path.contains('/') {
+            fault = Branch::MissingFile;
+        }
+        // A misdirected write comes from a similar file, so that it looks as valid as possible.
+        let source = of_kind[self.random.index(of_kind.len())];
+        let Some(detail) = self.apply(index, fault, (path, source)) else { return };
+        self.coverage.hit(kind);
+        self.coverage.hit(fault);
+        self.trace.note(&[kind as u64, fault as u64]);
+        self.trace
+            .line(self.now_us, format_args!("DAMAGE {}: {fault:?} {path} {detail}", index + 1));
+        // These faults can leave a file as it was before its last write. No broker can tell that
+        // from a crash before the write.
+        let may_undo_write = matches!(
+            fault,
+            Branch::ZeroedSector | Branch::LostWrite | Branch::TornWrite | Branch::MisdirectedWrite
+        );
+        let may_undo_growth = matches!(fault, Branch::ShortenedFile | Branch::MissingFile);
+        match kind {
+            Branch::DamagedJournal => damage.may_hide_records |= may_undo_write,
+            Branch::DamagedSegment => damage.may_hide_records |= may_undo_write || may_undo_growth,
+            Branch::DamagedMetadata => damage.outdated_quorum_copies += 1,
+            _ => {}
+        }
+    }
+
+    /// Returns the details for the trace, or `None` if the file has no synced data to damage.
+    fn apply(&mut self, index: usize, fault: Branch, files: (&str, &str)) -> Option<String> {
+        let (disk, (path, source)) = (self.machines[index].disk.clone(), files);
+        if let Branch::MissingFile | Branch::MissingDirectory = fault {
+            let directory = path.rsplit_once('/').filter(|_| fault == Branch::MissingDirectory);
+            disk.lose_file(directory.map_or(path, |(directory, _)| directory));
+            return Some(String::new());
+        }
+        // Damage to the last write is the hardest to tell from a crash.
+        let last_write = disk.last_write(path);
+        let is_last =
+            matches!(fault, Branch::LostWrite | Branch::TornWrite) || self.random.one_in(2);
+        let sectors = if is_last { last_write } else { disk.synced_sectors(path) };
+        let sector = match fault {
+            Branch::LostWrite => *sectors.first()?,
+            Branch::TornWrite => self.pick(sectors.get(1..)?)?,
+            _ => self.pick(&sectors)?,
+        };
+        let is_seen = self.machines[index].broker.is_none() || self.random.one_in(2);
+        let bytes = disk.synced_bytes(path);
+        let start = usize::try_from(sector * SECTOR_BYTES).expect("files are small");
+        let content = bytes.get(start..)?.iter().take(SECTOR_BYTES as usize);
+        let at = self.random.index(content.clone().rposition(|byte| *byte != 0)? + 1);
+        match fault {
+            Branch::FlippedBit => {
+                let bit = 8 * at as u64 + self.random.below(8);
+                disk.inject_fault(path, DiskFault::FlippedBit { sector, bit }, is_seen);
+            }
+            Branch::ZeroedSector => {
+                disk.inject_fault(path, DiskFault::LostWrite { sector }, is_seen);
+            }
+            Branch::ReadError => disk.inject_fault(path, DiskFault::Unreadable { sector }, is_seen),
+            Branch::LostWrite | Branch::TornWrite => disk.lose_last_write(path, sector, is_seen),
+            Branch::MisdirectedWrite => {
+                let is_same_place = source != path && self.random.one_in(2);
+                let from = match is_same_place {
+                    true => sector,
+                    false => self.pick(&disk.synced_sectors(source))?,
+                };
+                disk.misdirect_write((source, from), (path, sector), is_seen);
+                return Some(format!("sector {sector} from {source} {from}, seen: {is_seen}"));
+            }
+            _ => {
+                let len = [0, start, start + at][self.random.index(3)];
+                disk.shorten(path, len);
+                return Some(format!("to {len}"));
+            }
+        }
+        Some(format!("sector {sector} at {at}, seen: {is_seen}"))
+    }
+
+    fn pick(&mut self, sectors: &[u64]) -> Option<u64> {
+        (!sectors.is_empty()).then(|| sectors[self.random.index(sectors.len())])
+    }
+}
+
+/// The kind of a file, by the names in FORMAT.md.
+pub(super) fn kind_of(path: &str) -> Branch {
+    let name = path.rsplit('/').next().unwrap_or(path);
+    let is_of_log = path.starts_with("p/");
+    if path.starts_with("metadata/") {
+        Branch::DamagedMetadata
+    } else if is_of_log && name.ends_with(".log") {
+        Branch::DamagedSegment
+    } else if is_of_log && name.ends_with(".index") {
+        Branch::DamagedIndex
+    } else if is_of_log && name.ends_with(".snapshot") {
+        Branch::DamagedSnapshot
+    } else if is_of_log && name.starts_with("partition.state") {
+        Branch::DamagedPartitionState
+    } else if name.starts_with("checkpoint") {
+        Branch::DamagedCheckpoint
+    } else if path.starts_with("shard-") && name.starts_with("journal-") {
+        Branch::DamagedJournal
+    } else {
+        Branch::DamagedOtherFile
+    }
+}
