@@ -160,7 +160,7 @@ impl<'a> ClusterRun<'a> {
             fault_context.cluster.check()?;
         }
         round.detail.push_str(&faults::heal(fault, &mut fault_context)?);
-        if fault == Fault::Corruption {
+        if fault.is_damage() {
             // A corrupt record is found when it is read: by a follower, or by clients if this
             // broker becomes the leader.
             self.cluster.wait_until_in_sync(LIVENESS_LIMIT)?;

@@ -7,7 +7,7 @@
 //! without any page that was not synced.
 
 use std::fs::{self, File};
-use std::io::{Read, Seek, SeekFrom, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use crate::bed::tool::{must, run};
@@ -182,20 +182,6 @@ impl Drop for Disk {
         let _ = run("umount", &["-l", text(&self.mount_point)]);
         let _ = run("umount", &["-l", text(&self.holder)]);
     }
-}
-
-/// Flips the bits of `mask` in the byte at `position` of a file.
-///
-/// # Errors
-/// I/O errors of the file.
-pub fn flip_bits(path: &Path, position: u64, mask: u8) -> std::io::Result<()> {
-    let mut file = File::options().read(true).write(true).open(path)?;
-    let mut byte = [0];
-    file.seek(SeekFrom::Start(position))?;
-    file.read_exact(&mut byte)?;
-    file.seek(SeekFrom::Start(position))?;
-    file.write_all(&[byte[0] ^ mask])?;
-    file.sync_all()
 }
 
 fn text(path: &Path) -> &str {

@@ -44,10 +44,14 @@ pub enum Fault {
     PowerCutAll,
     /// The kernel fails to write back what a broker wrote.
     WritebackError,
-    /// Bits of a segment flip while its broker is down.
+    /// A broker restarts with a file that is corrupt, shortened or missing.
     Corruption,
+    /// A broker restarts, and cannot read one of its files for a while.
+    ReadError,
     /// A broker restarts with an empty disk.
     NewDisk,
+    /// A broker restarts with a backup of its data directory.
+    OldCopy,
     /// The wall clock of a broker jumps by hours, forward and back.
     ClockJump,
     /// Brokers are killed and start with other settings. Some of these starts are interrupted as
@@ -59,7 +63,7 @@ pub enum Fault {
 
 impl Fault {
     /// All faults.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 26] = [
         Self::Kill,
         Self::KillAll,
         Self::Pause,
@@ -80,7 +84,9 @@ impl Fault {
         Self::PowerCutAll,
         Self::WritebackError,
         Self::Corruption,
+        Self::ReadError,
         Self::NewDisk,
+        Self::OldCopy,
         Self::ClockJump,
         Self::NewSettings,
         Self::NewAddresses,
@@ -113,7 +119,9 @@ impl Fault {
             Self::PowerCutAll => "power-cut-all",
             Self::WritebackError => "writeback-error",
             Self::Corruption => "corruption",
+            Self::ReadError => "read-error",
             Self::NewDisk => "new-disk",
+            Self::OldCopy => "old-copy",
             Self::ClockJump => "clock-jump",
             Self::NewSettings => "new-settings",
             Self::NewAddresses => "new-addresses",
@@ -128,11 +136,14 @@ impl Fault {
     /// How long the fault lasts, in milliseconds.
     pub const fn duration_ms(self) -> Range<u64> {
         match self {
-            Self::Kill | Self::Stop | Self::NewDisk => 100..1_500,
+            Self::Kill | Self::Stop => 100..1_500,
             Self::KillAll
             | Self::Rolling
             | Self::PowerCutAll
             | Self::Corruption
+            | Self::ReadError
+            | Self::NewDisk
+            | Self::OldCopy
             | Self::NewSettings
             | Self::NewAddresses => 0..300,
             Self::PowerCut => 0..1_000,
@@ -145,16 +156,22 @@ impl Fault {
     /// Whether a broker may end by itself because of this fault. A broker whose disk fails shuts
     /// down, so that another one leads.
     pub const fn may_end_broker(self) -> bool {
-        matches!(self, Self::PowerCut | Self::PowerCutAll | Self::WritebackError | Self::Corruption)
+        matches!(self, Self::PowerCut | Self::PowerCutAll | Self::WritebackError)
+    }
+
+    /// Whether the fault damages a disk. All brokers may lose power at the same time.
+    pub const fn is_damage(self) -> bool {
+        matches!(self, Self::Corruption | Self::ReadError | Self::NewDisk | Self::OldCopy)
     }
 
     /// Whether the fault may lose records that brokers acknowledged from their page cache
     /// (`write.caching`).
     pub const fn may_lose_page_cache(self) -> bool {
-        matches!(
-            self,
-            Self::NewSettings | Self::PowerCut | Self::PowerCutAll | Self::WritebackError
-        )
+        self.is_damage()
+            || matches!(
+                self,
+                Self::NewSettings | Self::PowerCut | Self::PowerCutAll | Self::WritebackError
+            )
     }
 }
 

@@ -147,6 +147,11 @@ impl Host {
         self.disk.path().join("data")
     }
 
+    /// The place for a copy of the data directory. It is not on the host's disk.
+    pub fn backup(&self) -> PathBuf {
+        self.folder.join("backup")
+    }
+
     /// The address at which the broker serves clients.
     pub fn address(&self) -> SocketAddr {
         network::socket(self.number, KAFKA_PORT)
@@ -163,6 +168,15 @@ impl Host {
     /// # Panics
     /// If the program cannot be run.
     pub fn start(&mut self, environment: &[(&str, String)]) {
+        self.spawn(environment);
+        self.begin();
+    }
+
+    /// Starts the process of the broker, which then waits for [`Self::begin`].
+    ///
+    /// # Panics
+    /// If the program cannot be run.
+    pub fn spawn(&mut self, environment: &[(&str, String)]) {
         assert!(self.running.is_none(), "broker {} is running", self.number);
         let log = File::options().create(true).append(true).open(self.log()).expect("a log file");
         let [program, space] = network::namespace_command(self.number);
@@ -177,9 +191,6 @@ impl Host {
             .stderr(log)
             .spawn()
             .expect("nsenter runs");
-        let input = child.stdin.as_mut().expect("its input is a pipe");
-        // If the broker has already ended, the next check reports it.
-        let _ = input.write_all(b"begin\n").and_then(|()| input.flush());
         let output = child.stdout.take().expect("its output is a pipe");
         let (sender, serves) = mpsc::channel();
         // The thread ends after the first line, or with the process.
@@ -190,6 +201,14 @@ impl Host {
             }
         });
         self.running = Some(Running { child, serves, is_serving: false, begun: now() });
+    }
+
+    /// Lets a broker open its data directory after [`Self::spawn`].
+    pub fn begin(&mut self) {
+        if let Some(input) = self.running.as_mut().and_then(|it| it.child.stdin.as_mut()) {
+            // If the broker has already ended, the next check reports it.
+            let _ = input.write_all(b"begin\n").and_then(|()| input.flush());
+        }
     }
 
     /// Whether the broker has printed that it serves.

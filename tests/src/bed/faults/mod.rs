@@ -3,6 +3,8 @@
 
 mod clock;
 mod context;
+mod damage;
+mod files;
 mod links;
 mod processes;
 mod restarts;
@@ -34,6 +36,7 @@ pub(super) fn probe(fault: Fault) -> Result<(), String> {
             need("nft")?;
             within(&["nft", "add", "table", "inet", "probe"], &[])
         }
+        Fault::ReadError => need("strace"),
         Fault::FullDisk => need("fallocate"),
         Fault::SlowDisk => storage::probe_slow_disk(),
         Fault::ClockJump => clock::probe().map(|_| ()),
@@ -68,9 +71,10 @@ pub(super) fn inject(
         | Fault::SlowDisk
         | Fault::PowerCut
         | Fault::PowerCutAll
-        | Fault::WritebackError
-        | Fault::Corruption
-        | Fault::NewDisk => storage::inject(fault, fault_context),
+        | Fault::WritebackError => storage::inject(fault, fault_context),
+        Fault::Corruption | Fault::ReadError | Fault::NewDisk | Fault::OldCopy => {
+            damage::inject(fault, fault_context)
+        }
         Fault::ClockJump => clock::inject(fault_context),
         Fault::NewSettings => restarts::change_settings(fault_context),
         Fault::NewAddresses => restarts::change_addresses(fault_context),
@@ -90,9 +94,7 @@ pub(super) fn heal(fault: Fault, fault_context: &mut FaultContext<'_>) -> Result
         | Fault::SlowDisk
         | Fault::PowerCut
         | Fault::PowerCutAll
-        | Fault::WritebackError
-        | Fault::Corruption
-        | Fault::NewDisk => storage::heal(fault, fault_context),
+        | Fault::WritebackError => storage::heal(fault, fault_context),
         Fault::ClockJump => clock::heal(fault_context).map(|()| String::new()),
         Fault::NewSettings | Fault::NewAddresses => restarts::heal(fault_context),
         _ => {

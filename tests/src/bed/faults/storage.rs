@@ -1,19 +1,16 @@
-//! Disks that are full, slow, without power, broken, corrupt or new.
+//! Disks that are full, slow, without power, or broken.
 
 use std::fs;
 use std::path::PathBuf;
 
 use rand::RngExt;
 
-use crate::bed::disk::flip_bits;
 use crate::bed::fault::Fault;
 use crate::bed::faults::context::FaultContext;
-use crate::bed::faults::processes::{START_LIMIT, start_all};
+use crate::bed::faults::processes::start_all;
 
 /// The control groups by which the kernel limits writes to a device.
 const LIMITS: &str = "/sys/fs/cgroup/blkio";
-/// The position in a segment where the records start (FORMAT.md).
-const RECORDS_AT: u64 = 4_096;
 
 /// Checks whether this machine can slow down disks.
 pub(super) fn probe_slow_disk() -> Result<(), String> {
@@ -38,21 +35,6 @@ pub(super) fn inject(fault: Fault, fault_context: &mut FaultContext<'_>) -> Resu
         Fault::WritebackError => {
             fault_context.cluster.host(victim).disk().exhaust_device_space()?
         }
-        Fault::Corruption => {
-            let is_in_order: bool = fault_context.random.random();
-            let host = fault_context.cluster.host(victim);
-            if is_in_order {
-                host.terminate().map(|_| ())?
-            } else {
-                host.kill()?
-            }
-            return corrupt_segment(fault_context);
-        }
-        Fault::NewDisk => {
-            let host = fault_context.cluster.host(victim);
-            host.kill()?;
-            host.disk().replace();
-        }
         _ => unreachable!("{fault:?} is no fault of storage"),
     }
     Ok(format!("broker {victim}"))
@@ -75,9 +57,8 @@ pub(super) fn heal(fault: Fault, fault_context: &mut FaultContext<'_>) -> Result
             host.disk().check();
             host.disk().mount();
             let note = if ended { "it ended by itself" } else { "it went on" };
-            Ok(format!("{note}{}", start_or_replace(fault_context)?))
+            start_all(fault_context).map(|()| note.to_owned())
         }
-        Fault::Corruption => start_or_replace(fault_context),
         _ => start_all(fault_context).map(|()| String::new()),
     }
 }
@@ -104,52 +85,6 @@ pub(super) fn cut_power(
         fault_context.cluster.host(*victim).disk().mount();
     }
     Ok(())
-}
-
-/// Flips bits in a segment that has records.
-fn corrupt_segment(fault_context: &mut FaultContext<'_>) -> Result<String, String> {
-    let victim = fault_context.victim;
-    let mut found: Vec<(PathBuf, u64)> = Vec::new();
-    let partitions = fault_context.cluster.host(victim).data().join("p");
-    let folders = fs::read_dir(&partitions).map_err(|error| error.to_string())?;
-    for folder in folders.flatten() {
-        for file in fs::read_dir(folder.path()).map_err(|error| error.to_string())?.flatten() {
-            let path = file.path();
-            if path.extension().is_some_and(|extension| extension == "log") {
-                let bytes = fs::read(&path).map_err(|error| error.to_string())?;
-                let end = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
-                if end > RECORDS_AT {
-                    found.push((path, end));
-                }
-            }
-        }
-    }
-    found.sort();
-    if found.is_empty() {
-        return Err("there is no segment with records".to_owned());
-    }
-    let (path, end) = &found[fault_context.random.random_range(0..found.len())];
-    let position = fault_context.random.random_range(RECORDS_AT..*end);
-    let mask = 1 << fault_context.random.random_range(0..8);
-    flip_bits(path, position, mask).map_err(|error| error.to_string())?;
-    let shown = path.strip_prefix(&partitions).unwrap_or(path).display().to_string();
-    Ok(format!("broker {victim}, {shown} at {position} of {end}"))
-}
-
-/// Starts a broker. If it refuses its disk, which is correct after some faults, it gets a new one.
-/// Returns what happened.
-fn start_or_replace(fault_context: &mut FaultContext<'_>) -> Result<String, String> {
-    let host = fault_context.cluster.host(fault_context.victim);
-    host.start(&[]);
-    let Err(refusal) = host.wait_serving(START_LIMIT) else { return Ok(String::new()) };
-    if host.process().is_some() {
-        return Err(refusal);
-    }
-    host.disk().replace();
-    host.start(&[]);
-    host.wait_serving(START_LIMIT)?;
-    let words = refusal.lines().find(|line| line.contains("rror")).unwrap_or(&refusal);
-    Ok(format!("; it refused its disk and got a new one: {words}"))
 }
 
 /// The control group of a victim. Its name contains the process namespace of this sandbox, because
