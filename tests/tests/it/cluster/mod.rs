@@ -1,10 +1,12 @@
 //! Clusters of three broker processes in three racks, and the guarantees that must survive all
 //! faults.
 
+mod advice;
 mod client_limits;
 mod closest_replica;
 mod coordinator;
 mod corruption;
+mod damaged_disks;
 mod dead_brokers;
 mod lost_quorum;
 mod lost_racks;
