@@ -288,14 +288,20 @@ fn of_node(info: &KeyInfo, arguments: &ExplainArgs) -> Result<Facts, CliError> {
     let value = loaded.config.values().into_iter().find(|(name, _)| *name == info.name);
     let origin = loaded.origins.get(&info.name).unwrap_or(&Origin::Default);
     let variable = info.name.to_uppercase().replace('.', "__");
-    let effect = if info.name == "log.filter" { "on SIGHUP" } else { "at restart" };
+    let effect = match varve_broker::config::cluster_setting(&info.name) {
+        Some(setting) => {
+            format!("when the cluster is created; later: varve cluster config set {setting}=…")
+        }
+        None if info.name == "log.filter" => "on SIGHUP".to_owned(),
+        None => "at restart".to_owned(),
+    };
     Ok(vec![
         ("kind", "configuration of a broker's file".to_owned()),
         ("description", info.doc.clone()),
         ("type", info.expected.to_owned()),
         ("default", info.default.clone()),
         ("value", format!("{} ({origin})", value.map_or_else(String::new, |(_, value)| value))),
-        ("effect", effect.to_owned()),
+        ("effect", effect),
         ("set by", format!("the file, VARVE_{variable}, --set {}=…", info.name)),
     ])
 }
@@ -304,7 +310,7 @@ fn of_definition(definition: &ConfigDefinition, kind: &str) -> Facts {
     let name = definition.name;
     let set_by = match definition.scope {
         ConfigScope::Topic => format!("varve topic alter-config TOPIC --set {name}=…"),
-        ConfigScope::Dynamic => format!("varve cluster config set {name}=…"),
+        ConfigScope::Dynamic | ConfigScope::Cluster => format!("varve cluster config set {name}=…"),
         ConfigScope::ReadOnly => "the broker's file, with its own key names".to_owned(),
     };
     let mut facts = vec![

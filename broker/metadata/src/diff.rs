@@ -23,6 +23,7 @@ pub fn diff(old: &MetadataImage, new: &MetadataImage) -> Delta {
         topics,
         broker_configs,
         cluster_configs,
+        cluster_settings,
         // They follow from the topics.
         ids_by_name: _,
         ids_by_folded_name: _,
@@ -37,6 +38,7 @@ pub fn diff(old: &MetadataImage, new: &MetadataImage) -> Delta {
     diff_topics(&old.topics, topics, &mut delta);
     let old_configs = configs_of_registered(&old.brokers, &old.broker_configs);
     delta.broker_configs_changed = old.cluster_configs != *cluster_configs
+        || old.cluster_settings != *cluster_settings
         || !old_configs.eq(configs_of_registered(brokers, broker_configs));
     delta
 }

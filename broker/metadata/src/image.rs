@@ -32,6 +32,8 @@ pub struct MetadataImage {
     pub(crate) partition_count: usize,
     pub(crate) broker_configs: BTreeMap<BrokerId, Arc<ConfigMap>>,
     pub(crate) cluster_configs: Arc<ConfigMap>,
+    /// `None` until the first broker has registered.
+    pub(crate) cluster_settings: Option<Arc<ConfigMap>>,
     pub(crate) producer_ids: Option<ProducerIdsImage>,
     pub(crate) broker_epoch_last: i64,
     /// Invariant: at least the number of `topics`.
@@ -193,6 +195,12 @@ impl MetadataImage {
         &self.cluster_configs
     }
 
+    /// The first values of the settings of the whole cluster. A registered broker always has them.
+    #[must_use]
+    pub fn cluster_settings(&self) -> Option<&ConfigMap> {
+        self.cluster_settings.as_deref()
+    }
+
     /// The configuration layers below a topic's own values, for `broker`. `None` leaves out the
     /// dynamic values of single brokers: the controller decides by values that apply to all brokers.
     #[must_use]
@@ -203,7 +211,12 @@ impl MetadataImage {
     ) -> ConfigLayers<'a> {
         static EMPTY: ConfigMap = ConfigMap::new();
         let broker = broker.and_then(|id| self.broker_configs(id)).unwrap_or(&EMPTY);
-        ConfigLayers { broker, cluster: self.cluster_configs(), fixed }
+        ConfigLayers {
+            broker,
+            cluster: self.cluster_configs(),
+            stored: self.cluster_settings(),
+            fixed,
+        }
     }
 
     /// The first producer id that is not allocated.

@@ -3,8 +3,8 @@
 use super::broker_image::BrokerImage;
 use super::image::{MetadataImage, ProducerIdsImage};
 use super::record::{
-    ClusterIdRecord, ConfigRecord, ConfigTarget, MetadataRecord, PartitionRecord,
-    ProducerIdBlockRecord, RegisterBrokerRecord, TopicRecord, TopicsCreatedRecord,
+    ClusterIdRecord, ClusterSettingsRecord, ConfigRecord, ConfigTarget, MetadataRecord,
+    PartitionRecord, ProducerIdBlockRecord, RegisterBrokerRecord, TopicRecord, TopicsCreatedRecord,
 };
 use super::topic_image::{PartitionImage, TopicImage};
 use crate::topic_config::ConfigMap;
@@ -21,6 +21,7 @@ impl MetadataImage {
             topics,
             broker_configs,
             cluster_configs,
+            cluster_settings,
             producer_ids,
             topics_created,
             // They follow from the topics.
@@ -33,6 +34,9 @@ impl MetadataImage {
         let mut records = Vec::with_capacity(partition_count + 2 * topics.len() + 4);
         if !cluster_id.is_empty() {
             records.push(ClusterIdRecord(cluster_id.to_string()).into());
+        }
+        if let Some(settings) = cluster_settings {
+            records.push(ClusterSettingsRecord(ConfigMap::clone(settings)).into());
         }
         // By epoch, so that replay meets each registration in the order in which it happened.
         let mut brokers: Vec<_> = brokers.values().collect();

@@ -108,6 +108,7 @@ pub fn start(config: Arc<BrokerConfig>) -> Result<RunningBroker, StartError> {
         return Err(OpenError::OtherCluster { found: cluster_id, expected }.into());
     }
     tracing::info!(cluster_id, broker = config.node.id, "broker registered");
+    crate::config::warn_about_ignored_keys(&metadata.layers(&metadata.image()));
 
     let mut settings = shard_settings(&config, &data_dir, &metadata, &metrics, runtime.handle());
     settings.options.open_files_max = descriptors.shard_files_max;

@@ -29,6 +29,7 @@ pub(super) fn advice(key: &str, value: &str) -> Option<String> {
         "auto.create.topics.enable" => Some("auto_create_topics"),
         "delete.topic.enable" => Some("delete_topics"),
         "num.partitions" => Some("num_partitions"),
+        "default.replication.factor" => Some("default_replication_factor"),
         "socket.request.max.bytes" => Some("limits.request_bytes_max"),
         "fetch.max.bytes" => Some("limits.fetch_bytes_max"),
         "max.connections" => Some("limits.connections_max"),

@@ -4,9 +4,11 @@
 //! loader, `--dump-config`, `config/varve.toml` and `docs/configuration.md` are based on them.
 //! `validation` checks the values.
 //!
-//! The configuration of topics and of the whole cluster is not here: it is stored in the metadata
-//! log and changed by commands. If a file contains such a key, the error message names the command.
+//! The configuration of topics and of the whole cluster is stored in the metadata log and changed by
+//! commands. The keys in `cluster_keys` supply its first values. For other such keys, the error
+//! message names the command.
 
+mod cluster_keys;
 mod foreign;
 mod load;
 mod nearest;
@@ -21,6 +23,8 @@ mod voter;
 #[cfg(test)]
 mod tests;
 
+pub use cluster_keys::cluster_setting;
+pub(crate) use cluster_keys::warn_about_ignored_keys;
 pub use load::{Loaded, Origin, Sources, SourcesBuilder};
 pub use nearest::nearest;
 pub use problem::{ConfigError, Problem};

@@ -14,6 +14,9 @@ const FILE_HEAD: &str = "\
 # Later sources override earlier ones: defaults, /etc/varve/varve.toml, -c FILE, conf.d/*.toml in the
 # same directory, environment, --set.
 # `varve broker -c FILE --check` reports mistakes, `--dump-config --origin` the source of each value.
+#
+# The first value of a cluster setting applies only when the cluster is created. Later, change the
+# setting with `varve cluster config set`.
 ";
 
 const PAGE_HEAD: &str = "\
@@ -29,6 +32,9 @@ This page lists the settings of [brokers](#broker-settings) and of [topics](#top
 A broker reads these settings from a TOML file: `varve broker -c varve.toml`. \
 [Operations](operations.md#change-the-configuration) describes other sources, such as environment variables. \
 `config/varve.toml` in the repository contains all keys with their defaults.
+
+Some keys are marked as the first value of a cluster setting. They apply only when the cluster is created. \
+Later, change them with [`varve cluster config set`](operations.md#change-the-configuration).
 
 Sizes are written as `\"64MiB\"` or as a number of bytes, durations as `\"7d\"` or as a number of milliseconds.
 ";

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use super::cluster_keys::cluster_setting;
 use super::value::{ByteSize, ConfigValue, DurationMs, Raw, ReplicaCount};
 use super::voter::Voter;
 
@@ -114,10 +115,13 @@ settings! {
         workers: u16 = 0;
         /// Creates an unknown topic when a client requests it, as Kafka does.
         auto_create_topics: bool = true;
-        /// Allows clients to delete topics. In a cluster, the controller's value applies.
+        /// Allows clients to delete topics.
         delete_topics: bool = true;
         /// Number of partitions of topics that are created without one.
         num_partitions: i32 = 1;
+        /// Number of replicas of topics that are created without one. "auto": the number of voters,
+        /// but at most 3.
+        default_replication_factor: Option<ReplicaCount> = None;
         sections {
         /// The identity of this broker.
         node: NodeConfig;
@@ -410,6 +414,11 @@ impl BrokerConfig {
     pub fn keys() -> Vec<KeyInfo> {
         let mut out = Vec::new();
         Self::describe("", &mut out);
+        for key in &mut out {
+            if let Some(setting) = cluster_setting(&key.name) {
+                key.doc = format!("{} First value of the cluster setting `{setting}`.", key.doc);
+            }
+        }
         out
     }
 

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use super::schema::BrokerConfig;
+use super::value::DurationMs;
 use crate::topic_config::StaticConfig;
 
 impl BrokerConfig {
@@ -18,24 +19,17 @@ impl BrokerConfig {
             Some(value) => value.to_string(),
             None => "-1".to_owned(),
         };
+        let long = |DurationMs(ms)| i64::try_from(ms).unwrap_or(i64::MAX).to_string();
         let id = self.node.id.to_string();
         // If the working directory is unknown, use the path as configured.
         let data_dir = std::path::absolute(&self.data_dir);
         let data_dir = data_dir.as_deref().unwrap_or(&self.data_dir).display().to_string();
         let mut fixed = StaticConfig::default();
-        // In a cluster, the default is three replicas, so that one broker can fail and a second
-        // copy remains. A single broker can have only one replica.
-        let replica_count = self.cluster.voters.len().clamp(1, 3);
-        let replicas = replica_count.to_string();
-        // As in Kafka, the outcome of a transaction needs two copies. With three replicas, one
-        // broker can still fail.
-        let transaction_min_isr = if replica_count >= 3 { "2" } else { "1" };
         let values = [
             ("advertised.listeners", format!("PLAINTEXT://{advertised}")),
             ("auto.create.topics.enable", self.auto_create_topics.to_string()),
             ("broker.id", id.clone()),
             ("connections.max.idle.ms", limits.connection_idle_ms.0.to_string()),
-            ("default.replication.factor", replicas.clone()),
             ("delete.topic.enable", self.delete_topics.to_string()),
             ("fetch.max.bytes", limits.fetch_bytes_max.0.to_string()),
             ("group.initial.rebalance.delay.ms", groups.initial_rebalance_delay_ms.0.to_string()),
@@ -57,17 +51,14 @@ impl BrokerConfig {
             ("node.id", id),
             ("num.partitions", self.num_partitions.to_string()),
             ("offset.metadata.max.bytes", groups.offset_metadata_bytes_max.0.to_string()),
-            ("offsets.retention.minutes", (groups.offsets_retention_ms.0 / 60_000).to_string()),
+            ("offsets.retention.ms", long(groups.offsets_retention_ms)),
             ("offsets.topic.num.partitions", groups.offsets_partitions.to_string()),
-            ("offsets.topic.replication.factor", replicas.clone()),
-            ("producer.id.expiration.ms", limits.producer_id_expiration_ms.0.to_string()),
+            ("producer.id.expiration.ms", long(limits.producer_id_expiration_ms)),
             ("replica.lag.time.max.ms", self.cluster.replica_lag_max_ms.0.to_string()),
             ("socket.request.max.bytes", limits.request_bytes_max.0.to_string()),
             ("transaction.max.timeout.ms", transactions.timeout_max_ms.0.to_string()),
-            ("transaction.state.log.min.isr", transaction_min_isr.to_owned()),
             ("transaction.state.log.num.partitions", transactions.state_partitions.to_string()),
-            ("transaction.state.log.replication.factor", replicas),
-            ("transactional.id.expiration.ms", transactions.id_expiration_ms.0.to_string()),
+            ("transactional.id.expiration.ms", long(transactions.id_expiration_ms)),
             ("write.caching", defaults.write_caching.to_string()),
         ];
         for (name, value) in values {
@@ -75,6 +66,9 @@ impl BrokerConfig {
         }
         if let Some(count) = defaults.min_insync_replicas {
             fixed.set("min.insync.replicas", count.0.to_string());
+        }
+        if let Some(count) = self.default_replication_factor {
+            fixed.set("default.replication.factor", count.0.to_string());
         }
         if let Some(rack) = &self.rack {
             fixed.set("broker.rack", rack.clone());

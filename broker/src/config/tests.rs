@@ -301,8 +301,12 @@ fn read_only_keys_follow_the_file() {
         "log.retention.minutes",
         "log.roll.hours",
         "offsets.retention.check.interval.ms",
+        "offsets.retention.minutes",
+        "offsets.topic.replication.factor",
         "offsets.topic.segment.bytes",
         "process.roles",
+        "transaction.state.log.min.isr",
+        "transaction.state.log.replication.factor",
         "transaction.state.log.segment.bytes",
         "varve.version",
     ];
@@ -327,6 +331,29 @@ fn read_only_keys_follow_the_file() {
     for key in BROKER_CONFIGS.iter().filter(|key| key.scope == ConfigScope::ReadOnly) {
         let follows = fixed.get(key.name).is_some();
         assert_eq!(follows, !CONSTANT.contains(&key.name), "{}", key.name);
+    }
+}
+
+/// The reference and the warnings name exactly the keys that a new cluster stores.
+#[test]
+fn cluster_keys_supply_the_first_values_of_their_settings() {
+    let stored = |text: &str| {
+        let fixed = accepted(text).static_config(([127, 0, 0, 1], 7).into(), "broker:7");
+        fixed.cluster_settings().into_keys().collect::<Vec<_>>()
+    };
+    assert_eq!(stored(""), Vec::<String>::new());
+    for key in BrokerConfig::keys() {
+        let value = match key.default.as_str() {
+            "true" => "false",
+            "false" => "true",
+            _ => "777",
+        };
+        let text = format!("{} = {value}", key.name);
+        if let Some(setting) = cluster_setting(&key.name) {
+            assert_eq!(stored(&text), [setting]);
+        } else if Sources::builder().text("file", &text).build().load().is_ok() {
+            assert_eq!(stored(&text), Vec::<String>::new(), "{text}");
+        }
     }
 }
 

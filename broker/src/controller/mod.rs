@@ -26,8 +26,8 @@ mod voters;
 pub use change::{Change, ChangeError, FailedLogs};
 pub use changes::{
     AllocateProducerIds, AlterConfigs, AlterPartitions, CreatePartitions, CreateTopics,
-    CreatedTopic, DeleteTopics, ElectLeaders, EnsureClusterId, Fencing, LivenessChange, Reassign,
-    RegisterBroker, RegisterMember, RemoveBroker,
+    CreatedTopic, DeleteTopics, ElectLeaders, EnsureClusterId, Fencing, GrowInternalTopics,
+    LivenessChange, Reassign, RegisterBroker, RegisterMember, RemoveBroker,
 };
 pub(crate) use liveness::Liveness;
 pub use liveness::{Heartbeat, HeartbeatAnswer};

@@ -6,7 +6,7 @@ use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
 use varve_replication::LogState;
 use varve_replication::quorum::{MembershipChange, Quorum};
 
-use super::plan::{PlanSettings, plan_reported_election};
+use super::plan::{PlanSettings, plan_cluster_settings, plan_reported_election};
 use super::reports::LogReports;
 use crate::metadata::record::MetadataRecord;
 use crate::metadata::{Delta, MetadataImage};
@@ -82,6 +82,13 @@ impl<'a> Planning<'a> {
                 "leader elected without an intact eligible replica, acknowledged records may be lost"
             );
         }
+    }
+
+    /// Stores the settings of the cluster if it has none. Every registration does this first, so no
+    /// broker opens a log or serves a client with the values of its own file.
+    pub(super) fn ensure_cluster_settings(&mut self) {
+        let planned = plan_cluster_settings(self.image, self.fixed());
+        self.apply(planned);
     }
 
     /// An id that is not zero and that no topic has; among 2^128 a second try is never needed.

@@ -78,6 +78,9 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
 
     fn on_update(&self, update: &MetadataUpdate) {
         self.follow();
+        if update.delta.broker_configs_changed {
+            self.follow_settings();
+        }
         let gone: Vec<(String, TopicId)> = update
             .delta
             .topics_removed
@@ -88,6 +91,15 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
             for coordinator in self.coordinators() {
                 coordinator.step(|machine, now| machine.on_topics_deleted(now, &gone));
             }
+        }
+    }
+
+    /// Passes the current settings of the cluster to all coordinators.
+    fn follow_settings(&self) {
+        let image = self.metadata().image();
+        let settings = self.metadata().layers(&image);
+        for coordinator in self.coordinators() {
+            coordinator.step(|machine, _| machine.on_cluster_settings(&settings));
         }
     }
 
@@ -298,7 +310,10 @@ async fn follow_metadata<K: CoordinatorKind>(
             Ok(update) => runtime.on_update(&update),
             // The current image contains the missed updates. The next expiry check finds topics that
             // were deleted in the meantime.
-            Err(RecvError::Lagged(_)) => runtime.follow(),
+            Err(RecvError::Lagged(_)) => {
+                runtime.follow();
+                runtime.follow_settings();
+            }
             Err(RecvError::Closed) => return,
         }
     }

@@ -111,8 +111,10 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         partition: TopicIdPartition,
         context: Arc<CoordinatorContext<K>>,
     ) -> Arc<Self> {
+        let mut machine = context.kind.new_machine();
+        machine.on_cluster_settings(&context.metadata.layers(&context.metadata.load()));
         let inner = Inner {
-            core: CoordinatorCore::new(context.kind.new_machine()),
+            core: CoordinatorCore::new(machine),
             counted: 0,
             expiry_check_at: now().monotonic.after(EXPIRY_CHECK_MS),
             is_closing: false,

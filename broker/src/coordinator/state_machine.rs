@@ -17,6 +17,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{LeaderEpoch, TopicId};
 
 use super::time::{Millis, Now};
+use crate::topic_config::ConfigLayers;
 
 /// A replicated state machine.
 ///
@@ -62,6 +63,9 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
 
     /// Time has passed.
     fn on_tick(&mut self, now: Now);
+
+    /// The settings of the cluster. Called before any other input, and when they have changed.
+    fn on_cluster_settings(&mut self, _settings: &ConfigLayers<'_>) {}
 
     /// These topics were deleted.
     fn on_topics_deleted(&mut self, _now: Now, _topics: &[(String, TopicId)]) {}

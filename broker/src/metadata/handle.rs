@@ -119,14 +119,15 @@ impl InternalTopic {
         }
     }
 
-    /// The request that creates it, with Kafka's settings.
+    /// The request that creates it, with Kafka's settings. The controller chooses the number of
+    /// replicas.
     #[must_use]
-    pub fn new_topic(self, fixed: &StaticConfig) -> NewTopic {
+    pub fn new_topic(self, layers: &ConfigLayers<'_>) -> NewTopic {
         let prefix = match self {
             Self::ConsumerOffsets => "offsets.topic",
             Self::TransactionState => "transaction.state.log",
         };
-        let setting = |name: &str| fixed.integer(&format!("{prefix}.{name}"));
+        let setting = |name: &str| layers.broker_integer(&format!("{prefix}.{name}"));
         let config = |name: &str, value: String| (name.to_owned(), Some(value));
         let configs = vec![
             config("cleanup.policy", "compact".to_owned()),
@@ -135,7 +136,6 @@ impl InternalTopic {
         ];
         NewTopic {
             partition_count: i32::try_from(setting("num.partitions")).ok(),
-            replication_factor: i16::try_from(setting("replication.factor")).ok(),
             configs,
             ..NewTopic::named(self.name())
         }
@@ -297,7 +297,8 @@ impl MetadataHandle {
         &self,
         topic: InternalTopic,
     ) -> Result<Arc<TopicImage>, EnsureTopicError> {
-        self.ensure_topic(topic.new_topic(&self.shared.fixed)).await
+        let request = topic.new_topic(&self.layers(&self.load()));
+        self.ensure_topic(request).await
     }
 
     /// Returns the topic with the name in the request, and creates it if it does not exist.

@@ -137,6 +137,7 @@ impl Planner {
             return complete;
         }
         let Some(mut image) = self.image.take() else { return complete };
+        self.settings.voter_count = quorum.membership().voters.len();
         let mut waiting = std::mem::take(&mut self.waiting).into_iter();
         while let Some(change) = waiting.next() {
             if self.pending.len() >= PENDING_MAX {

@@ -107,6 +107,7 @@ impl MetadataOptions {
             settings: PlanSettings {
                 fixed: config.static_config(bound, &shown),
                 limits: MetadataLimits { partitions_max, ..defaults },
+                ..PlanSettings::default()
             },
             quorum: quorum_options(config, incarnation),
             cluster_id: config.cluster.id.clone(),

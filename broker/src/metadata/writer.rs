@@ -18,8 +18,11 @@ use super::handle::{Command, Shared};
 use super::node::{Batch, Node, QuorumTransport};
 use crate::clock;
 use crate::controller::pending_heartbeats::PendingHeartbeats;
+use crate::controller::plan::plan_internal_replicas;
 use crate::controller::queued_change::{QueuedChange, queued_by_controller};
-use crate::controller::{EnsureClusterId, Heartbeat, HeartbeatAnswer, Liveness, LivenessChange};
+use crate::controller::{
+    EnsureClusterId, GrowInternalTopics, Heartbeat, HeartbeatAnswer, Liveness, LivenessChange,
+};
 use crate::ticker::{Ticker, Woken};
 
 /// Between two ticks of the quorum's clock.
@@ -177,7 +180,12 @@ impl MetadataWriter {
         }
         let changes = self.liveness.on_tick(now_ms, image).into_iter().map(queued_by_controller);
         let is_new = image.cluster_id().is_empty();
-        changes.chain(is_new.then(|| queued_by_controller(EnsureClusterId))).collect()
+        let voter_count = self.status.borrow().membership.voters.len();
+        let may_grow = !plan_internal_replicas(image, &self.shared.fixed, voter_count).is_empty();
+        changes
+            .chain(is_new.then(|| queued_by_controller(EnsureClusterId)))
+            .chain(may_grow.then(|| queued_by_controller(GrowInternalTopics)))
+            .collect()
     }
 
     fn follow_role(&mut self, now_ms: i64) {

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use varve_protocol::vocabulary::BrokerId;
 
-use super::fields::{MalformedField, Reader, put_i32, put_i64, put_text};
+use super::fields::{MalformedField, Reader, put_count, put_i32, put_i64, put_text};
 use super::kind::RecordKind;
 use crate::delta::Delta;
 use crate::image::{ApplyError, MetadataImage, ProducerIdsImage};
+use crate::topic_config::ConfigMap;
 
 /// The cluster's id.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,6 +33,37 @@ impl RecordKind for ClusterIdRecord {
             return Err(ApplyError::OtherCluster { found: id.clone(), expected });
         }
         image.cluster_id = Arc::from(id.as_str());
+        Ok(())
+    }
+}
+
+/// The first values of the settings that apply to the whole cluster. They replace these settings of
+/// every broker's file. A cluster has one such record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClusterSettingsRecord(pub ConfigMap);
+
+impl RecordKind for ClusterSettingsRecord {
+    const KIND: u16 = 12;
+    const VERSION: u8 = 0;
+
+    fn encode(&self, into: &mut Vec<u8>) {
+        put_count(into, self.0.len());
+        for (name, value) in &self.0 {
+            put_text(into, name);
+            put_text(into, value);
+        }
+    }
+
+    fn decode(reader: &mut Reader<'_>, _: u8) -> Result<Self, MalformedField> {
+        let values = reader.list("cluster settings", |reader| {
+            Ok((reader.text("config name")?, reader.text("config value")?))
+        })?;
+        Ok(Self(values.into_iter().collect()))
+    }
+
+    fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
+        image.cluster_settings = Some(Arc::new(self.0.clone()));
+        delta.broker_configs_changed = true;
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ mod partitions;
 mod topics;
 
 pub use brokers::{BrokerChangeRecord, RegisterBrokerRecord, RemoveBrokerRecord};
-pub use cluster::{ClusterIdRecord, ProducerIdBlockRecord};
+pub use cluster::{ClusterIdRecord, ClusterSettingsRecord, ProducerIdBlockRecord};
 pub use configs::{ConfigRecord, ConfigTarget};
 pub use fields::MalformedField;
 pub use partitions::{PartitionChangeRecord, PartitionRecord};
@@ -76,6 +76,8 @@ records! {
     pub enum MetadataRecord {
         /// The cluster's id. It is the first record.
         ClusterId(ClusterIdRecord),
+        /// The first values of the settings that apply to the whole cluster.
+        ClusterSettings(ClusterSettingsRecord),
         /// A broker has started: its identity and where it listens.
         RegisterBroker(RegisterBrokerRecord),
         /// The state of a registered broker has changed.

@@ -5,9 +5,9 @@ use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, PartitionIndex, 
 use varve_replication::{LogEnd, Recovery};
 
 use crate::record::{
-    BrokerChangeRecord, ClusterIdRecord, ConfigRecord, ConfigTarget, MetadataRecord,
-    PartitionChangeRecord, PartitionRecord, ProducerIdBlockRecord, RegisterBrokerRecord,
-    RemoveBrokerRecord, RemoveTopicRecord, TopicRecord, TopicsCreatedRecord,
+    BrokerChangeRecord, ClusterIdRecord, ClusterSettingsRecord, ConfigRecord, ConfigTarget,
+    MetadataRecord, PartitionChangeRecord, PartitionRecord, ProducerIdBlockRecord,
+    RegisterBrokerRecord, RemoveBrokerRecord, RemoveTopicRecord, TopicRecord, TopicsCreatedRecord,
 };
 use crate::{DecodeError, Endpoint, decode_batch, encode_batch};
 
@@ -128,6 +128,10 @@ fn the_bytes_of_each_record_stay_what_they_are() {
         "000a 00 00000001 0000000000000002 05 01",
     );
     check(RemoveBrokerRecord(BrokerId(1)), "000b 00 00000001");
+    check(
+        ClusterSettingsRecord([("n".to_owned(), "v".to_owned())].into()),
+        "000c 00 00000001 00000001 6e 00000001 76",
+    );
 }
 
 #[test]
@@ -161,6 +165,8 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
     let leader = || prop::option::of((0..i32::MAX).prop_map(BrokerId));
     prop_oneof![
         text().prop_map(|id| ClusterIdRecord(id).into()),
+        prop::collection::btree_map(text(), text(), 0..3)
+            .prop_map(|values| ClusterSettingsRecord(values).into()),
         any::<u64>().prop_map(|count| TopicsCreatedRecord(count).into()),
         any::<u128>().prop_map(|id| RemoveTopicRecord(TopicId(id)).into()),
         (any::<u128>(), text(), any::<bool>()).prop_map(|(id, name, is_internal)| {

@@ -16,6 +16,13 @@ pub fn broker_config(name: &str) -> Option<&'static ConfigDefinition> {
         .map(|index| &BROKER_CONFIGS[index])
 }
 
+/// Whether a broker configuration applies to the whole cluster. All defaults of topics do.
+#[must_use]
+pub fn is_cluster_setting(name: &str) -> bool {
+    broker_config(name).is_some_and(|definition| definition.scope == ConfigScope::Cluster)
+        || TOPIC_CONFIGS.iter().any(|definition| definition.synonym == Some(name))
+}
+
 /// All broker configurations, sorted by name: the defaults of topics, and the broker's own keys.
 pub static BROKER_CONFIGS: std::sync::LazyLock<Vec<ConfigDefinition>> =
     std::sync::LazyLock::new(|| {
@@ -47,6 +54,20 @@ const fn read_only(
         support: Support::Applied,
         is_sensitive: false,
         documentation,
+    }
+}
+
+const fn cluster_wide(
+    name: &'static str,
+    kind: ConfigKind,
+    default: Option<&'static str>,
+    validator: Validator,
+    documentation: &'static str,
+) -> ConfigDefinition {
+    ConfigDefinition {
+        scope: ConfigScope::Cluster,
+        validator,
+        ..read_only(name, kind, default, documentation)
     }
 }
 
@@ -84,12 +105,13 @@ pub const LEADER_THROTTLE: &str = "leader.replication.throttled.rate";
 /// second.
 pub const FOLLOWER_THROTTLE: &str = "follower.replication.throttled.rate";
 
-static OWN: [ConfigDefinition; 49] = [
+static OWN: [ConfigDefinition; 50] = [
     read_only("advertised.listeners", List, None, "Addresses that clients connect to."),
-    read_only(
+    cluster_wide(
         "auto.create.topics.enable",
         Boolean,
         Some("true"),
+        Validator::Any,
         "Creates an unknown topic when a client requests it.",
     ),
     read_only("broker.id", Int, None, "The broker id, the same as node.id."),
@@ -100,13 +122,20 @@ static OWN: [ConfigDefinition; 49] = [
         Some("600000"),
         "Closes a connection that has sent no request for this time, in milliseconds.",
     ),
-    read_only(
+    cluster_wide(
         "default.replication.factor",
         Int,
-        Some("1"),
-        "Default number of replicas of a topic.",
+        None,
+        Validator::Between(1, 32_767),
+        "Default number of replicas of a topic. If unset, the number of voters, but at most 3.",
     ),
-    read_only("delete.topic.enable", Boolean, Some("true"), "Allows clients to delete topics."),
+    cluster_wide(
+        "delete.topic.enable",
+        Boolean,
+        Some("true"),
+        Validator::Any,
+        "Allows clients to delete topics.",
+    ),
     read_only(
         "fetch.max.bytes",
         Int,
@@ -211,7 +240,13 @@ static OWN: [ConfigDefinition; 49] = [
         "the runtime has one network thread per core",
         "Number of network threads. No effect: there is one per core.",
     ),
-    read_only("num.partitions", Int, Some("1"), "Default number of partitions of a topic."),
+    cluster_wide(
+        "num.partitions",
+        Int,
+        Some("1"),
+        Validator::AtLeast(1),
+        "Default number of partitions of a topic.",
+    ),
     read_only(
         "offset.metadata.max.bytes",
         Int,
@@ -227,20 +262,30 @@ static OWN: [ConfigDefinition; 49] = [
     read_only(
         "offsets.retention.minutes",
         Int,
-        Some("10080"),
-        "How long committed offsets are kept after a group has become empty, in minutes.",
+        None,
+        "Retention of committed offsets in minutes. Shown for compatibility; offsets.retention.ms \
+         applies.",
     ),
-    read_only(
+    cluster_wide(
+        "offsets.retention.ms",
+        Long,
+        Some("604800000"),
+        Validator::AtLeast(1),
+        "How long committed offsets are kept after a group has become empty, in milliseconds.",
+    ),
+    cluster_wide(
         "offsets.topic.num.partitions",
         Int,
         Some("50"),
+        Validator::Between(1, 1_000),
         "Number of partitions of the topic for committed offsets.",
     ),
     read_only(
         "offsets.topic.replication.factor",
         Int,
-        Some("1"),
-        "Number of replicas of the topic for committed offsets.",
+        None,
+        "Number of replicas of the topic for committed offsets: the number of voters \
+         or default.replication.factor, whichever is higher, but at most 3.",
     ),
     read_only(
         "offsets.topic.segment.bytes",
@@ -254,10 +299,11 @@ static OWN: [ConfigDefinition; 49] = [
         Some("broker,controller"),
         "Roles of this process in the cluster.",
     ),
-    read_only(
+    cluster_wide(
         "producer.id.expiration.ms",
-        Int,
+        Long,
         Some("86400000"),
+        Validator::AtLeast(1),
         "How long the state of an inactive idempotent producer is kept, in milliseconds.",
     ),
     read_only(
@@ -289,20 +335,22 @@ static OWN: [ConfigDefinition; 49] = [
     read_only(
         "transaction.state.log.min.isr",
         Int,
-        Some("1"),
+        None,
         "Minimum number of in-sync replicas to change the state of a transaction.",
     ),
-    read_only(
+    cluster_wide(
         "transaction.state.log.num.partitions",
         Int,
         Some("50"),
+        Validator::Between(1, 1_000),
         "Number of partitions of the topic for the state of transactions.",
     ),
     read_only(
         "transaction.state.log.replication.factor",
         Int,
-        Some("1"),
-        "Number of replicas of the topic for the state of transactions.",
+        None,
+        "Number of replicas of the topic for the state of transactions: the number of voters \
+         or default.replication.factor, whichever is higher, but at most 3.",
     ),
     read_only(
         "transaction.state.log.segment.bytes",
@@ -310,10 +358,11 @@ static OWN: [ConfigDefinition; 49] = [
         Some("104857600"),
         "Segment size of the topic for the state of transactions, in bytes.",
     ),
-    read_only(
+    cluster_wide(
         "transactional.id.expiration.ms",
-        Int,
+        Long,
         Some("604800000"),
+        Validator::AtLeast(1),
         "How long an unused transactional id is kept, in milliseconds.",
     ),
     ConfigDefinition {

@@ -96,6 +96,8 @@ pub enum ConfigScope {
     Topic,
     /// For one broker, or for all brokers.
     Dynamic,
+    /// For all brokers, not for one.
+    Cluster,
     /// Not at all. It changes only through the configuration file and a restart.
     ReadOnly,
 }

@@ -1,11 +1,14 @@
 //! The configuration layers, and their description for DescribeConfigs.
 
 use super::ConfigMap;
-use super::broker::{BROKER_CONFIGS, broker_config};
+use super::broker::{BROKER_CONFIGS, broker_config, is_cluster_setting};
 use super::definition::{ConfigDefinition, ConfigScope};
 use super::min_in_sync::{MIN_INSYNC_REPLICAS, MinInSync};
 use super::static_config::StaticConfig;
 use super::topic::{INTERNAL_SEGMENT_BYTES, TOPIC_CONFIGS, topic_config};
+
+/// Default replication factors follow the number of voters up to this number.
+const REPLICAS_FOR_VOTERS_MAX: usize = 3;
 
 /// The layer of a value, the strongest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,7 +19,7 @@ pub enum ConfigSource {
     Broker,
     /// The dynamic default of the cluster.
     Cluster,
-    /// The broker's configuration file.
+    /// The broker's configuration file, or the first value of a setting of the whole cluster.
     Static,
     /// The built-in default.
     Default,
@@ -69,6 +72,8 @@ pub struct ConfigLayers<'a> {
     pub broker: &'a ConfigMap,
     /// The dynamic defaults of the cluster.
     pub cluster: &'a ConfigMap,
+    /// The first values of the settings of the whole cluster. They replace those in `fixed`.
+    pub stored: Option<&'a ConfigMap>,
     /// The values from the broker's configuration file.
     pub fixed: &'a StaticConfig,
 }
@@ -105,6 +110,38 @@ impl<'a> ConfigLayers<'a> {
         })
     }
 
+    /// Returns the effective value of an integer broker configuration.
+    ///
+    /// # Panics
+    /// If the table has no such key with an integer default. That is a bug.
+    #[must_use]
+    pub fn broker_integer(&self, name: &str) -> i64 {
+        let value = self.broker_value(name).and_then(|(text, _)| text.parse().ok());
+        value.expect("values in force were checked, and the key has a default")
+    }
+
+    /// Returns the effective value of a boolean broker configuration.
+    #[must_use]
+    pub fn broker_boolean(&self, name: &str) -> bool {
+        self.broker_value(name).is_some_and(|(text, _)| text == "true")
+    }
+
+    /// The number of replicas of a topic that is created without one, in a cluster with
+    /// `voter_count` voters.
+    #[must_use]
+    pub fn default_replication_factor(&self, voter_count: usize) -> usize {
+        let set = self.broker_value("default.replication.factor");
+        let set = set.and_then(|(text, _)| text.parse().ok());
+        set.unwrap_or(voter_count.clamp(1, REPLICAS_FOR_VOTERS_MAX))
+    }
+
+    /// The number of replicas of the internal topics. All groups and transactions depend on them, so
+    /// a low default for other topics does not lower it.
+    #[must_use]
+    pub fn internal_replication_factor(&self, voter_count: usize) -> usize {
+        self.default_replication_factor(voter_count).max(voter_count).min(REPLICAS_FOR_VOTERS_MAX)
+    }
+
     /// Describes all keys of a topic with these overrides, sorted by name. The hidden key for small
     /// segments is included only if it is set.
     #[must_use]
@@ -121,18 +158,19 @@ impl<'a> ConfigLayers<'a> {
         TOPIC_CONFIGS.iter().chain(hidden).map(entry).collect()
     }
 
-    /// Describes all keys of this broker, sorted by name.
+    /// Describes all keys of this broker, sorted by name. The cluster has `voter_count` voters.
     #[must_use]
-    pub fn describe_broker(&self) -> Vec<ConfigEntry> {
-        BROKER_CONFIGS.iter().map(|definition| self.broker_entry(definition)).collect()
+    pub fn describe_broker(&self, voter_count: usize) -> Vec<ConfigEntry> {
+        BROKER_CONFIGS.iter().map(|definition| self.broker_entry(definition, voter_count)).collect()
     }
 
     /// Describes the dynamic defaults of the cluster. Includes only keys that are set.
     #[must_use]
-    pub fn describe_cluster_defaults(&self) -> Vec<ConfigEntry> {
+    pub fn describe_cluster_defaults(&self, voter_count: usize) -> Vec<ConfigEntry> {
         let is_set = |entry: &ConfigEntry| self.cluster.contains_key(entry.definition.name);
         let only_cluster = ConfigLayers { broker: &ConfigMap::new(), ..*self };
-        only_cluster.describe_broker().into_iter().filter(is_set).collect()
+        let entries = only_cluster.describe_broker(voter_count).into_iter().filter(is_set);
+        entries.map(|entry| ConfigEntry { is_read_only: false, ..entry }).collect()
     }
 
     fn topic_entry(
@@ -159,11 +197,13 @@ impl<'a> ConfigLayers<'a> {
         ConfigEntry { definition, value, source, is_read_only: false, synonyms }
     }
 
-    fn broker_entry(&self, definition: &'static ConfigDefinition) -> ConfigEntry {
+    fn broker_entry(
+        &self,
+        definition: &'static ConfigDefinition,
+        voter_count: usize,
+    ) -> ConfigEntry {
         let mut synonyms = Vec::new();
-        let factor = self.broker_value("default.replication.factor");
-        let factor = factor.and_then(|(text, _)| text.parse().ok()).unwrap_or(1);
-        let default = default_of(definition, factor);
+        let default = self.broker_default(definition, voter_count);
         self.push_broker_synonyms(definition.name, default.as_deref(), &mut synonyms);
         let (value, source) = match self.dynamic_or_fixed(definition.name) {
             Some((value, source)) => (Some(value.to_owned()), source),
@@ -174,9 +214,31 @@ impl<'a> ConfigLayers<'a> {
             definition,
             value,
             source,
-            is_read_only: definition.scope == ConfigScope::ReadOnly,
+            is_read_only: definition.scope != ConfigScope::Dynamic,
             synonyms,
         }
+    }
+
+    /// The value of a broker configuration that no layer sets. Some follow from other values.
+    fn broker_default(&self, definition: &ConfigDefinition, voter_count: usize) -> Option<String> {
+        let factor = self.default_replication_factor(voter_count);
+        let internal_factor = self.internal_replication_factor(voter_count);
+        Some(match definition.name {
+            "default.replication.factor" => {
+                voter_count.clamp(1, REPLICAS_FOR_VOTERS_MAX).to_string()
+            }
+            "offsets.topic.replication.factor" | "transaction.state.log.replication.factor" => {
+                internal_factor.to_string()
+            }
+            "transaction.state.log.min.isr" => match self.broker_value(MIN_INSYNC_REPLICAS) {
+                Some((value, _)) => value.to_owned(),
+                None => MinInSync::default_replicas(internal_factor).to_string(),
+            },
+            "offsets.retention.minutes" => (self.broker_integer("offsets.retention.ms") / 60_000)
+                .min(i32::MAX.into())
+                .to_string(),
+            _ => return default_of(definition, factor),
+        })
     }
 
     fn push_broker_synonyms(
@@ -188,7 +250,7 @@ impl<'a> ConfigLayers<'a> {
         let layers = [
             (self.broker.get(name).map(String::as_str), ConfigSource::Broker),
             (self.cluster.get(name).map(String::as_str), ConfigSource::Cluster),
-            (self.fixed.get(name), ConfigSource::Static),
+            (self.static_value(name), ConfigSource::Static),
             (default, ConfigSource::Default),
         ];
         let found = layers.into_iter().filter_map(|(value, source)| {
@@ -201,8 +263,17 @@ impl<'a> ConfigLayers<'a> {
         let broker = self.broker.get(name).map(|value| (value.as_str(), ConfigSource::Broker));
         let cluster =
             || self.cluster.get(name).map(|value| (value.as_str(), ConfigSource::Cluster));
-        let fixed = || self.fixed.get(name).map(|value| (value, ConfigSource::Static));
+        let fixed = || self.static_value(name).map(|value| (value, ConfigSource::Static));
         broker.or_else(cluster).or_else(fixed)
+    }
+
+    fn static_value(&self, name: &str) -> Option<&'a str> {
+        let of_file = self.fixed.get(name);
+        let Some(stored) = self.stored else { return of_file };
+        stored
+            .get(name)
+            .map(String::as_str)
+            .or_else(|| of_file.filter(|_| !is_cluster_setting(name)))
     }
 }
 

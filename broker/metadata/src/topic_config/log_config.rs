@@ -52,12 +52,6 @@ impl ConfigLayers<'_> {
             ..LogConfig::default()
         }
     }
-
-    /// Returns an integer broker configuration that has a default.
-    fn broker_integer(&self, name: &str) -> i64 {
-        let value = self.broker_value(name).and_then(|(text, _)| text.parse().ok());
-        value.expect("values in force were checked, and the key has a default")
-    }
 }
 
 /// The codec of stored batches, and its level if that is not the default level. `None` keeps the

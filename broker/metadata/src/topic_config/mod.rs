@@ -7,9 +7,11 @@
 //!
 //! The layers, the strongest first: the topic's own value, the broker's dynamic value, the
 //! cluster's dynamic default, the broker's configuration file, the built-in default (KIP-226).
+//! For the settings of the whole cluster, stored values take the place of the file.
 
 mod alter;
 mod broker;
+mod cluster_settings;
 mod definition;
 mod describe;
 mod log_config;
@@ -25,7 +27,11 @@ mod tests;
 pub use alter::{
     AlterError, AlterOperation, ConfigEdit, alter_broker_configs, alter_topic_configs,
 };
-pub use broker::{BROKER_CONFIGS, FOLLOWER_THROTTLE, LEADER_THROTTLE, MAINTENANCE, broker_config};
+pub use broker::{
+    BROKER_CONFIGS, FOLLOWER_THROTTLE, LEADER_THROTTLE, MAINTENANCE, broker_config,
+    is_cluster_setting,
+};
+pub use cluster_settings::IgnoredSetting;
 pub use definition::{ConfigDefinition, ConfigKind, ConfigScope, Support, Validator};
 pub use describe::{ConfigEntry, ConfigLayers, ConfigSource, ConfigSynonym};
 pub use min_in_sync::{MIN_INSYNC_REPLICAS, MinInSync};

@@ -32,20 +32,4 @@ impl StaticConfig {
     pub fn get(&self, name: &str) -> Option<&str> {
         self.values.get(name).map(String::as_str)
     }
-
-    /// Returns the value of an integer key, or its built-in default.
-    ///
-    /// # Panics
-    /// If the table has no such key with an integer default. That is a bug.
-    #[must_use]
-    pub fn integer(&self, name: &str) -> i64 {
-        let text = self.get(name).or_else(|| broker_config(name)?.default);
-        text.and_then(|text| text.parse().ok()).expect("the key is an integer with a default")
-    }
-
-    /// Returns the value of a boolean key, or its built-in default.
-    #[must_use]
-    pub fn boolean(&self, name: &str) -> bool {
-        self.get(name).or_else(|| broker_config(name)?.default) == Some("true")
-    }
 }

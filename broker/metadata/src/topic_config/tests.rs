@@ -9,16 +9,27 @@ use super::*;
 struct World {
     broker: ConfigMap,
     cluster: ConfigMap,
+    stored: Option<ConfigMap>,
     fixed: StaticConfig,
 }
 
 impl World {
     fn new() -> Self {
-        Self { broker: ConfigMap::new(), cluster: ConfigMap::new(), fixed: StaticConfig::default() }
+        Self {
+            broker: ConfigMap::new(),
+            cluster: ConfigMap::new(),
+            stored: None,
+            fixed: StaticConfig::default(),
+        }
     }
 
     fn layers(&self) -> ConfigLayers<'_> {
-        ConfigLayers { broker: &self.broker, cluster: &self.cluster, fixed: &self.fixed }
+        ConfigLayers {
+            broker: &self.broker,
+            cluster: &self.cluster,
+            stored: self.stored.as_ref(),
+            fixed: &self.fixed,
+        }
     }
 }
 
@@ -207,9 +218,50 @@ fn three_replicas_need_two_copies_unless_another_minimum_is_set() {
 }
 
 #[test]
+fn a_file_that_disagrees_with_the_cluster_is_reported() {
+    let check = |world: &World, expected: &[&str]| {
+        let ignored = world.layers().ignored_settings().into_iter();
+        let shown = |it: IgnoredSetting| format!("{} {:?} {:?}", it.name, it.file, it.cluster);
+        assert_eq!(ignored.map(shown).collect::<Vec<_>>(), expected);
+    };
+    let mut world = World::new();
+    world.fixed.set("log.retention.ms", "-1");
+    world.fixed.set("max.connections", "5");
+    world.stored = Some(world.fixed.cluster_settings());
+    assert_eq!(world.stored, Some(map(&[("log.retention.ms", "-1")])));
+    check(&world, &[]);
+    world.fixed = StaticConfig::default();
+    check(&world, &[r#"log.retention.ms Some("604800000") Some("-1")"#]);
+    world.cluster = map(&[("log.retention.ms", "5")]);
+    check(&world, &[]);
+    world.fixed.set(MIN_INSYNC_REPLICAS, "1");
+    check(&world, &[r#"min.insync.replicas Some("1") None"#]);
+}
+
+#[test]
+fn replication_factors_follow_the_voters_unless_they_are_set() {
+    let check = |set: &[(&str, &str)], voter_count, expected: [&str; 3]| {
+        let world = World { cluster: map(set), ..World::new() };
+        let entries = world.layers().describe_broker(voter_count);
+        let value = |name: &str| {
+            let entry = entries.iter().find(|entry| entry.definition.name == name);
+            entry.unwrap().value.clone().unwrap()
+        };
+        let names =
+            ["default.replication.factor", "offsets.topic.replication.factor", MIN_INSYNC_REPLICAS];
+        assert_eq!(names.map(value), expected);
+    };
+    check(&[], 1, ["1", "1", "1"]);
+    check(&[], 2, ["2", "2", "1"]);
+    check(&[], 5, ["3", "3", "2"]);
+    check(&[("default.replication.factor", "1")], 3, ["1", "3", "1"]);
+    check(&[("default.replication.factor", "4")], 1, ["4", "3", "2"]);
+}
+
+#[test]
 fn a_broker_describes_every_key() {
     let world = World::new();
-    let entries = world.layers().describe_broker();
+    let entries = world.layers().describe_broker(1);
     assert_eq!(entries.len(), BROKER_CONFIGS.len());
     for name in [
         "log.retention.ms",
@@ -227,7 +279,7 @@ fn a_broker_describes_every_key() {
     };
     assert!(read_only("num.partitions"));
     assert!(!read_only("log.retention.ms"));
-    assert!(world.layers().describe_cluster_defaults().is_empty());
+    assert!(world.layers().describe_cluster_defaults(1).is_empty());
 }
 
 #[track_caller]
@@ -311,8 +363,8 @@ fn brokers_change_only_what_is_dynamic() {
     let refused = |name, value| alter(name, value).unwrap_err();
     use varve_protocol::error_code::ErrorCode::InvalidRequest;
     assert_eq!(
-        refused("num.partitions", "3"),
-        (InvalidRequest, "Cannot update these configs dynamically: [num.partitions]".to_owned())
+        refused("node.id", "3"),
+        (InvalidRequest, "Cannot update these configs dynamically: [node.id]".to_owned())
     );
     assert_eq!(
         refused("log.segment.bytes", "5"),

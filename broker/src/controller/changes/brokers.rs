@@ -20,6 +20,7 @@ impl Change for RegisterBroker {
     type Outcome = ();
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
+        planning.ensure_cluster_settings();
         let planned = plan_register_broker(planning.image, &self.0);
         planning.apply(with_new_epoch(planned, planning.quorum.last()));
         Ok(())
@@ -59,6 +60,7 @@ impl Change for RegisterMember {
             planning.restarted.insert(former.id, former.epoch);
             return Err(ChangeError::Busy);
         }
+        planning.ensure_cluster_settings();
         let planned = plan_register_member(planning.image, planning.fixed(), &registration);
         planning.apply(with_new_epoch(planned, planning.quorum.last()));
         let registered = planning.image.broker(registration.id);

@@ -3,7 +3,7 @@
 use varve_protocol::vocabulary::BrokerId;
 
 use crate::controller::change::{Change, ChangeError};
-use crate::controller::plan::{ProducerIdBlock, plan_producer_ids};
+use crate::controller::plan::{ProducerIdBlock, plan_internal_replicas, plan_producer_ids};
 use crate::controller::planning::Planning;
 use crate::metadata::record::ClusterIdRecord;
 
@@ -20,6 +20,24 @@ impl Change for EnsureClusterId {
             let id = id.unwrap_or_else(|| planning.fresh_id().to_string());
             planning.apply(vec![ClusterIdRecord(id).into()]);
         }
+        Ok(())
+    }
+}
+
+/// Adds the replicas that the internal topics lack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct GrowInternalTopics;
+
+impl Change for GrowInternalTopics {
+    type Outcome = ();
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
+        let voter_count = planning.settings.voter_count;
+        let planned = plan_internal_replicas(planning.image, planning.fixed(), voter_count);
+        if !planned.is_empty() {
+            tracing::info!(voters = voter_count, "started adding replicas to internal topics");
+        }
+        planning.apply(planned);
         Ok(())
     }
 }

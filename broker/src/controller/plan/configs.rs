@@ -6,11 +6,11 @@ use varve_protocol::vocabulary::BrokerId;
 use super::broker_state::plan_maintenance;
 use super::partition_changes::apply_topic_rules;
 use crate::metadata::MetadataImage;
-use crate::metadata::record::{ConfigRecord, ConfigTarget, MetadataRecord};
+use crate::metadata::record::{ClusterSettingsRecord, ConfigRecord, ConfigTarget, MetadataRecord};
 use crate::metadata::{InvalidTopicName, check_topic_name};
 use crate::topic_config::{
-    AlterError, ConfigEdit, ConfigMap, MAINTENANCE, MIN_INSYNC_REPLICAS, StaticConfig,
-    alter_broker_configs, alter_topic_configs,
+    AlterError, ConfigEdit, ConfigMap, ConfigScope, MAINTENANCE, MIN_INSYNC_REPLICAS, StaticConfig,
+    alter_broker_configs, alter_topic_configs, broker_config,
 };
 
 /// What a configuration value belongs to.
@@ -60,9 +60,9 @@ pub enum ConfigError {
     /// Only a single broker can be in maintenance by order.
     #[error("{MAINTENANCE} is set for one broker, not for all of them.")]
     MaintenanceOfAll,
-    /// The controller judges by one value for all brokers.
-    #[error("{MIN_INSYNC_REPLICAS} is set for topics or for all brokers, not for one of them.")]
-    MinInSyncOfOne,
+    /// All brokers must use the same value.
+    #[error("{0} cannot be set for one broker. Set it for all brokers.")]
+    NotForOneBroker(String),
     /// An edit is refused.
     #[error(transparent)]
     Refused(#[from] AlterError),
@@ -81,7 +81,7 @@ impl ConfigError {
             Self::UnknownBroker(_)
             | Self::DefaultTopic
             | Self::MaintenanceOfAll
-            | Self::MinInSyncOfOne => ErrorCode::InvalidRequest,
+            | Self::NotForOneBroker(_) => ErrorCode::InvalidRequest,
             Self::Refused(error) => error.code(),
             Self::Unavailable(_) => ErrorCode::KafkaStorageError,
         }
@@ -114,10 +114,11 @@ pub fn plan_config_change(
             image.broker(*id).ok_or(ConfigError::UnknownBroker(*id))?;
             let current = image.broker_configs(*id).unwrap_or(&empty);
             let changes = alter_broker_configs(current, &edits_of(&change.edits, current))?;
-            // The controller uses it to decide which replicas are eligible, and any broker can
-            // become the controller (KIP-966).
-            if sets(&changes, MIN_INSYNC_REPLICAS) {
-                return Err(ConfigError::MinInSyncOfOne);
+            let is_refused = |(name, value): &&(String, Option<String>)| {
+                value.is_some() && is_same_on_all_brokers(name)
+            };
+            if let Some((name, _)) = changes.iter().find(is_refused) {
+                return Err(ConfigError::NotForOneBroker(name.clone()));
             }
             (ConfigTarget::Broker(*id), changes)
         }
@@ -159,6 +160,23 @@ pub fn plan_config_effects(
         records.extend(apply_topic_rules(image, fixed));
     }
     records
+}
+
+/// Stores the first values of the cluster's settings, unless the cluster has them. A cluster from a
+/// version without this record thereby keeps the values of its files.
+#[must_use]
+pub fn plan_cluster_settings(image: &MetadataImage, fixed: &StaticConfig) -> Vec<MetadataRecord> {
+    match image.cluster_settings() {
+        Some(_) => Vec::new(),
+        None => vec![ClusterSettingsRecord(fixed.cluster_settings()).into()],
+    }
+}
+
+/// Whether one broker must not have its own value. This includes what an acknowledgement means: the
+/// controller relies on it to elect leaders (KIP-966), and any broker can become the controller.
+fn is_same_on_all_brokers(name: &str) -> bool {
+    [MIN_INSYNC_REPLICAS, "min.insync.domains", "write.caching"].contains(&name)
+        || broker_config(name).is_some_and(|definition| definition.scope == ConfigScope::Cluster)
 }
 
 fn sets(changes: &[(String, Option<String>)], wanted: &str) -> bool {

@@ -11,6 +11,7 @@ mod configs;
 mod elections;
 mod error;
 mod in_sync;
+mod internal_topics;
 mod partition_changes;
 mod partitions;
 mod producer_ids;
@@ -26,7 +27,8 @@ pub use brokers::{
     plan_register_member, plan_remove_broker,
 };
 pub use configs::{
-    ConfigChange, ConfigEdits, ConfigError, ConfigResource, plan_config_change, plan_config_effects,
+    ConfigChange, ConfigEdits, ConfigError, ConfigResource, plan_cluster_settings,
+    plan_config_change, plan_config_effects,
 };
 pub use elections::{
     Election, ElectionRefused, plan_election, plan_preferred_leaders, plan_reported_election,
@@ -34,6 +36,7 @@ pub use elections::{
 };
 pub use error::TopicError;
 pub use in_sync::{AlteredPartition, IsrChange, plan_alter_partition};
+pub use internal_topics::plan_internal_replicas;
 pub use partitions::{NewPartitions, plan_create_partitions};
 pub use producer_ids::{PRODUCER_ID_BLOCK_SIZE, ProducerIdBlock, plan_producer_ids};
 pub use reassign::{Reassignment, ReassignmentRefused, plan_reassignment};
@@ -53,9 +56,10 @@ pub const DIRECTORY_UNASSIGNED: u128 = 0;
 /// What planning needs beside the image.
 #[derive(Debug, Clone, Default)]
 pub struct PlanSettings {
-    /// What the broker's file sets: defaults of new topics, and the lowest layer of their
-    /// configuration.
+    /// What the broker's file sets. A new cluster takes the first values of its settings from it.
     pub fixed: StaticConfig,
+    /// The current number of voters, which default replication factors follow.
+    pub voter_count: usize,
     /// Bounds of what a cluster holds.
     pub limits: MetadataLimits,
 }

@@ -224,16 +224,20 @@ fn automatic_replicas(
     settings: &PlanSettings,
     request: &NewTopic,
 ) -> Result<Vec<Vec<BrokerId>>, TopicError> {
-    let default = |name: &str| settings.fixed.integer(name);
+    let layers = image.config_layers(None, &settings.fixed);
     let replication_factor = match request.replication_factor {
-        Some(found) => i64::from(found),
-        None => default("default.replication.factor"),
+        Some(found) => usize::try_from(found).unwrap_or(0),
+        None if is_internal_topic(&request.name) => {
+            layers.internal_replication_factor(settings.voter_count)
+        }
+        None => layers.default_replication_factor(settings.voter_count),
     };
-    let replication_factor = usize::try_from(replication_factor).ok().filter(|factor| *factor > 0);
-    let replication_factor = replication_factor.ok_or(TopicError::NoReplicas)?;
+    if replication_factor == 0 {
+        return Err(TopicError::NoReplicas);
+    }
     let partition_count = match request.partition_count {
         Some(found) => i64::from(found),
-        None => default("num.partitions"),
+        None => layers.broker_integer("num.partitions"),
     };
     let partition_count = usize::try_from(partition_count).ok().filter(|count| *count > 0);
     let partition_count = partition_count.ok_or(TopicError::NoPartitions)?;

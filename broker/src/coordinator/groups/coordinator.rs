@@ -20,6 +20,7 @@ use super::step::{Outbox, Step};
 use super::timer::Timer;
 use crate::coordinator::state_machine::{AppendId, Phase, StateMachine};
 use crate::coordinator::time::{Millis, Now};
+use crate::topic_config::ConfigLayers;
 
 mod members;
 mod positions;
@@ -281,6 +282,11 @@ impl StateMachine for Coordinator {
             }
             self.drop_if_unused(&id);
         }
+    }
+
+    fn on_cluster_settings(&mut self, settings: &ConfigLayers<'_>) {
+        Arc::make_mut(&mut self.settings).offsets_retention_ms =
+            settings.broker_integer("offsets.retention.ms");
     }
 
     fn on_topics_deleted(&mut self, now: Now, topics: &[(String, TopicId)]) {

@@ -86,7 +86,6 @@ impl GroupSettings {
             session_timeout_ms_max: ms(groups.session_timeout_max_ms),
             members_max: usize::try_from(groups.members_max).unwrap_or(usize::MAX).max(1),
             groups_max: usize::try_from(groups.groups_max).unwrap_or(usize::MAX),
-            offsets_retention_ms: i64::try_from(groups.offsets_retention_ms.0).unwrap_or(i64::MAX),
             ..Self::default()
         }
     }

@@ -24,7 +24,7 @@ pub struct GroupSettings {
     pub transactions_max: usize,
     /// Bytes of protocol metadata that one member may bring along.
     pub member_metadata_bytes_max: usize,
-    /// How long committed offsets outlive the group's last member.
+    /// How long committed offsets outlive the group's last member. A setting of the cluster.
     pub offsets_retention_ms: i64,
 }
 

@@ -21,6 +21,7 @@ use super::state::TransactionState;
 use super::transaction::{Decision, Transaction};
 use crate::coordinator::state_machine::{self, AppendId, Phase, StateMachine, Token};
 use crate::coordinator::time::{Millis, Now, Timers};
+use crate::topic_config::ConfigLayers;
 
 mod queries;
 
@@ -384,6 +385,11 @@ impl StateMachine for TransactionMachine {
         for id in expired {
             self.change_unasked(&id, None);
         }
+    }
+
+    fn on_cluster_settings(&mut self, settings: &ConfigLayers<'_>) {
+        Arc::make_mut(&mut self.settings).id_expiration_ms =
+            settings.broker_integer("transactional.id.expiration.ms");
     }
 
     fn entry_count(&self) -> usize {

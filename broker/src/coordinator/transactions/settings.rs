@@ -12,7 +12,8 @@ const TRANSACTION_PARTITIONS_MAX: usize = 10_000;
 pub(crate) struct TransactionSettings {
     /// The longest timeout that a producer can request.
     pub(super) timeout_ms_max: i32,
-    /// How long an unused transactional ID is kept.
+    /// How long an unused transactional ID is kept. Unlimited until the state machine has received
+    /// the setting of the cluster.
     pub(super) id_expiration_ms: i64,
     /// Transactional IDs of all coordinators of a broker.
     pub(super) ids_max: usize,
@@ -26,7 +27,7 @@ impl TransactionSettings {
         let ms = |DurationMs(ms)| i64::try_from(ms).unwrap_or(i64::MAX);
         Self {
             timeout_ms_max: i32::try_from(ms(transactions.timeout_max_ms)).unwrap_or(i32::MAX),
-            id_expiration_ms: ms(transactions.id_expiration_ms),
+            id_expiration_ms: i64::MAX,
             ids_max: usize::try_from(transactions.ids_max).unwrap_or(usize::MAX),
             transaction_partitions_max: TRANSACTION_PARTITIONS_MAX,
         }

@@ -73,14 +73,15 @@ fn describe_resource(
     }
     let image = metadata.load();
     let layers = metadata.layers(&image);
+    let voter_count = metadata.quorum_status().membership.voters.len();
     match parse_own_resource(metadata, resource.resource_type, &resource.resource_name)? {
         ConfigResource::Topic(name) => {
             check_topic_name(&name).map_err(ConfigError::from)?;
             let topic = image.topic(&name).ok_or(ConfigError::UnknownTopic(name))?;
             Ok(layers.describe_topic(&topic.configs, topic.replication_factor()))
         }
-        ConfigResource::Broker(_) => Ok(layers.describe_broker()),
-        ConfigResource::Cluster => Ok(layers.describe_cluster_defaults()),
+        ConfigResource::Broker(_) => Ok(layers.describe_broker(voter_count)),
+        ConfigResource::Cluster => Ok(layers.describe_cluster_defaults(voter_count)),
     }
 }
 

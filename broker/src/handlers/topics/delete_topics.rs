@@ -20,8 +20,10 @@ pub(crate) async fn handle(
     context: &RequestContext,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
-    let response = if broker.config.delete_topics {
-        context.remotely(answer(&broker.metadata, request)).await
+    let metadata = &broker.metadata;
+    let is_enabled = metadata.layers(&metadata.load()).broker_boolean("delete.topic.enable");
+    let response = if is_enabled {
+        context.remotely(answer(metadata, request)).await
     } else {
         refuse(context.api_version, request)
     };
@@ -40,7 +42,7 @@ fn refuse(version: i16, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
         name,
         topic_id,
         error_code: code.code(),
-        error_message: Some("Topic deletion is disabled (delete_topics).".to_owned()),
+        error_message: Some("Topic deletion is disabled (delete.topic.enable).".to_owned()),
     };
     let responses = by_name.chain(by_either).map(refused).collect();
     DeleteTopicsResponse { responses, ..DeleteTopicsResponse::default() }

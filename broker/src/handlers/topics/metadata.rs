@@ -85,8 +85,8 @@ pub(super) async fn respond(
     version: i16,
     request: MetadataRequest,
 ) -> EncodedResponse {
-    let may_create =
-        request.allow_auto_topic_creation && metadata.fixed().boolean("auto.create.topics.enable");
+    let may_create = request.allow_auto_topic_creation
+        && metadata.layers(&metadata.load()).broker_boolean("auto.create.topics.enable");
     let mut creation_errors = Vec::new();
     if may_create && !wants_all(version, &request) {
         creation_errors = create_missing(metadata, request.topics.as_deref()).await;
@@ -175,8 +175,12 @@ async fn create_missing(
         return errors;
     }
     let new_topic = |name: &String| match name.as_str() {
-        CONSUMER_OFFSETS => InternalTopic::ConsumerOffsets.new_topic(metadata.fixed()),
-        TRANSACTION_STATE => InternalTopic::TransactionState.new_topic(metadata.fixed()),
+        CONSUMER_OFFSETS => {
+            InternalTopic::ConsumerOffsets.new_topic(&metadata.layers(&metadata.load()))
+        }
+        TRANSACTION_STATE => {
+            InternalTopic::TransactionState.new_topic(&metadata.layers(&metadata.load()))
+        }
         name => NewTopic::named(name),
     };
     match metadata.create_topics(missing.iter().map(new_topic).collect(), false).await {

@@ -374,7 +374,8 @@ fn a_default_broker_sets_nothing_that_topics_would_notice() {
     let options = crate::metadata::MetadataOptions::of_broker(&config, bound, 7);
     let empty = crate::topic_config::ConfigMap::new();
     let fixed = &options.settings.fixed;
-    let layers = crate::topic_config::ConfigLayers { broker: &empty, cluster: &empty, fixed };
+    let layers =
+        crate::topic_config::ConfigLayers { broker: &empty, cluster: &empty, stored: None, fixed };
     let unset = crate::topic_config::StaticConfig::default();
     let built_in = crate::topic_config::ConfigLayers { fixed: &unset, ..layers };
     assert_eq!(layers.log_config(&empty), built_in.log_config(&empty));

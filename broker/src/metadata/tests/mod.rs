@@ -1,6 +1,7 @@
 //! Tests of the metadata at its boundaries: planning by tables, the image by properties, the handle
 //! with a log in memory and a host that records all calls.
 
+mod cluster_settings;
 mod control;
 mod handle;
 mod image;

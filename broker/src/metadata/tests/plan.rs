@@ -220,7 +220,7 @@ fn manual_assignments_are_taken_as_they_are() {
 fn the_number_of_partitions_is_limited() {
     let limits =
         MetadataLimits { partitions_max: 5, topic_partitions_max: 4, new_partitions_max: 10 };
-    let settings = PlanSettings { fixed: StaticConfig::default(), limits };
+    let settings = PlanSettings { limits, ..PlanSettings::default() };
     let image = image_with(1, &[("a", 3)]);
     let create = |count| plan_create_topic(&image, &settings, &counts(count, 1), TopicId(9));
     assert!(create(2).is_ok());
@@ -363,6 +363,22 @@ fn configs_of_resources_that_do_not_exist() {
 }
 
 #[test]
+fn rules_of_the_whole_cluster_cannot_be_set_for_one_broker() {
+    let image = image_with(1, &[]);
+    let settings =
+        [("min.insync.replicas", "2"), ("write.caching", "true"), ("offsets.retention.ms", "5")];
+    for (name, value) in settings {
+        let plan = |resource| {
+            let change = incremental(resource, &[(name, AlterOperation::Set, value)]);
+            let planned = plan_config_change(&image, &StaticConfig::default(), &change);
+            planned.map(|records| records.len()).map_err(|error| error.code())
+        };
+        assert_eq!(plan(ConfigResource::Broker(BrokerId(1))), Err(ErrorCode::InvalidRequest));
+        assert_eq!(plan(ConfigResource::Cluster), Ok(1));
+    }
+}
+
+#[test]
 fn replacing_returns_the_rest_to_defaults() {
     let mut image = image_with(1, &[("a", 1)]);
     let resource = || ConfigResource::Topic("a".to_owned());
@@ -457,7 +473,7 @@ mod wild {
             edits in prop::collection::vec((key(), 0..4i8, prop::option::of(value())), 0..12),
         ) {
             let (broker, cluster, fixed) = (ConfigMap::new(), ConfigMap::new(), StaticConfig::default());
-            let layers = ConfigLayers { broker: &broker, cluster: &cluster, fixed: &fixed };
+            let layers = ConfigLayers { broker: &broker, cluster: &cluster, stored: None, fixed: &fixed };
             let mut configs = ConfigMap::new();
             for (name, operation, value) in edits {
                 let operation = AlterOperation::from_code(operation).unwrap();

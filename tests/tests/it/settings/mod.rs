@@ -103,6 +103,7 @@ static EFFECTS: &[Effect] = &[
     effect(&[("auto_create_topics", "false")], topic_on_demand, ("made", "unknown")),
     effect(&[("delete_topics", "false")], topic_deletion, ("0", "73")),
     effect(&[("num_partitions", "5")], default_partitions, ("1", "5")),
+    effect(&[("default_replication_factor", "2")], topic_on_demand, ("made", "unknown")),
     effect(&[("node.id", "7")], node_id, ("1", "7")),
     effect(
         &[("cluster.id", "\"iZdxsEwfl2vr5z6kC2cjBg\"")],
@@ -270,13 +271,13 @@ static UNSEEN: &[(&str, &str, &str)] = &[
         "groups.offsets_retention_ms",
         "the broker checks for expired offsets every ten minutes; the scripts of the group \
          coordinator test what the value decides",
-        "broker/src/coordinator/groups/service.rs",
+        "broker/src/config/static_config.rs",
     ),
     (
         "transactions.id_expiration_ms",
         "the broker checks for expired transactional ids every ten minutes; the scripts of the \
          transaction coordinator test what the value decides",
-        "broker/src/coordinator/transactions/settings.rs",
+        "broker/src/config/static_config.rs",
     ),
 ];
 
