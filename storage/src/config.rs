@@ -153,6 +153,8 @@ pub struct ShardOptions {
     pub checkpoint_interval_ms: i64,
     /// The maximum number of segment files that this shard keeps open and mapped.
     pub open_files_max: usize,
+    /// The maximum number of [slices](crate::FileSlice) that keep their files open in addition.
+    pub slice_files_max: usize,
     /// The size of the end of a log that counts as recent. Readers expect it in the page cache,
     /// except for what was released; see `page_cache_bytes_max`.
     pub hot_bytes: u32,
@@ -187,6 +189,7 @@ impl Default for ShardOptions {
             checkpoint_bytes_max: 256 << 20,
             checkpoint_interval_ms: 10_000,
             open_files_max: 4_000,
+            slice_files_max: 2_000,
             hot_bytes: 16 << 20,
             page_cache_bytes_max: 1 << 30,
             allocation_step_bytes_max: 16 << 20,

@@ -13,6 +13,7 @@
 //! - A failed write or sync is final. The latch closes, and every later write or sync is rejected.
 //!   The reason is that a second fsync reports success after the kernel has dropped the data
 //!   (measured).
+//! - Only [`Disk::try_open`] fails for lack of file descriptors. All other calls wait for one.
 
 use std::fmt::Debug;
 use std::io;
@@ -61,6 +62,15 @@ pub trait Disk: Clone + Debug + Send + Sync + 'static {
     /// An error of the operating system. Its kind is `NotFound` or `AlreadyExists` where that
     /// applies.
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Self::File>;
+
+    /// Like [`Disk::open`], but does not wait for a file descriptor. For the threads that also close
+    /// connections: if they all waited, no descriptor would become free.
+    ///
+    /// # Errors
+    /// As for [`Disk::open`], and the error of the operating system if it has no descriptor.
+    fn try_open(&self, path: &str, mode: OpenMode) -> io::Result<Self::File> {
+        self.open(path, mode)
+    }
 
     /// Creates a directory. Its parent must exist. It is no error if the directory exists.
     ///

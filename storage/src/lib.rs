@@ -19,6 +19,7 @@ mod compaction;
 pub mod config;
 mod corruption;
 mod data_dir;
+mod descriptors;
 mod dump;
 mod durable_mark;
 mod entry_log;

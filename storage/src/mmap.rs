@@ -42,6 +42,7 @@ use parking_lot::Mutex;
 use rustix::fs::{Advice, FallocateFlags, FsWord, SeekFrom};
 use rustix::io::Errno;
 
+use crate::descriptors::DescriptorWaits;
 use crate::file::{DirEntry, Disk, DiskFile, FailureLatch, OpenMode, sync_error};
 use crate::space::{DiskSpace, SpaceGuard};
 
@@ -54,6 +55,7 @@ pub struct RealDisk {
     root: Arc<PathBuf>,
     latch: FailureLatch,
     space_guard: SpaceGuard,
+    descriptor_waits: DescriptorWaits,
     is_tmpfs: bool,
 }
 
@@ -70,13 +72,20 @@ impl RealDisk {
         }
         let (latch, space_guard) = (FailureLatch::default(), SpaceGuard::default());
         let is_tmpfs = rustix::fs::statfs(&root)?.f_type == TMPFS_MAGIC;
-        Ok(Self { root: Arc::new(root), latch, space_guard, is_tmpfs })
+        let descriptor_waits = DescriptorWaits::default();
+        Ok(Self { root: Arc::new(root), latch, space_guard, descriptor_waits, is_tmpfs })
     }
 
     /// The path of the root.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
+    }
+
+    /// Increases while an operation waits for a file descriptor.
+    #[must_use]
+    pub fn descriptor_wait_count(&self) -> u64 {
+        self.descriptor_waits.count()
     }
 
     fn path(&self, path: &str) -> PathBuf {
@@ -88,6 +97,10 @@ impl Disk for RealDisk {
     type File = RealFile;
 
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<RealFile> {
+        self.descriptor_waits.retry(|| self.try_open(path, mode))
+    }
+
+    fn try_open(&self, path: &str, mode: OpenMode) -> io::Result<RealFile> {
         let mut options = File::options();
         options.read(true);
         match mode {
@@ -120,7 +133,9 @@ impl Disk for RealDisk {
     fn remove(&self, path: &str) -> io::Result<()> {
         let path = self.path(path);
         let removed = match std::fs::symlink_metadata(&path) {
-            Ok(metadata) if metadata.is_dir() => std::fs::remove_dir_all(&path),
+            Ok(metadata) if metadata.is_dir() => {
+                self.descriptor_waits.retry(|| std::fs::remove_dir_all(&path))
+            }
             Ok(_) => std::fs::remove_file(&path),
             Err(error) => Err(error),
         };
@@ -132,7 +147,7 @@ impl Disk for RealDisk {
 
     fn list(&self, path: &str) -> io::Result<Vec<DirEntry>> {
         let mut entries = Vec::new();
-        for entry in std::fs::read_dir(self.path(path))? {
+        for entry in self.descriptor_waits.retry(|| std::fs::read_dir(self.path(path)))? {
             let entry = entry?;
             let Ok(name) = entry.file_name().into_string() else { continue };
             entries.push(DirEntry { name, is_dir: entry.file_type()?.is_dir() });
@@ -143,7 +158,8 @@ impl Disk for RealDisk {
 
     fn sync_dir(&self, path: &str) -> io::Result<()> {
         self.latch.check_io()?;
-        let synced = File::open(self.path(path)).and_then(|dir| dir.sync_all());
+        let dir = self.descriptor_waits.retry(|| File::open(self.path(path)));
+        let synced = dir.and_then(|dir| dir.sync_all());
         if let Err(error) = &synced
             && error.kind() != io::ErrorKind::NotFound
         {

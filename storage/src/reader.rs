@@ -32,7 +32,7 @@ use behind::{release_behind, release_segment};
 use checked::{CheckedRange, RangeLimits, check_range, find_corruption};
 pub(crate) use shared::{CorruptRange, LogShared};
 
-/// Maximum number of segments in one read. Each keeps a file open until the records are sent.
+/// Maximum number of segments in one read. Each can keep a file open until the records are sent.
 const SLICES_MAX: usize = 64;
 /// A read of at least this much old data usually comes from a consumer that catches up.
 const SEQUENTIAL_READ_BYTES_MIN: u64 = 256 << 10;
@@ -326,7 +326,7 @@ impl<D: Disk> LogReader<D> {
     ) -> Result<SegmentRead<D>, SegmentFault> {
         let segment_end = segment.end();
         let (end_position, _) = segment_end;
-        let file = segment.file()?;
+        let file = segment.try_file()?;
         let from = read.next_offset.0;
         let first = match segment.find_offset(&file, from, end_position) {
             Ok(Some(first)) => first,

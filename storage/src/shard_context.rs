@@ -36,7 +36,7 @@ impl<D: Disk> ShardContext<D> {
         let cache_bytes = options.page_cache_bytes_max;
         Arc::new(Self {
             disk: disk.clone(),
-            files: OpenFiles::new(disk.clone(), options.open_files_max),
+            files: OpenFiles::new(disk.clone(), options.open_files_max, options.slice_files_max),
             cluster_id: options.cluster_id,
             journal_append_bytes_max: options.journal_append_bytes_max,
             allocation_step_bytes_max: options.allocation_step_bytes_max.min(step_bytes_max),

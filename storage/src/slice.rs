@@ -8,16 +8,20 @@ use bytes::Bytes;
 use varve_protocol::wire::RecordSource;
 
 use crate::file::{Disk, DiskFile};
+use crate::open_files::HeldFile;
 use crate::segment::Segment;
 use crate::write_back::{LARGE_PAGE_BYTES, PAGE_BYTES};
 
-/// A range of complete batches in one file. While it exists, the file stays open and is not
-/// removed.
+/// A range of complete batches in one file.
+///
+/// Up to [`slice_files_max`](crate::ShardOptions::slice_files_max) slices of a shard keep their
+/// files open, and can be read for as long as they exist. Further ones get the file from their
+/// segment for each access. That fails once the segment has left its log.
 #[derive(Debug)]
 pub struct FileSlice<D: Disk> {
     /// Prevents the removal of the file.
     segment: Arc<Segment<D>>,
-    file: Arc<D::File>,
+    held: Option<HeldFile<D::File>>,
     position: u64,
     len: usize,
     is_hot: bool,
@@ -29,7 +33,7 @@ impl<D: Disk> Clone for FileSlice<D> {
     fn clone(&self) -> Self {
         Self {
             segment: Arc::clone(&self.segment),
-            file: Arc::clone(&self.file),
+            held: self.held.clone(),
             content: self.content.clone(),
             ..*self
         }
@@ -44,7 +48,8 @@ impl<D: Disk> FileSlice<D> {
         len: usize,
         is_hot: bool,
     ) -> Self {
-        Self { segment, file, position, len, is_hot, content: None }
+        let held = segment.hold_file(file);
+        Self { segment, held, position, len, is_hot, content: None }
     }
 
     /// Replaces the content of the range. The length must be the same.
@@ -53,14 +58,22 @@ impl<D: Disk> FileSlice<D> {
         Self { content: Some(content), ..self }
     }
 
-    /// The file, position and length for `sendfile`. `None` if the content is in memory, or on a
-    /// simulated disk.
+    /// The position of the range in [`Self::file`]. `None` if the content is in memory.
     #[must_use]
-    pub fn file_range(&self) -> Option<(&std::fs::File, u64, usize)> {
-        if self.content.is_some() {
-            return None;
+    pub fn file_position(&self) -> Option<u64> {
+        self.content.is_none().then_some(self.position)
+    }
+
+    /// The file, for `sendfile`. Do not keep it while you wait for a socket: it does not count
+    /// towards any limit.
+    ///
+    /// # Errors
+    /// The slice does not keep its file open, and the segment is gone or cannot be opened now.
+    pub fn file(&self) -> io::Result<Arc<D::File>> {
+        match &self.held {
+            Some(held) => Ok(Arc::clone(&held.file)),
+            None => self.segment.try_file(),
         }
-        self.file.as_std().map(|file| (file, self.position, self.len))
     }
 
     /// The size of the range in bytes.
@@ -106,24 +119,24 @@ impl<D: Disk> FileSlice<D> {
             }
             self.segment.note_released(end);
         }
-        self.file.uncache(self.position.saturating_sub(LARGE_PAGE_BYTES), end)
+        self.file()?.uncache(self.position.saturating_sub(LARGE_PAGE_BYTES), end)
     }
 
     /// The bytes of the range. Recent data is mapped. Other data is read from the file, because a
     /// disk error then returns an error instead of raising a signal.
     ///
     /// # Errors
-    /// An error of the operating system.
+    /// An error of the operating system, or of [`Self::file`].
     pub fn bytes(&self) -> io::Result<Bytes> {
         if let Some(content) = &self.content {
             return Ok(content.clone());
         }
         if !self.is_hot() {
             let mut copy = vec![0; self.len];
-            self.file.read_at(self.position, &mut copy)?;
+            self.file()?.read_at(self.position, &mut copy)?;
             return Ok(copy.into());
         }
-        let mapped = self.file.map(self.position, self.len)?;
+        let mapped = self.file()?.map(self.position, self.len)?;
         Ok(Bytes::from_owner(KeptBytes { bytes: mapped, _segment: Arc::clone(&self.segment) }))
     }
 }

@@ -1,6 +1,7 @@
 //! Watches the free disk space of the data directory. A [`SpaceGuard`](varve_storage::SpaceGuard)
 //! decides whether the broker accepts records. This task logs changes, updates the metrics, and
-//! retries the creation of logs once there is space again.
+//! retries the creation of logs once there is space again. It also logs when the disk waits for file
+//! descriptors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,18 @@ pub(super) async fn monitor_disk_space(
     let free_bytes_min = broker.config.storage.free_bytes_min.0;
     let mut is_low = false;
     let mut has_failed = false;
+    let mut descriptor_waits = 0;
+    let mut was_waiting = false;
     loop {
+        let count = disk.descriptor_wait_count();
+        let is_waiting = std::mem::replace(&mut descriptor_waits, count) != count;
+        if is_waiting && !was_waiting {
+            tracing::warn!(
+                "ran out of file descriptors, writes wait until some are free; raise the limit \
+                 (ulimit -n, LimitNOFILE=, fs.file-max)"
+            );
+        }
+        was_waiting = is_waiting;
         let measured = {
             let disk = disk.clone();
             spawn::blocking(move || disk.space_guard().measure(&disk)).await

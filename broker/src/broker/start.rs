@@ -112,6 +112,7 @@ pub fn start(config: Arc<BrokerConfig>) -> Result<RunningBroker, StartError> {
 
     let mut settings = shard_settings(&config, &data_dir, &metadata, &metrics, runtime.handle());
     settings.options.open_files_max = descriptors.shard_files_max;
+    settings.options.slice_files_max = descriptors.response_files_max;
     let (shards, partitions, reconciled) =
         open_logs(settings, &runtime, membership.as_ref(), host_ready)?;
     let (groups, transactions, marker_writer) = {

@@ -1,5 +1,5 @@
-//! Divides the process's file descriptors between client connections and segment files. The log can
-//! then always open its segments. A client connection above its share is refused.
+//! Divides the process's file descriptors between client connections, segment files and responses.
+//! The log can then always open its segments. A client connection above its share is refused.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -19,6 +19,8 @@ pub(crate) struct DescriptorPlan {
     pub(crate) connections_max: usize,
     /// The maximum number of open segment files per shard.
     pub(crate) shard_files_max: usize,
+    /// The maximum number of files per shard that responses keep open in addition.
+    pub(crate) response_files_max: usize,
 }
 
 impl DescriptorPlan {
@@ -47,15 +49,21 @@ impl DescriptorPlan {
     }
 
     /// Divides `allowed` descriptors: one part for the rest of the process, at most a quarter for
-    /// segments, and the remainder for clients (at least one).
+    /// segments, half as many for responses, and the remainder for clients (at least one).
     fn divide(allowed: u64, connections_max: u32, shards: u32) -> Self {
         let shards = u64::from(shards.max(1));
         let others = (allowed / 8).clamp(OTHERS_MIN, OTHERS_MAX);
         let rest = allowed.saturating_sub(others);
         let files = (rest / 4 / shards).clamp(SHARD_FILES_MIN, SHARD_FILES_MAX);
-        let connections = rest.saturating_sub(files * shards).clamp(1, connections_max.into());
+        let response_files = files / 2;
+        let for_files = (files + response_files) * shards;
+        let connections = rest.saturating_sub(for_files).clamp(1, connections_max.into());
         let count = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-        Self { connections_max: count(connections), shard_files_max: count(files) }
+        Self {
+            connections_max: count(connections),
+            shard_files_max: count(files),
+            response_files_max: count(response_files),
+        }
     }
 }
 
@@ -66,7 +74,8 @@ mod tests {
     #[track_caller]
     fn check(allowed: u64, shards: u32, connections_max: usize, shard_files_max: usize) {
         let plan = DescriptorPlan::divide(allowed, 10_000, shards);
-        assert_eq!(plan, DescriptorPlan { connections_max, shard_files_max });
+        let response_files_max = shard_files_max / 2;
+        assert_eq!(plan, DescriptorPlan { connections_max, shard_files_max, response_files_max });
     }
 
     #[test]
@@ -74,8 +83,8 @@ mod tests {
         check(1 << 20, 2, 10_000, 4_000);
         check(20_000, 2, 10_000, 2_436);
         check(20_000, 8, 10_000, 609);
-        check(1_024, 2, 672, 112);
-        check(256, 2, 144, 24);
+        check(1_024, 2, 560, 112);
+        check(256, 2, 120, 24);
         check(64, 2, 1, 8);
         check(u64::MAX, 1, 10_000, 4_000);
     }

@@ -1,7 +1,6 @@
 //! Writes a response to a TCP socket. Small pieces are gathered into one write. Records are sent
 //! with `sendfile` or from the memory map, and are never copied in user space.
 
-use std::fs::File;
 use std::io::{self, IoSlice};
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use bytes::{Buf, Bytes};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use varve_protocol::wire::{EncodedFrame, FramePiece, RecordSource};
-use varve_storage::{FileSlice, RealDisk};
+use varve_storage::{DiskFile, FileSlice, RealDisk};
 
 use crate::memory::bytes_in_memory;
 use crate::metrics::Counter;
@@ -45,10 +44,10 @@ pub(crate) async fn write(
         match piece {
             FramePiece::Bytes(bytes) => gathered.push(bytes.clone()),
             FramePiece::Source(source) => match file_range(source.as_ref()) {
-                Some((file, position, length)) if length >= SENDFILE_BYTES_MIN => {
+                Some((slice, position)) if source.len() >= SENDFILE_BYTES_MIN => {
                     write_gathered(stream, &mut gathered, sent).await?;
                     gathered_bytes = 0;
-                    send_file(stream, file, position, length, sent).await?;
+                    send_file(stream, slice, position, sent).await?;
                 }
                 _ => {
                     gathered_bytes += source.len();
@@ -73,8 +72,9 @@ pub(super) fn bytes_held(frame: &EncodedFrame) -> u64 {
     bytes_in_memory(frame) + small.sum::<usize>().min(GATHERED_BYTES_MAX) as u64
 }
 
-fn file_range(source: &dyn RecordSource) -> Option<(&File, u64, usize)> {
-    source.as_any().downcast_ref::<FileSlice<RealDisk>>()?.file_range()
+fn file_range(source: &dyn RecordSource) -> Option<(&FileSlice<RealDisk>, u64)> {
+    let slice = source.as_any().downcast_ref::<FileSlice<RealDisk>>()?;
+    Some((slice, slice.file_position()?))
 }
 
 async fn write_gathered(
@@ -103,15 +103,16 @@ async fn write_gathered(
 
 async fn send_file(
     stream: &TcpStream,
-    file: &File,
+    slice: &FileSlice<RealDisk>,
     mut position: u64,
-    length: usize,
     sent: &Counter,
 ) -> io::Result<()> {
-    let mut left = length;
+    let mut left = slice.len_bytes();
     while left > 0 {
         let count = left.min(SENDFILE_BYTES_MAX);
         let written = write_some(stream, || {
+            let file = slice.file()?;
+            let file = file.as_std().expect("a file of the real disk has a descriptor");
             Ok(rustix::fs::sendfile(stream, file, Some(&mut position), count)?)
         });
         match written.await? {

@@ -38,7 +38,7 @@ fn release<D: Disk>(shared: &LogShared<D>, segment: &Arc<Segment<D>>, range: Ran
     let is_large = |bytes_max| shared.size_bytes() > bytes_max;
     if !range.is_empty() && shared.cached_log_bytes_max.is_some_and(is_large) {
         // After an error, the data stays in the page cache.
-        let _ = segment.file().and_then(|file| file.uncache(range.start, range.end));
+        let _ = segment.try_file().and_then(|file| file.uncache(range.start, range.end));
     }
 }
 

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::{IndexState, Segment};
+use crate::descriptors::is_exhausted;
 use crate::file::{Disk, OpenMode};
-use crate::open_files::FileOwner;
+use crate::open_files::{FileOwner, HeldFile};
 
 impl<D: Disk> Segment<D> {
     /// Sets the open file.
@@ -18,11 +19,45 @@ impl<D: Disk> Segment<D> {
         file
     }
 
-    /// Returns the file. Opens it if necessary.
+    /// Returns the file. Opens it if necessary, and waits for a file descriptor.
     ///
     /// # Errors
     /// `NotFound` once the segment is retired, or an error of the disk.
     pub(crate) fn file(self: &Arc<Self>) -> io::Result<Arc<D::File>> {
+        loop {
+            match self.try_file() {
+                Err(error) if is_exhausted(&error) => {}
+                result => return result,
+            }
+            // Waits without the lock of the file, which readers need. The path may belong to another
+            // segment by then, so the next attempt opens the file again.
+            match self.files.disk.open(&self.path, OpenMode::Read) {
+                Err(error) if is_exhausted(&error) => return Err(error),
+                _ => {}
+            }
+        }
+    }
+
+    /// Like [`Self::file`], but does not wait. If there is no descriptor, it closes other files.
+    ///
+    /// # Errors
+    /// As for [`Self::file`], and the error of the operating system if that was not enough.
+    pub(crate) fn try_file(self: &Arc<Self>) -> io::Result<Arc<D::File>> {
+        match self.open_file() {
+            Err(error) if is_exhausted(&error) => {
+                self.files.close_older_half();
+                self.open_file()
+            }
+            result => result,
+        }
+    }
+
+    /// Keeps this file of the segment open, unless the shard holds too many.
+    pub(crate) fn hold_file(&self, file: Arc<D::File>) -> Option<HeldFile<D::File>> {
+        self.files.hold(file)
+    }
+
+    fn open_file(self: &Arc<Self>) -> io::Result<Arc<D::File>> {
         self.is_touched.store(true, Ordering::Relaxed);
         let file = {
             let mut slot = self.slot.lock();
@@ -32,7 +67,7 @@ impl<D: Disk> Segment<D> {
             if self.is_retired.load(Ordering::Acquire) {
                 return Err(io::Error::from(io::ErrorKind::NotFound));
             }
-            let file = Arc::new(self.files.disk.open(&self.path, OpenMode::Write)?);
+            let file = Arc::new(self.files.disk.try_open(&self.path, OpenMode::Write)?);
             *slot = Some(Arc::clone(&file));
             file
         };
@@ -97,7 +132,7 @@ mod tests {
     #[test]
     fn what_is_written_to_a_replaced_segment_does_not_reach_its_successor() {
         let disk = SimDisk::new(1);
-        let files = OpenFiles::new(disk.clone(), 8);
+        let files = OpenFiles::new(disk.clone(), 8, 8);
         let tp = TopicIdPartition::default();
         let old = Segment::active(&files, "0.log".to_owned(), SegmentStart::empty(tp, 0, 1));
         old.adopt_file(disk.open("0.log", OpenMode::CreateNew).unwrap());

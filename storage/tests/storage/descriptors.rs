@@ -1,6 +1,6 @@
 //! A log may have more segments than the process may open files.
 
-use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::{CleanupPolicy, LogConfig, ShardId, ShardOptions};
 use varve_storage::{AppendOrigin, Disk, LogShard, SimDisk, check};
 
@@ -17,6 +17,7 @@ fn config() -> LogConfig {
 fn open(disk: &SimDisk) -> LogShard<SimDisk> {
     let options = ShardOptions {
         open_files_max: 16,
+        slice_files_max: 8,
         // There is no checkpoint, so the start of the journal is unknown.
         accept_journal_corruption: true,
         ..tiny_options()
@@ -76,4 +77,32 @@ fn a_log_of_many_segments_is_opened_checked_read_and_compacted() {
         maintain(&mut shard, NOW.0 + second * 1_000);
     }
     assert!(read(&shard) < SEGMENTS / 10);
+}
+
+/// Regression: each slice kept its file open. One response that a client did not read used all
+/// descriptors, and the next append failed the data directory.
+#[test]
+fn unsent_records_keep_a_limited_number_of_files_open() {
+    let disk = filled();
+    let shard = open(&disk);
+    let reader = shard.log(&partition(0)).unwrap().reader();
+    let read = |offset: usize| {
+        let from = Offset(i64::try_from(offset).unwrap());
+        reader.read(from, 1, reader.log_end(), true).unwrap().slices.remove(0)
+    };
+    let unsent: Vec<_> = (0..SEGMENTS).map(read).collect();
+    for (offset, slice) in unsent.iter().enumerate() {
+        assert_eq!(slice.bytes().unwrap(), read(offset).bytes().unwrap());
+    }
+}
+
+#[test]
+fn a_shard_closes_idle_files_when_descriptors_run_out() {
+    let disk = filled();
+    let shard = open(&disk);
+    let reader = shard.log(&partition(0)).unwrap().reader();
+    assert_eq!(read_all(&reader).len(), SEGMENTS);
+    disk.set_open_files_max(Some(16));
+    let first = reader.read(Offset(0), 1, reader.log_end(), true).unwrap();
+    assert_eq!(first.next_offset, Offset(1));
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::ApiVersionsRequest;
 use varve_protocol::records::{BatchBuilder, Batches, Compression, NewRecord};
@@ -343,4 +344,30 @@ fn broker_survives_a_low_descriptor_limit() {
         let mut newcomer = Connection::open(broker.address()).ok()?;
         newcomer.call(0, &ApiVersionsRequest::default()).ok()
     });
+}
+
+/// Regression: a file that could not be opened failed the data directory until the next start.
+#[test]
+fn writes_wait_while_there_are_no_descriptors() {
+    let folder = tempfile::tempdir().unwrap();
+    let broker = BrokerProcess::start(folder.path(), &[("shards", "1")]);
+    let mut connection = broker.connect();
+    // The second batch needs a new segment file.
+    connection.create_topic("kept", 1, &[("internal.segment.bytes", "1024")]).unwrap();
+    let batch = batch(&mut StdRng::seed_from_u64(1), 1, 800);
+    let mut produce = || connection.produce("kept", 0, batch.clone()).unwrap().error_code;
+    assert_eq!(produce(), 0);
+    let process = Pid::from_raw(i32::try_from(broker.id()).unwrap());
+    let none = Rlimit { current: Some(0), ..getrlimit(Resource::Nofile) };
+    let usual = prlimit(process, Resource::Nofile, none).unwrap();
+    std::thread::scope(|threads| {
+        let waiting = threads.spawn(&mut produce);
+        wait_for("the warning", Duration::from_secs(20), || {
+            let log = std::fs::read_to_string(folder.path().join("broker.log")).unwrap();
+            log.contains("ran out of file descriptors").then_some(())
+        });
+        prlimit(process, Resource::Nofile, usual).unwrap();
+        assert_eq!(waiting.join().unwrap(), 0);
+    });
+    assert_eq!(produce(), 0);
 }
