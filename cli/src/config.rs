@@ -5,10 +5,10 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use serde_json::json;
-use varve_broker::config::{BrokerConfig, KeyInfo, Origin, Sources, nearest};
+use varve_broker::config::{BrokerConfig, KeyInfo, Origin, Sources, cluster_setting, nearest};
 use varve_broker::topic_config::{
     BROKER_CONFIGS, ConfigDefinition, ConfigScope, Support, TOPIC_CONFIGS, Validator,
-    broker_config, topic_config,
+    broker_config, is_cluster_setting, topic_config,
 };
 use varve_client::{Admin, ConfigChange, ConfigEntry, ConfigResource, ConfigSource};
 
@@ -145,11 +145,17 @@ async fn described(admin: &Admin, broker: Option<i32>) -> Result<Vec<ConfigEntry
 fn table(entries: &[ConfigEntry]) -> Table {
     let mut table = Table::new(["KEY", "VALUE", "SOURCE", "CHANGEABLE"]);
     for entry in entries {
+        // It is read-only for one broker, but can be changed for the cluster.
+        let is_cluster_wide = is_cluster_setting(&entry.name);
+        let source = match entry.source {
+            ConfigSource::StaticBroker if is_cluster_wide => "cluster's first value",
+            source => source_of(source),
+        };
         table.row([
             entry.name.clone().into(),
             value_of(entry),
-            source_of(entry.source).into(),
-            if entry.is_read_only { "at restart" } else { "now" }.into(),
+            source.into(),
+            if entry.is_read_only && !is_cluster_wide { "at restart" } else { "now" }.into(),
         ]);
     }
     table
@@ -288,7 +294,7 @@ fn of_node(info: &KeyInfo, arguments: &ExplainArgs) -> Result<Facts, CliError> {
     let value = loaded.config.values().into_iter().find(|(name, _)| *name == info.name);
     let origin = loaded.origins.get(&info.name).unwrap_or(&Origin::Default);
     let variable = info.name.to_uppercase().replace('.', "__");
-    let effect = match varve_broker::config::cluster_setting(&info.name) {
+    let effect = match cluster_setting(&info.name) {
         Some(setting) => {
             format!("when the cluster is created; later: varve cluster config set {setting}=…")
         }

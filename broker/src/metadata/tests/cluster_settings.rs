@@ -72,7 +72,7 @@ fn internal_topics_grow_with_the_voters() {
     create(&mut image, 1, &NewTopic::named("other"));
     assert_eq!(plan_internal_replicas(&image, &fixed, 1), []);
     let last = image.brokers().last().unwrap().clone();
-    let records = plan_fence(&image, &fixed, last.id, last.epoch);
+    let records = plan_fence(&image, &fixed, &[(last.id, last.epoch)]);
     apply(&mut image, &records);
 
     let records = plan_internal_replicas(&image, &fixed, 3);
