@@ -17,13 +17,13 @@ use varve_protocol::vocabulary::TopicIdPartition;
 
 use crate::checkpoint::{Checkpoint, CheckpointError};
 use crate::config::ShardId;
+use crate::doubt::{Doubt, DoubtMarker};
 use crate::durable_mark::decode_durable_marks;
 use crate::entry_log::{EntryLogError, inspect_entries};
 use crate::file::{DirEntry, Disk};
-use crate::journal::{EntryKind, inspect_journal};
+use crate::journal::{EntryKind, JournalContent};
 use crate::layout::{
-    PARTITIONS_DIR, checkpoint_file, journal_file, parse_partition_dir, partition_dir, shard_dir,
-    shard_of,
+    CHECKPOINT_FILES, PARTITIONS_DIR, parse_partition_dir, partition_dir, shard_dir, shard_of,
 };
 use crate::recovery::{LogEvidence, parse_deleted_dir};
 
@@ -47,9 +47,10 @@ impl Problem {
         match self.remedy {
             Remedy::None => Severity::Note,
             Remedy::NextStart => Severity::Repaired,
-            Remedy::RestoreLog | Remedy::RestoreShard | Remedy::RestoreEntries => {
-                Severity::Corruption
-            }
+            Remedy::RestoreLog
+            | Remedy::RestoreShard
+            | Remedy::RestoreEntries
+            | Remedy::OtherVersion => Severity::Corruption,
         }
     }
 }
@@ -84,10 +85,12 @@ pub enum Remedy {
     NextStart,
     /// One log returns only records before the corruption, and accepts no appends.
     RestoreLog,
-    /// None of the shard's logs can be opened.
+    /// Any log of the shard may lack its last records.
     RestoreShard,
     /// The broker does not start.
     RestoreEntries,
+    /// A newer varve wrote the file.
+    OtherVersion,
 }
 
 impl fmt::Display for Remedy {
@@ -100,10 +103,11 @@ impl fmt::Display for Remedy {
                  them has the records, restore the file from a backup"
             }
             Self::RestoreShard => {
-                "no partition of this shard can be opened; restore the file from a backup, or, if \
-                 all partitions have other replicas, start this broker with an empty data \
-                 directory, so that it copies them"
+                "start the broker and remove nothing: it keeps every intact record, and copies \
+                 missing ones from the other replicas; a partition without other replicas may \
+                 lack its last records"
             }
+            Self::OtherVersion => "use the version of varve that wrote the file",
             Self::RestoreEntries => {
                 "the broker does not start; restore the directory from a backup, or, in a \
                  cluster, stop the broker and remove the directory, so that the broker copies it \
@@ -239,40 +243,28 @@ impl CheckReport {
         evidence: &mut BTreeMap<TopicIdPartition, LogEvidence>,
     ) -> io::Result<()> {
         self.check_names(disk, &shard_dir(shard), |name| {
-            matches!(name, "checkpoint" | "journal-0" | "journal-1")
+            CHECKPOINT_FILES.contains(&name)
+                || matches!(name, "journal-0" | "journal-1")
+                || DoubtMarker::parse(name).is_some()
         })?;
-        let path = checkpoint_file(shard);
-        let checkpoint = match Checkpoint::load(disk, shard) {
-            Ok(checkpoint) => checkpoint,
-            Err(CheckpointError::Io(error)) if error.kind() != io::ErrorKind::InvalidData => {
-                return Err(error);
-            }
-            Err(error) => {
-                self.note(&path, None, Remedy::RestoreShard, error);
-                None
-            }
-        };
-        let sequence = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.sequence);
-        if let Some(checkpoint) = checkpoint {
-            if checkpoint.shard_count != shard_count {
-                let found = checkpoint.shard_count;
-                let what =
-                    format!("checkpoint of {found} shards, but the directory has {shard_count}");
-                self.note(&path, None, Remedy::RestoreShard, what);
-            }
-            for log in checkpoint.logs {
-                if shard_of(&log.tp, shard_count) != shard {
-                    let what = format!(
-                        "checkpoint has partition {}, which belongs to another shard",
-                        log.tp
-                    );
-                    self.note(&path, None, Remedy::RestoreShard, what);
-                }
-                let tp = log.tp;
-                evidence.entry(tp).or_default().record = Some(log);
-            }
+        let copies = Checkpoint::load(disk, shard)?;
+        // A broker creates this directory when it first opens a shard.
+        let has_run = disk.list(PARTITIONS_DIR).is_ok();
+        for (path, fault) in copies.faults.iter().filter(|_| has_run) {
+            let remedy = match fault {
+                CheckpointError::Newer(_) => Remedy::OtherVersion,
+                _ if copies.newest.is_some() => Remedy::NextStart,
+                _ => Remedy::RestoreShard,
+            };
+            self.note(path, None, remedy, fault);
         }
-        let journal = inspect_journal(disk, shard, sequence)?;
+        let sequence = copies.newest.as_ref().map(|checkpoint| checkpoint.sequence);
+        let logs = copies.newest.map(|checkpoint| checkpoint.logs).unwrap_or_default();
+        for log in logs.into_iter().filter(|log| shard_of(&log.tp, shard_count) == shard) {
+            let tp = log.tp;
+            evidence.entry(tp).or_default().record = Some(log);
+        }
+        let journal = JournalContent::read(disk, shard, sequence)?;
         self.journal_entries += journal.entries.len() as u64;
         for entry in journal.entries {
             match entry.target.kind {
@@ -286,13 +278,12 @@ impl CheckReport {
                 }
             }
         }
-        for number in journal.unreadable_headers {
-            let what = "corrupt header";
-            self.note(&journal_file(shard, number), Some(0), Remedy::NextStart, what);
-        }
-        if let Some(corruption) = journal.corruption {
-            let what = "corrupt entry, which had been synced";
-            self.note(&corruption.path, Some(corruption.position), Remedy::RestoreShard, what);
+        for fault in journal.faults {
+            let remedy = match fault.doubt {
+                Doubt::TornEnd => Remedy::NextStart,
+                Doubt::Damaged => Remedy::RestoreShard,
+            };
+            self.note(&fault.path, fault.position, remedy, fault.what);
         }
         Ok(())
     }

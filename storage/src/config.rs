@@ -173,9 +173,11 @@ pub struct ShardOptions {
     pub compaction_slice_bytes_max: u64,
     /// The memory limit of compaction. Shards share it if their options are clones of each other.
     pub compaction_memory: CompactionMemory,
-    /// Start even if synced data of the journal is corrupt. Acknowledged records may be missing
-    /// then.
-    pub accept_journal_corruption: bool,
+    /// The broker epoch of this run, which the checkpoint stores; −1 if it is unknown.
+    pub broker_epoch: i64,
+    /// The last broker epoch in which the cluster saw this broker serve; −1 if there is none. A
+    /// shard whose checkpoint has a lower one is an old copy, and opens in doubt.
+    pub broker_epoch_min: i64,
 }
 
 impl Default for ShardOptions {
@@ -196,7 +198,8 @@ impl Default for ShardOptions {
             fast_append_bytes: 4 << 20,
             compaction_slice_bytes_max: 32 << 20,
             compaction_memory: CompactionMemory::default(),
-            accept_journal_corruption: false,
+            broker_epoch: -1,
+            broker_epoch_min: -1,
         }
     }
 }

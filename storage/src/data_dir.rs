@@ -4,10 +4,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::FlockOperation;
+use varve_protocol::vocabulary::TimestampMs;
 
-use crate::file::Disk;
-use crate::layout::{FORMAT_FILE, LOCK_FILE};
+use crate::checkpoint::Checkpoint;
+use crate::config::ShardId;
+use crate::file::{Disk, is_full, is_unreadable};
+use crate::layout::{FORMAT_FILE, LOCK_FILE, PARTITIONS_DIR, SET_ASIDE_DIR, parse_shard_dir};
 use crate::mmap::RealDisk;
+use crate::set_aside::renew_dir;
 use crate::small_file::{read_file, replace_file};
 
 /// The format version of the data directory. FORMAT.md describes the format.
@@ -43,7 +47,7 @@ pub enum DataDirError {
         /// What the format file says.
         found: String,
     },
-    /// The directory contains files, but no format file.
+    /// The directory contains files, but neither a format file nor a shard.
     #[error("{path} is not empty and not a data directory of varve; choose another directory")]
     Foreign {
         /// The directory.
@@ -62,7 +66,7 @@ pub enum DataDirError {
 impl DataDir {
     /// Locks the directory, creates it if necessary, and checks its format version. An empty
     /// directory becomes a data directory with `shard_count` shards. An existing one keeps its
-    /// number of shards (see [`Self::shard_count`]).
+    /// number of shards (see [`Self::shard_count`]). A damaged format file is written again.
     ///
     /// # Errors
     /// [`DataDirError`]. Each variant says what to do.
@@ -70,43 +74,43 @@ impl DataDir {
         let path = path.as_ref().to_path_buf();
         let explain = |source| DataDirError::Io { path: path.clone(), source };
         std::fs::create_dir_all(&path).map_err(explain)?;
-        let is_empty = std::fs::read_dir(&path).map_err(explain)?.next().is_none();
-        let mut options = std::fs::File::options();
-        let lock = options
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open(path.join(LOCK_FILE))
-            .map_err(explain)?;
+        let lock = open_lock(&path.join(LOCK_FILE)).map_err(explain)?;
         match rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
             Err(rustix::io::Errno::WOULDBLOCK) => return Err(DataDirError::Locked { path }),
             Err(error) => return Err(explain(error.into())),
         }
         let disk = RealDisk::open(&path).map_err(explain)?;
-        let found = match read_file(&disk, FORMAT_FILE, 4096) {
-            Ok(file) => Some(String::from_utf8_lossy(&file).trim().to_owned()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(explain(error)),
+        let (shard_count, is_intact) = match read_format(&disk, &path)? {
+            Some(found) => found,
+            None => (shard_count.max(1), false),
         };
-        let shard_count = match found {
-            Some(text) => match parse_format(&text) {
-                Some(shard_count) => shard_count,
-                None => {
-                    let found = text.lines().next().unwrap_or_default().to_owned();
-                    return Err(DataDirError::Format { path, found });
-                }
-            },
-            None if is_empty || only_lock(&disk) => {
-                let shard_count = shard_count.max(1);
-                let text = format!("varve {FORMAT_VERSION}\nshards {shard_count}\n");
-                replace_file(&disk, FORMAT_FILE, &[text.as_bytes()]).map_err(explain)?;
-                shard_count
+        if !is_intact {
+            match write_format(&disk, shard_count) {
+                // The shards show their number again at the next start.
+                Err(error) if is_full(&error) && !only_lock(&disk) => {}
+                written => written.map_err(explain)?,
             }
-            None => return Err(DataDirError::Foreign { path }),
-        };
+        }
         Ok(Self { disk, path, shard_count, _lock: lock })
+    }
+
+    /// Replaces the directories that all shards share, if they cannot be listed. Call it before
+    /// the shards open, which then find their logs missing.
+    ///
+    /// # Errors
+    /// [`DataDirError::Io`].
+    pub fn renew_shared_dirs(&self, now: TimestampMs) -> Result<(), DataDirError> {
+        let is_damaged = |dir| self.disk.list(dir).is_err_and(|error| is_unreadable(&error));
+        let explain = |source| DataDirError::Io { path: self.path.clone(), source };
+        if is_damaged(SET_ASIDE_DIR) {
+            let renamed = format!("{SET_ASIDE_DIR}.{}", now.0);
+            self.disk.rename(SET_ASIDE_DIR, &renamed).map_err(explain)?;
+        }
+        if is_damaged(PARTITIONS_DIR) {
+            renew_dir(&self.disk, PARTITIONS_DIR, now).map_err(explain)?;
+        }
+        Ok(())
     }
 
     /// The directory as a [`Disk`].
@@ -136,14 +140,89 @@ fn only_lock<D: Disk>(disk: &D) -> bool {
     entries.iter().all(|entry| entry.name == LOCK_FILE || entry.name == scratch)
 }
 
-fn parse_format(text: &str) -> Option<u32> {
-    let mut lines = text.lines();
-    let version: u32 = lines.next()?.strip_prefix("varve ")?.parse().ok()?;
-    if version != FORMAT_VERSION {
-        return None;
+/// The lock file has no content, so a damaged one is simply replaced.
+fn open_lock(path: &Path) -> io::Result<std::fs::File> {
+    let open = || std::fs::File::options().write(true).create(true).truncate(false).open(path);
+    match open() {
+        Err(error) if is_unreadable(&error) => {
+            std::fs::remove_file(path).or_else(|_| std::fs::remove_dir(path))?;
+            open()
+        }
+        opened => opened,
     }
-    let shard_count: u32 = lines.next()?.strip_prefix("shards ")?.parse().ok()?;
-    (shard_count > 0).then_some(shard_count)
+}
+
+/// The content of the format file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Format {
+    version: u32,
+    shard_count: u32,
+    /// Earlier versions wrote no checksum.
+    has_checksum: bool,
+}
+
+impl Format {
+    fn encode(shard_count: u32) -> String {
+        let text = format!("varve {FORMAT_VERSION}\nshards {shard_count}\n");
+        format!("{text}crc {:08x}\n", crc32c::crc32c(text.as_bytes()))
+    }
+
+    /// `None` if the file is corrupt.
+    fn parse(file: &[u8]) -> Option<Self> {
+        let text = std::str::from_utf8(file).ok()?;
+        let (covered, crc) = match text.split_once("crc ") {
+            Some((covered, crc)) => (covered, Some(u32::from_str_radix(crc.trim(), 16).ok()?)),
+            None => (text, None),
+        };
+        let mut lines = covered.lines();
+        let version = lines.next()?.strip_prefix("varve ")?.parse().ok()?;
+        let shard_count = lines.next()?.strip_prefix("shards ")?.parse().ok()?;
+        let is_intact = match crc {
+            Some(crc) => crc == crc32c::crc32c(covered.as_bytes()),
+            None => lines.next().is_none(),
+        };
+        (is_intact && shard_count > 0).then_some(Self {
+            version,
+            shard_count,
+            has_checksum: crc.is_some(),
+        })
+    }
+}
+
+/// The number of shards, and whether the format file is intact. `None` for an empty directory.
+fn read_format(disk: &RealDisk, path: &Path) -> Result<Option<(u32, bool)>, DataDirError> {
+    let explain = |source| DataDirError::Io { path: path.to_owned(), source };
+    let format = match read_file(disk, FORMAT_FILE, 4096) {
+        Ok(file) => Format::parse(&file),
+        Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => None,
+        Err(error) => return Err(explain(error)),
+    };
+    if let Some(Format { version, .. }) = format.filter(|it| it.version != FORMAT_VERSION) {
+        let found = format!("varve {version}");
+        return Err(DataDirError::Format { path: path.to_owned(), found });
+    }
+    if let Some(format) = format.filter(|format| format.has_checksum) {
+        return Ok(Some((format.shard_count, true)));
+    }
+    let names = disk.list("").map_err(explain)?;
+    let shards: Vec<ShardId> = names.iter().filter_map(|it| parse_shard_dir(&it.name)).collect();
+    let of_checkpoint = |shard: &ShardId| Checkpoint::load(disk, *shard).ok()?.newest;
+    let shard_count = shards
+        .iter()
+        .find_map(of_checkpoint)
+        .map(|checkpoint| checkpoint.shard_count)
+        .or(format.map(|format| format.shard_count))
+        .or(shards.iter().max().map(|last| last.0.saturating_add(1)));
+    // Before its first shard opens, a directory works with any number of shards.
+    let is_ours = only_lock(disk) || names.iter().any(|entry| entry.name == FORMAT_FILE);
+    match shard_count {
+        None if !is_ours => Err(DataDirError::Foreign { path: path.to_owned() }),
+        found => Ok(found.map(|shard_count| (shard_count, false))),
+    }
+}
+
+fn write_format(disk: &RealDisk, shard_count: u32) -> io::Result<()> {
+    replace_file(disk, FORMAT_FILE, &[Format::encode(shard_count).as_bytes()])
 }
 
 /// Opens a data directory read-only, without a lock. `varve storage check` and `varve storage dump`
@@ -155,19 +234,9 @@ pub fn inspect(path: impl AsRef<Path>) -> Result<(RealDisk, u32), DataDirError> 
     let path = path.as_ref().to_path_buf();
     let explain = |source| DataDirError::Io { path: path.clone(), source };
     let disk = RealDisk::open(&path).map_err(explain)?;
-    let text = match read_file(&disk, FORMAT_FILE, 4096) {
-        Ok(file) => String::from_utf8_lossy(&file).trim().to_owned(),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(DataDirError::Foreign { path });
-        }
-        Err(error) => return Err(explain(error)),
-    };
-    match parse_format(&text) {
-        Some(shard_count) => Ok((disk, shard_count)),
-        None => {
-            let found = text.lines().next().unwrap_or_default().to_owned();
-            Err(DataDirError::Format { path, found })
-        }
+    match read_format(&disk, &path)? {
+        Some((shard_count, _)) => Ok((disk, shard_count)),
+        None => Err(DataDirError::Foreign { path }),
     }
 }
 
@@ -184,6 +253,7 @@ pub fn is_in_use(path: impl AsRef<Path>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Doubt, LogShard, ShardOptions};
 
     #[test]
     fn locks_once_and_keeps_its_shard_count() {
@@ -193,6 +263,42 @@ mod tests {
         assert!(matches!(DataDir::lock(&data, 3), Err(DataDirError::Locked { .. })));
         drop(first);
         assert_eq!(DataDir::lock(&data, 8).unwrap().shard_count(), 3);
+    }
+
+    #[test]
+    fn damage_to_the_files_of_the_directory_does_not_prevent_a_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let now = TimestampMs(1_000);
+        let data_dir = DataDir::lock(dir.path(), 3).unwrap();
+        let options = ShardOptions { shard_count: 3, journal_file_bytes: 8_192, ..<_>::default() };
+        let open = |disk| LogShard::open(disk, ShardId(0), options.clone(), now).unwrap().0;
+        open(data_dir.disk());
+        drop(data_dir);
+        let path = dir.path().join(FORMAT_FILE);
+        let intact = std::fs::read(&path).unwrap();
+        let check = || {
+            assert_eq!(DataDir::lock(dir.path(), 8).unwrap().shard_count(), 3);
+            assert_eq!(Format::parse(&std::fs::read(&path).unwrap()), Format::parse(&intact));
+        };
+        for position in 0..intact.len() {
+            let mut flipped = intact.clone();
+            flipped[position] ^= 2;
+            for damaged in [&flipped, &intact[..position]] {
+                std::fs::write(&path, damaged).unwrap();
+                check();
+            }
+        }
+        std::fs::remove_file(&path).unwrap();
+        std::fs::remove_file(dir.path().join(LOCK_FILE)).unwrap();
+        std::fs::create_dir(dir.path().join(LOCK_FILE)).unwrap();
+        check();
+        for name in [PARTITIONS_DIR, "shard-0", SET_ASIDE_DIR] {
+            let _ = std::fs::remove_dir_all(dir.path().join(name));
+            std::fs::write(dir.path().join(name), "not a directory").unwrap();
+        }
+        let data_dir = DataDir::lock(dir.path(), 8).unwrap();
+        data_dir.renew_shared_dirs(now).unwrap();
+        assert_eq!(open(data_dir.disk()).shard_doubt(), Some(Doubt::Damaged));
     }
 
     #[test]

@@ -3,9 +3,12 @@
 use std::fmt::Display;
 use std::io;
 
+use bytes::Bytes;
+use varve_protocol::records::{DecompressLimits, Record, RecordBatch};
 use varve_protocol::vocabulary::Offset;
 
 use crate::checkpoint::Checkpoint;
+use crate::doubt::Doubt;
 use crate::entry_log::{EntryLogError, inspect_entries};
 use crate::fields::encode_optional;
 use crate::file::{Disk, DiskFile, OpenMode};
@@ -16,7 +19,7 @@ use crate::partition_state::PartitionState;
 use crate::producer_state::ProducerStates;
 use crate::scan::CheckedScan;
 use crate::segment_header::{HEADER_PAGE_BYTES, Seal, SegmentHeader};
-use crate::small_file::read_file;
+use crate::small_file::{read_file, read_lossy};
 
 /// One element of a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,7 +67,7 @@ pub fn dump<D: Disk>(disk: &D, path: &str, mut visit: impl FnMut(DumpLine)) -> i
     }
     match name {
         "partition.state" => dump_state(disk, path, &mut visit),
-        "checkpoint" => dump_checkpoint(disk, path, &mut visit),
+        "checkpoint" | "checkpoint-copy" => dump_checkpoint(disk, path, &mut visit),
         "journal-0" | "journal-1" => dump_journal(disk, path, &mut visit),
         _ if name.starts_with("entries-") => dump_entries(disk, path, &mut visit),
         _ => {
@@ -72,6 +75,41 @@ pub fn dump<D: Disk>(disk: &D, path: &str, mut visit: impl FnMut(DumpLine)) -> i
             Err(io::Error::new(io::ErrorKind::Unsupported, text))
         }
     }
+}
+
+/// Passes the records of a segment file to `visit`, except for transaction markers. Skips corrupt
+/// bytes, and continues with the next intact batch. Stops when `visit` returns false.
+///
+/// # Errors
+/// `InvalidData` if an intact batch cannot be decoded. Otherwise an error of the disk.
+pub fn dump_records<D: Disk>(
+    disk: &D,
+    path: &str,
+    mut visit: impl FnMut(&RecordBatch, &Record) -> bool,
+) -> io::Result<()> {
+    let file = disk.open(path, OpenMode::Read)?;
+    let mut content = vec![0; usize::try_from(file.len()?).map_err(invalid)?];
+    read_lossy(&file, 0, &mut content)?;
+    let content = Bytes::from(content);
+    let used = content.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+    let mut position = HEADER_PAGE_BYTES as usize;
+    while position < used {
+        let batch = RecordBatch::parse(&content.slice(position..));
+        let Some(batch) = batch.ok().filter(|batch| batch.check_crc().is_ok()) else {
+            position += 1;
+            continue;
+        };
+        position += batch.header().size();
+        if batch.header().attributes.is_control() {
+            continue;
+        }
+        for record in batch.records(&DecompressLimits::default()).map_err(invalid)? {
+            if !visit(&batch, &record.map_err(invalid)?) {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
 }
 
 fn invalid(error: impl Display) -> io::Error {
@@ -201,6 +239,9 @@ fn dump_checkpoint<D: Disk>(disk: &D, path: &str, visit: &mut dyn FnMut(Line)) -
             .with("sequence", checkpoint.sequence)
             .with("next_generation", checkpoint.next_generation)
             .with("shards", checkpoint.shard_count)
+            .with("number", checkpoint.lineage.number)
+            .with("broker_epoch", checkpoint.lineage.broker_epoch.unwrap_or(-1))
+            .with("doubt", doubt_name(checkpoint.doubt))
             .with("logs", checkpoint.logs.len()),
     );
     for log in checkpoint.logs {
@@ -213,10 +254,15 @@ fn dump_checkpoint<D: Disk>(disk: &D, path: &str, visit: &mut dyn FnMut(Line)) -
                 .with("position", log.position)
                 .with("end_offset", encode_optional(log.end_offset))
                 .with("durable_end", log.durable_end)
-                .with("generation", log.generation),
+                .with("generation", log.generation)
+                .with("doubt", doubt_name(log.doubt)),
         );
     }
     Ok(())
+}
+
+fn doubt_name(doubt: Option<Doubt>) -> String {
+    doubt.map_or_else(|| "none".to_owned(), |doubt| doubt.to_string())
 }
 
 fn dump_journal<D: Disk>(disk: &D, path: &str, visit: &mut dyn FnMut(Line)) -> io::Result<()> {

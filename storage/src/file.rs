@@ -84,6 +84,12 @@ pub trait Disk: Clone + Debug + Send + Sync + 'static {
     /// An error of the operating system.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
+    /// Gives a file a second name, which must not exist yet (a hard link).
+    ///
+    /// # Errors
+    /// An error of the operating system. Not every file system has hard links.
+    fn link(&self, from: &str, to: &str) -> io::Result<()>;
+
     /// Removes a file, or a directory with all its content. It is no error if the path does not
     /// exist.
     ///
@@ -310,4 +316,13 @@ pub(crate) fn sync_error(error: io::Error) -> io::Error {
 /// Whether an operation failed because the disk is full.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Whether an error shows damage to a file or directory. Other errors, such as missing permissions
+/// or descriptors, say nothing about the data.
+pub(crate) fn is_unreadable(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidData, IsADirectory, NotADirectory, UnexpectedEof};
+    use rustix::io::Errno;
+    matches!(error.kind(), InvalidData | UnexpectedEof | IsADirectory | NotADirectory)
+        || matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::UCLEAN | Errno::BADMSG))
 }

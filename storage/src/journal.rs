@@ -21,6 +21,11 @@
 //! 4. An entry is valid only if it continues the chain: it has the same lap and the next sequence.
 //!    The lap is a random number that is drawn each time a file is reused. So entries of an earlier
 //!    lap, or a user's records that look like an entry, are never replayed.
+//!
+//! # How a start detects missing entries
+//! Every write closes with an end entry, which the next write overwrites. So an intact file is a
+//! chain and an end entry. Anything else is an incomplete write, which puts all logs of the shard
+//! in doubt. If a later entry shows that the missing bytes were synced, the file is damaged.
 
 mod read;
 
@@ -30,12 +35,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use varve_protocol::vocabulary::TopicIdPartition;
 
-pub(crate) use read::{inspect_journal, open_journal, read_entries};
+pub(crate) use read::{JournalContent, JournalFault, read_entries};
 
 use crate::config::ShardId;
 use crate::fields::FieldWriter;
-use crate::file::{Disk, DiskFile, OpenMode, is_full};
+use crate::file::{Disk, DiskFile, OpenMode, is_full, is_unreadable};
 use crate::layout::{journal_file, parent};
+use crate::reserve::with_reserve;
 use crate::sabotage::{self, Sabotage};
 
 /// The position of the first entry. The file header is before it.
@@ -46,7 +52,18 @@ pub(crate) const ENTRY_HEADER_BYTES: usize = 80;
 const ALIGNMENT: u64 = 8;
 const FILE_MAGIC: [u8; 8] = *b"VRVJRNL\0";
 const ENTRY_MAGIC: u32 = 0x5652_564a;
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
+/// Files of this version may have no end entries.
+const VERSION_WITHOUT_END: u32 = 1;
+const KIND_APPEND: u8 = 1;
+const KIND_MARKS: u8 = 2;
+const KIND_END: u8 = 3;
+/// The position of the lap in an entry's header.
+const LAP_AT: usize = 16;
+/// The size of an end entry.
+const END_BYTES: u64 = ENTRY_HEADER_BYTES as u64;
+/// The size of a file without space for entries.
+const FILE_BYTES_MIN: u64 = JOURNAL_START + END_BYTES;
 const FILE_HEADER_BYTES: usize = 8 + 4 + 4 + 4 + 8 + 4;
 
 /// The kinds of entries.
@@ -92,11 +109,13 @@ pub(crate) struct ReplayEntry {
     pub(crate) payload: Bytes,
 }
 
-/// Data of the journal that had been synced is corrupt.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct JournalCorruption {
-    pub(crate) path: String,
-    pub(crate) position: u64,
+/// What a start does to a file once a checkpoint covers its entries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Renewal {
+    Keep,
+    /// Writes an end entry at its start, so that no later start finds its incomplete write.
+    Empty,
+    Replace,
 }
 
 /// One write of several entries. The shard's thread creates it, and the sync thread runs it.
@@ -135,6 +154,9 @@ impl<D: Disk> JournalWrite<D> {
                 pieces.push(&padding[..pad]);
             }
         }
+        let last_sequence = self.first_sequence + self.entries.len() as u64 - 1;
+        let end = end_entry(self.lap, last_sequence, self.synced_position);
+        pieces.push(&end);
         self.file.write_at(self.position, &pieces)?;
         if self.must_sync { self.file.sync() } else { Ok(()) }
     }
@@ -143,8 +165,8 @@ impl<D: Disk> JournalWrite<D> {
         let target = &entry.target;
         let mut covered = FieldWriter::with_capacity(ENTRY_HEADER_BYTES);
         let kind = match target.kind {
-            EntryKind::Append => 1,
-            EntryKind::Marks => 2,
+            EntryKind::Append => KIND_APPEND,
+            EntryKind::Marks => KIND_MARKS,
         };
         covered.u8(kind).u8(u8::from(target.resets)).i16(0);
         covered.u64(self.lap).u64(sequence).u64(self.synced_position);
@@ -162,11 +184,30 @@ impl<D: Disk> JournalWrite<D> {
     }
 }
 
+/// The entry that follows the entry `last_sequence` until the next write.
+fn end_entry(lap: u64, last_sequence: u64, synced_position: u64) -> Vec<u8> {
+    const COVERED_FROM: usize = 12;
+    let mut entry = FieldWriter::with_capacity(ENTRY_HEADER_BYTES);
+    entry.u32(ENTRY_MAGIC).u32(0).u32(0).u8(KIND_END).u8(0).i16(0);
+    entry.u64(lap).u64(last_sequence).u64(synced_position);
+    entry.bytes.resize(ENTRY_HEADER_BYTES, 0);
+    let crc = crc32c::crc32c(&entry.bytes[COVERED_FROM..]);
+    entry.bytes[COVERED_FROM - 4..COVERED_FROM].copy_from_slice(&crc.to_be_bytes());
+    entry.bytes
+}
+
 /// One of the two files, with its actual size. The configured size may be another one.
 #[derive(Debug)]
 struct JournalFile<F> {
     file: Arc<F>,
     bytes: u64,
+}
+
+impl<F> JournalFile<F> {
+    /// The space for entries from `position` on.
+    fn room_from(&self, position: u64) -> u64 {
+        self.bytes.saturating_sub(position + END_BYTES)
+    }
 }
 
 /// The journal, as the shard's thread uses it.
@@ -190,9 +231,36 @@ pub(crate) struct Journal<D: Disk> {
     /// nothing is written. A new lap would overwrite these entries, or leave a gap if a power
     /// failure removed some of them.
     found: Option<u64>,
+    renewals: [Renewal; 2],
 }
 
 impl<D: Disk> Journal<D> {
+    /// Opens the two files with their current size, or creates them.
+    ///
+    /// The journal starts a new lap. If there were entries, it accepts no new ones until a
+    /// checkpoint covers [`Self::sequence`]. Only then [`Self::renew_files`] changes the files.
+    pub(crate) fn open(
+        disk: &D,
+        shard: ShardId,
+        file_bytes: u64,
+        content: &JournalContent,
+    ) -> io::Result<Self> {
+        let open = |number| open_or_create(disk, shard, number, file_bytes);
+        Ok(Self {
+            files: [open(0)?, open(1)?],
+            disk: disk.clone(),
+            current: 1 - content.newest,
+            position: JOURNAL_START,
+            synced_position: JOURNAL_START,
+            has_unsynced: false,
+            lap: disk.salt(),
+            sequence: content.sequence,
+            other_last_sequence: None,
+            found: (content.sequence > content.covered).then_some(content.sequence),
+            renewals: content.renewals,
+        })
+    }
+
     /// The sequence of the last entry. A checkpoint of the current state covers it.
     pub(crate) fn sequence(&self) -> u64 {
         self.sequence
@@ -208,42 +276,43 @@ impl<D: Disk> Journal<D> {
         if self.found.is_some() {
             return 0;
         }
-        let here = self.files[self.current].bytes.saturating_sub(self.position);
+        let here = self.files[self.current].room_from(self.position);
         if self.other_last_sequence.is_some() {
             return here;
         }
-        here.max(self.files[1 - self.current].bytes.saturating_sub(JOURNAL_START))
+        here.max(self.files[1 - self.current].room_from(JOURNAL_START))
     }
 
-    /// Replaces files that do not have the configured size or a valid header, and all files if they
-    /// are corrupt. Does nothing until a checkpoint covers their entries. On a full disk the old
-    /// files stay.
-    pub(crate) fn renew_files(
-        &mut self,
-        shard: ShardId,
-        file_bytes: u64,
-        are_corrupt: bool,
-    ) -> io::Result<()> {
+    /// Replaces files that are damaged, or do not have the configured size or the current version.
+    /// Removes incomplete writes. Does nothing until a checkpoint covers all entries. On a full
+    /// disk the old files stay.
+    pub(crate) fn renew_files(&mut self, shard: ShardId, file_bytes: u64) -> io::Result<()> {
         if self.wants_checkpoint() {
             return Ok(());
         }
         assert!(self.position == JOURNAL_START, "nothing was written since the open");
-        for number in 0..self.files.len() {
-            let header = file_header(shard, number, file_bytes);
+        let file_bytes = file_bytes.max(FILE_BYTES_MIN);
+        for (number, renewal) in self.renewals.into_iter().enumerate() {
+            let header = file_header(VERSION, shard, number, file_bytes);
             let JournalFile { file, bytes } = &self.files[number];
             let mut found = vec![0; header.len()];
             let is_wanted =
                 *bytes == file_bytes && file.read_at(0, &mut found).is_ok() && found == header;
-            let scratch = scratch_path(shard, number);
-            if is_wanted && !are_corrupt {
-                // An interrupted start may have left this file.
-                self.disk.remove(&scratch)?;
-                continue;
+            if !is_wanted || renewal == Renewal::Replace {
+                match create_file(&self.disk, shard, number, file_bytes) {
+                    Ok(file) => {
+                        self.files[number] = file;
+                        continue;
+                    }
+                    Err(error) if is_full(&error) => {
+                        self.disk.remove(&scratch_path(shard, number))?;
+                    }
+                    Err(error) => return Err(error),
+                }
             }
-            match create_file(&self.disk, shard, number, file_bytes) {
-                Ok(file) => self.files[number] = file,
-                Err(error) if is_full(&error) => self.disk.remove(&scratch)?,
-                Err(error) => return Err(error),
+            if renewal != Renewal::Keep && *bytes >= FILE_BYTES_MIN {
+                file.write_at(JOURNAL_START, &[&end_entry(0, 0, 0)])?;
+                file.sync()?;
             }
         }
         Ok(())
@@ -260,7 +329,7 @@ impl<D: Disk> Journal<D> {
         let len: u64 = entries.iter().map(OutgoingEntry::size).sum();
         assert!(len <= self.room());
         let mut previous_file = None;
-        if self.position + len > self.files[self.current].bytes {
+        if len > self.files[self.current].room_from(self.position) {
             assert!(self.other_last_sequence.is_none());
             previous_file = self.has_unsynced.then(|| Arc::clone(&self.files[self.current].file));
             self.other_last_sequence = Some(self.sequence);
@@ -311,8 +380,15 @@ fn open_or_create<D: Disk>(
             }
             Ok(JournalFile { file: Arc::new(file), bytes })
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            create_file(disk, shard, number, file_bytes)
+        Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => {
+            disk.remove(&journal_file(shard, number))?;
+            match create_file(disk, shard, number, file_bytes) {
+                // Appends use the other file or their segments, until a later start finds space.
+                Err(error) if is_full(&error) => {
+                    with_reserve(disk, || create_file(disk, shard, number, FILE_BYTES_MIN))
+                }
+                created => created,
+            }
         }
         Err(error) => Err(error),
     }
@@ -330,7 +406,8 @@ fn create_file<D: Disk>(
     file_bytes: u64,
 ) -> io::Result<JournalFile<D::File>> {
     let path = journal_file(shard, number);
-    let header = file_header(shard, number, file_bytes);
+    let file_bytes = file_bytes.max(FILE_BYTES_MIN);
+    let header = file_header(VERSION, shard, number, file_bytes);
     let scratch = scratch_path(shard, number);
     let file = disk.open(&scratch, OpenMode::Replace)?;
     file.allocate(file_bytes)?;
@@ -346,6 +423,7 @@ fn create_file<D: Disk>(
         position += count as u64;
     }
     file.write_at(0, &[&header])?;
+    file.write_at(JOURNAL_START, &[&end_entry(0, 0, 0)])?;
     file.sync()?;
     disk.rename(&scratch, &path)?;
     disk.sync_dir(parent(&path))?;
@@ -353,9 +431,9 @@ fn create_file<D: Disk>(
     Ok(JournalFile { file: Arc::new(file), bytes })
 }
 
-fn file_header(shard: ShardId, number: usize, file_bytes: u64) -> Vec<u8> {
+fn file_header(version: u32, shard: ShardId, number: usize, file_bytes: u64) -> Vec<u8> {
     let mut writer = FieldWriter::with_capacity(FILE_HEADER_BYTES);
-    writer.raw(&FILE_MAGIC).u32(VERSION).u32(shard.0).count(number).u64(file_bytes);
+    writer.raw(&FILE_MAGIC).u32(version).u32(shard.0).count(number).u64(file_bytes);
     let crc = crc32c::crc32c(&writer.bytes);
     writer.u32(crc);
     writer.bytes

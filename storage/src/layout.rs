@@ -17,6 +17,12 @@ pub(crate) const DELETED_SUFFIX: &str = ".deleted";
 pub(crate) const RESERVE_FILE: &str = "reserve";
 /// Contains the log start and the leader epochs of a partition.
 pub(crate) const STATE_FILE: &str = "partition.state";
+/// The directory with the data that was set aside; see [`SetAside`](crate::SetAside).
+pub const SET_ASIDE_DIR: &str = "set-aside";
+/// An empty file in the directory of an entry log: an operator has restored the log from a backup.
+pub const RESTORED_FILE: &str = "restored";
+/// The names of the two copies of a shard's checkpoint.
+pub(crate) const CHECKPOINT_FILES: [&str; 2] = ["checkpoint", "checkpoint-copy"];
 
 /// The suffix of files with saved corrupt batches.
 pub(crate) const CORRUPT_SUFFIX: &str = ".corrupt";
@@ -25,12 +31,21 @@ pub(crate) fn shard_dir(shard: ShardId) -> String {
     format!("shard-{shard}")
 }
 
+pub(crate) fn parse_shard_dir(name: &str) -> Option<ShardId> {
+    name.strip_prefix("shard-")?.parse().ok().map(ShardId)
+}
+
 pub(crate) fn journal_file(shard: ShardId, number: usize) -> String {
     format!("shard-{shard}/journal-{number}")
 }
 
-pub(crate) fn checkpoint_file(shard: ShardId) -> String {
-    format!("shard-{shard}/checkpoint")
+pub(crate) fn checkpoint_files(shard: ShardId) -> [String; 2] {
+    CHECKPOINT_FILES.map(|name| format!("shard-{shard}/{name}"))
+}
+
+/// The name of a partition's directory, without `p/`.
+pub(crate) fn partition_name(tp: &TopicIdPartition) -> String {
+    partition_dir(tp).split_off(PARTITIONS_DIR.len() + 1)
 }
 
 pub(crate) fn partition_dir(tp: &TopicIdPartition) -> String {

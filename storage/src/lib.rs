@@ -20,6 +20,7 @@ pub mod config;
 mod corruption;
 mod data_dir;
 mod descriptors;
+mod doubt;
 mod dump;
 mod durable_mark;
 mod entry_log;
@@ -45,6 +46,7 @@ pub mod sabotage;
 mod scan;
 mod segment;
 mod segment_header;
+mod set_aside;
 mod shard;
 mod shard_context;
 mod slice;
@@ -64,12 +66,14 @@ pub use config::{
 };
 pub use corruption::{Corruption, CorruptionKind};
 pub use data_dir::{DataDir, DataDirError, FORMAT_VERSION, inspect, is_in_use};
-pub use dump::{DumpLine, dump};
+pub use doubt::{Doubt, mark_restored};
+pub use dump::{DumpLine, dump, dump_records};
 pub use entry_log::{
     ENTRY_BYTES_MAX, Entry, EntryLog, EntryLogError, EntrySnapshot, RecoveredEntries,
 };
 pub use epochs::EpochStart;
 pub use file::{DirEntry, DirectoryFailed, Disk, DiskFile, FailureLatch, OpenMode, SECTOR_BYTES};
+pub use layout::{RESTORED_FILE, SET_ASIDE_DIR};
 pub use log::{
     AppendBatchesError, AppendError, Appended, AppendedBatches, Log, Replacement, TruncateError,
 };
@@ -79,6 +83,7 @@ pub use producer_state::{BATCHES_RETAINED, ProducerSummary};
 pub use reader::{LogReader, ReadError, ReadSlices, TimestampOffset};
 pub use recovery::{CorruptLog, OpenError, RecoveryReport};
 pub use reserve::RESERVE_BYTES;
+pub use set_aside::{SetAside, SetAsideItem, SetAsideReason, expire_set_aside, list_set_aside};
 pub use shard::{LogSetError, LogShard, MaintenanceDone, MaintenanceJob, MaintenanceTally};
 pub use slice::FileSlice;
 pub use space::{AppendOrigin, DiskSpace, SpaceGuard, SpaceLimits};

@@ -17,6 +17,7 @@ mod record;
 mod repair;
 mod replicate;
 mod segments;
+mod set_aside;
 mod start;
 mod truncate;
 mod truncation_guard;
@@ -43,6 +44,7 @@ pub(crate) use truncation_guard::TruncationGuard;
 
 use crate::checkpoint::LogRecord;
 use crate::config::LogConfig;
+use crate::doubt::Doubt;
 use crate::epochs::EpochStart;
 use crate::file::{DirectoryFailed, Disk};
 use crate::partition_state::StateWriter;
@@ -159,6 +161,8 @@ pub struct Log<D: Disk> {
     state_writer: StateWriter,
     /// Something changed since the last checkpoint was taken.
     pub(crate) is_changed: bool,
+    /// The doubt that the checkpoint stores. The shard raises and clears it.
+    pub(crate) doubt: Option<Doubt>,
     /// See [`Self::set_cleanup_limit`].
     cleanup_limit: Option<Offset>,
     /// See [`Self::set_leader`].
@@ -231,6 +235,12 @@ impl<D: Disk> Log<D> {
     #[must_use]
     pub fn corrupt_from(&self) -> Option<Offset> {
         self.shared.corrupt_range.start().map(Offset)
+    }
+
+    /// Whether the log may lack records that it once confirmed, and why.
+    #[must_use]
+    pub fn doubt(&self) -> Option<Doubt> {
+        self.doubt
     }
 
     /// Bytes of batches in all segments.

@@ -285,6 +285,21 @@ impl Disk for SimDisk {
         Ok(())
     }
 
+    fn link(&self, from: &str, to: &str) -> io::Result<()> {
+        let mut state = self.state.lock();
+        state.alive()?;
+        let node = state.names.get(from).copied().filter(|node| *node != Node::Dir);
+        let Some(node) = node.filter(|_| state.names.get(parent(to)) == Some(&Node::Dir)) else {
+            return Err(io::Error::from(io::ErrorKind::NotFound));
+        };
+        if state.names.contains_key(to) {
+            return Err(io::Error::from(io::ErrorKind::AlreadyExists));
+        }
+        state.names.insert(to.into(), node);
+        state.pending_names.push(NameChange::Create { path: to.into(), node });
+        Ok(())
+    }
+
     fn remove(&self, path: &str) -> io::Result<()> {
         let mut state = self.state.lock();
         state.alive()?;

@@ -130,6 +130,10 @@ impl Disk for RealDisk {
         std::fs::rename(self.path(from), self.path(to))
     }
 
+    fn link(&self, from: &str, to: &str) -> io::Result<()> {
+        std::fs::hard_link(self.path(from), self.path(to))
+    }
+
     fn remove(&self, path: &str) -> io::Result<()> {
         let path = self.path(path);
         let removed = match std::fs::symlink_metadata(&path) {

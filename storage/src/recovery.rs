@@ -8,6 +8,9 @@
 //!    are corrupt: they are kept but not served, and the log accepts no more appends.
 //! 4. Data that was read but may not be on the disk is synced, and a new checkpoint is written.
 //!
+//! Damage to the shard's files never prevents the start. It raises the [`Doubt`] of the logs that
+//! may lack confirmed records, and that doubt is durable before its evidence is destroyed.
+//!
 //! The cost depends on what was appended since the last checkpoint. Several threads recover the
 //! logs.
 
@@ -18,20 +21,21 @@ mod scan_log;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use varve_protocol::vocabulary::{Offset, TimestampMs, TopicIdPartition};
 
-use crate::checkpoint::{Checkpoint, CheckpointError};
+use crate::checkpoint::{Checkpoint, CheckpointCopies, CheckpointError, Lineage};
 use crate::config::{ShardId, ShardOptions};
+use crate::doubt::{Doubt, DoubtMarker};
 use crate::durable_mark::decode_durable_marks;
 use crate::fields::GENERATION_MAX;
-use crate::file::{DirectoryFailed, Disk};
-use crate::journal::{EntryKind, ReplayEntry, open_journal};
-use crate::layout::{
-    DELETED_SUFFIX, PARTITIONS_DIR, checkpoint_file, parse_partition_dir, shard_dir, shard_of,
-};
+use crate::file::{DirectoryFailed, Disk, is_full, is_unreadable};
+use crate::journal::{EntryKind, Journal, JournalContent, JournalFault, ReplayEntry};
+use crate::layout::{DELETED_SUFFIX, PARTITIONS_DIR, parse_partition_dir, shard_dir, shard_of};
 use crate::log::Log;
 use crate::sabotage::{self, Sabotage};
+use crate::set_aside::{SetAside, SetAsideReason, renew_dir};
 use crate::shard::LogShard;
 use crate::shard_context::ShardContext;
 use crate::spawn::in_parallel;
@@ -44,28 +48,16 @@ pub(crate) use scan_log::{payload_below, payload_end};
 /// Why a shard did not open. No data was removed.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The checkpoint cannot be read.
+    /// The checkpoint is intact, but has an unknown format.
     #[error(
-        "{path} is corrupt: {reason}. The segments still have the acknowledged records; restore \
-         the file from a backup, or remove it, so that the broker reads every log from its start"
+        "{path} has version {version}, which a newer varve wrote; start the broker with that \
+         version of varve"
     )]
-    CheckpointCorrupt {
+    NewerFormat {
         /// The file.
         path: String,
-        /// What is wrong with it.
-        reason: String,
-    },
-    /// Synced bytes of the journal are corrupt.
-    #[error(
-        "{path} is corrupt at byte {position}, in records that were acknowledged. Restore the \
-         file from a backup; in a cluster, you can also start this broker with an empty data \
-         directory, so that it copies its partitions from the others"
-    )]
-    JournalCorrupt {
-        /// The file.
-        path: String,
-        /// Where.
-        position: u64,
+        /// The version of its format.
+        version: u32,
     },
     /// The data directory was written with another number of shards.
     #[error("the data directory has {found} log shards, but this process expected {expected}")]
@@ -116,8 +108,10 @@ pub struct RecoveryReport {
     pub corrupt: Vec<CorruptLog>,
     /// The segment files whose corrupt header was replaced.
     pub rebuilt: Vec<String>,
-    /// The journal was corrupt, and the options accepted that.
-    pub journal_corruption_accepted: bool,
+    /// The damage to the shard's own files: each file, and what is wrong with it.
+    pub damage: Vec<String>,
+    /// Logs that are in doubt.
+    pub logs_in_doubt: usize,
 }
 
 /// The log and the generation in the name of a deleted log's directory.
@@ -143,49 +137,42 @@ impl<D: Disk> LogShard<D> {
         options: ShardOptions,
         now: TimestampMs,
     ) -> Result<(Self, RecoveryReport), OpenError> {
-        let checkpoint = load_checkpoint(&disk, id, &options)?;
-        make_dirs(&disk, id)?;
-        remove_unfinished(&disk, &shard_dir(id));
-        let sequence = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.sequence);
-        let opened = open_journal(&disk, id, options.journal_file_bytes, sequence)
-            .map_err(|source| OpenError::Io { what: shard_dir(id), source })?;
         let mut report = RecoveryReport::default();
-        if let Some(corruption) = opened.corruption {
-            if !options.accept_journal_corruption {
-                let (path, position) = (corruption.path, corruption.position);
-                return Err(OpenError::JournalCorrupt { path, position });
-            }
-            report.journal_corruption_accepted = true;
-        }
-        report.journal_entries = opened.entries.len();
-        let has_entries = !opened.entries.is_empty();
-        let mut next_generation = checkpoint.as_ref().map_or(1, |found| found.next_generation);
-        let (evidence, deleted_dirs) = gather(&disk, id, &options, checkpoint, opened.entries)?;
-        next_generation = next_generation.max(highest_generation(&evidence) + 1);
-        let context = ShardContext::new(&disk, &options, next_generation);
-        let recovered = in_parallel(disk.parallelism(), evidence, |(tp, evidence)| {
-            recover_log(&context, tp, evidence, now.0)
-        });
-        let mut logs = BTreeMap::new();
-        let mut is_changed =
-            has_entries || !deleted_dirs.is_empty() || report.journal_corruption_accepted;
-        let mut highest = next_generation;
-        for recovered in recovered {
-            let Some(log) = recovered.map_err(|error| explain(&disk, error))? else {
-                is_changed = true;
-                continue;
-            };
-            is_changed |= log.is_changed;
-            highest = highest.max(log.parts.generation + 1);
-            note(&mut report, &log);
-            let tp = log.parts.tp;
-            let config = sabotage::is_on(Sabotage::DefaultSettings).then(Arc::default);
-            logs.insert(tp, Log::from_parts(&context, config, log.parts, now.0));
-        }
-        context.next_generation.fetch_max(highest, std::sync::atomic::Ordering::Relaxed);
-        report.logs = logs.len();
-        let mut shard = Self::from_parts(id, options, context, logs, opened.journal, now);
-        if is_changed {
+        let in_shard = |source| explain(&disk, RecoverError { what: shard_dir(id), source });
+        make_dirs(&disk, id, now).map_err(in_shard)?;
+        let copies = Checkpoint::load(&disk, id).map_err(in_shard)?;
+        check_copies(&copies, &options)?;
+        let sequence = copies.newest.as_ref().map(|checkpoint| checkpoint.sequence);
+        let content = JournalContent::read(&disk, id, sequence).map_err(in_shard)?;
+        let doubt = find_doubt(&copies, &content, &options, &mut report);
+        secure_evidence(&disk, id, (doubt, &content.faults), now).map_err(in_shard)?;
+        let journal =
+            Journal::open(&disk, id, options.journal_file_bytes, &content).map_err(in_shard)?;
+        report.journal_entries = content.entries.len();
+        let checkpoint = copies.newest;
+        let stored = checkpoint.as_ref().map(|checkpoint| checkpoint.lineage);
+        let lineage = next_lineage(stored, id, &options);
+        let shard_doubt = checkpoint.as_ref().and_then(|checkpoint| checkpoint.doubt);
+        let next_generation = checkpoint.as_ref().map_or(1, |found| found.next_generation);
+        let (mut evidence, deleted_dirs) =
+            gather(&disk, id, &options, checkpoint, content.entries)?;
+        let markers = DoubtMarker::load(&disk, id).map_err(in_shard)?;
+        assign_doubt(&mut evidence, shard_doubt, &markers);
+        let next_generation = next_generation.max(highest_generation(&evidence) + 1);
+        let context = ShardContext::new(&disk, id, &options, next_generation);
+        let (logs, are_logs_changed) = recover_logs(&context, evidence, now, &mut report)?;
+        let is_changed = are_logs_changed
+            || journal.wants_checkpoint()
+            || !deleted_dirs.is_empty()
+            || !copies.are_equal
+            || stored != Some(lineage);
+        let mut shard =
+            Self::from_parts(options, context, logs, journal, (lineage, shard_doubt), now);
+        // The recovery of the logs has added markers.
+        let markers = DoubtMarker::load(&disk, id).map_err(in_shard)?;
+        shard.apply_markers(&markers);
+        report.logs_in_doubt = shard.logs().filter(|log| log.doubt().is_some()).count();
+        if is_changed || !markers.is_empty() {
             // The names of the logs' directories must be durable before a checkpoint lists them.
             let synced = disk.sync_dir(PARTITIONS_DIR);
             let what = PARTITIONS_DIR.to_owned();
@@ -193,9 +180,7 @@ impl<D: Disk> LogShard<D> {
             shard.close()?;
         }
         // Not earlier: until this checkpoint, some records exist only in the journal.
-        shard
-            .renew_journal(report.journal_corruption_accepted)
-            .map_err(|source| OpenError::Io { what: shard_dir(id), source })?;
+        shard.renew_journal().map_err(in_shard)?;
         // Until the new checkpoint, only the renamed directories show that their journal entries
         // are obsolete. Now maintenance can remove them, so that the start does not wait for that.
         shard.delete_dirs(deleted_dirs);
@@ -203,35 +188,138 @@ impl<D: Disk> LogShard<D> {
     }
 }
 
-fn load_checkpoint<D: Disk>(
-    disk: &D,
-    id: ShardId,
-    options: &ShardOptions,
-) -> Result<Option<Checkpoint>, OpenError> {
-    let path = checkpoint_file(id);
-    let checkpoint = match Checkpoint::load(disk, id) {
-        Ok(checkpoint) => checkpoint,
-        Err(CheckpointError::Io(source)) if source.kind() != io::ErrorKind::InvalidData => {
-            return Err(OpenError::Io { what: path, source });
+/// Rejects a directory that this process must not use.
+fn check_copies(copies: &CheckpointCopies, options: &ShardOptions) -> Result<(), OpenError> {
+    for (path, fault) in &copies.faults {
+        if let CheckpointError::Newer(version) = *fault {
+            return Err(OpenError::NewerFormat { path: path.clone(), version });
         }
-        Err(error) => {
-            return Err(OpenError::CheckpointCorrupt { path, reason: error.to_string() });
-        }
-    };
-    if let Some(found) = checkpoint.as_ref().map(|checkpoint| checkpoint.shard_count)
-        && found != options.shard_count
-    {
-        return Err(OpenError::ShardCount { found, expected: options.shard_count });
     }
-    Ok(checkpoint)
+    match copies.newest.as_ref().map(|checkpoint| checkpoint.shard_count) {
+        Some(found) if found != options.shard_count => {
+            Err(OpenError::ShardCount { found, expected: options.shard_count })
+        }
+        _ => Ok(()),
+    }
 }
 
-fn make_dirs<D: Disk>(disk: &D, id: ShardId) -> Result<(), OpenError> {
-    let explain = |what: &str, source| OpenError::Io { what: what.to_owned(), source };
-    for dir in [shard_dir(id), PARTITIONS_DIR.to_owned()] {
-        disk.create_dir(&dir).map_err(|source| explain(&dir, source))?;
+/// The doubt that the shard's own files put on all of its logs. A new shard is in doubt too,
+/// because it looks like one that has lost everything.
+fn find_doubt(
+    copies: &CheckpointCopies,
+    journal: &JournalContent,
+    options: &ShardOptions,
+    report: &mut RecoveryReport,
+) -> Option<Doubt> {
+    let has_run = copies.newest.as_ref().map_or(!journal.entries.is_empty(), |checkpoint| {
+        // Earlier versions wrote only one copy.
+        checkpoint.lineage.shard.is_some()
+    });
+    for (path, fault) in &copies.faults {
+        if has_run || !matches!(fault, CheckpointError::Missing) {
+            report.damage.push(format!("{path}: {fault}"));
+        }
     }
-    disk.sync_dir("").map_err(|source| explain("the data directory", source))
+    for fault in journal.faults.iter().filter(|fault| fault.doubt == Doubt::Damaged) {
+        report.damage.push(format!("{}: {}", fault.path, fault.what));
+    }
+    let Some(checkpoint) = &copies.newest else { return Some(Doubt::Damaged) };
+    let epoch_min = options.broker_epoch_min;
+    if let Some(epoch) = checkpoint.lineage.broker_epoch.filter(|epoch| *epoch < epoch_min) {
+        report.damage.push(format!(
+            "the shard is an old copy: it has broker epoch {epoch}, but served in epoch {epoch_min}"
+        ));
+        return Some(Doubt::Damaged);
+    }
+    journal.doubt()
+}
+
+/// Makes the shard's doubt durable, and sets damaged journal files aside.
+fn secure_evidence<D: Disk>(
+    disk: &D,
+    id: ShardId,
+    (doubt, faults): (Option<Doubt>, &[JournalFault]),
+    now: TimestampMs,
+) -> io::Result<()> {
+    // Also syncs the name of a checkpoint that a killed process has left.
+    let marker = doubt.map(|doubt| DoubtMarker { log: None, doubt });
+    DoubtMarker::store(disk, id, marker.as_slice())?;
+    for fault in faults.iter().filter(|fault| fault.doubt == Doubt::Damaged) {
+        let item = SetAside::create(disk, SetAsideReason::Corrupt, &shard_dir(id), now);
+        let set_aside = item.and_then(|mut item| {
+            item.copy(&fault.path)?;
+            item.finish()
+        });
+        match set_aside {
+            Err(error) if is_full(&error) || is_unreadable(&error) => {}
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            set_aside => drop(set_aside?),
+        }
+    }
+    Ok(())
+}
+
+/// The lineage that the checkpoints of this run continue.
+fn next_lineage(stored: Option<Lineage>, id: ShardId, options: &ShardOptions) -> Lineage {
+    let stored = stored.unwrap_or(Lineage { broker_epoch: Some(-1), ..Lineage::default() });
+    let broker_epoch = Some(options.broker_epoch).filter(|epoch| *epoch >= 0);
+    Lineage { shard: Some(id), broker_epoch: broker_epoch.or(stored.broker_epoch), ..stored }
+}
+
+/// Gives each log the doubt that the checkpoint and the markers contain.
+fn assign_doubt(
+    evidence: &mut [(TopicIdPartition, LogEvidence)],
+    shard_doubt: Option<Doubt>,
+    markers: &[DoubtMarker],
+) {
+    let mut marked: BTreeMap<Option<TopicIdPartition>, Doubt> = BTreeMap::new();
+    for marker in markers {
+        let doubt = marked.entry(marker.log).or_insert(marker.doubt);
+        *doubt = marker.doubt.max(*doubt);
+    }
+    for (tp, log) in evidence {
+        log.drop_deleted();
+        let stored = log.record.as_ref().map_or(shard_doubt, |record| record.doubt);
+        log.doubt = stored.max(marked.get(&None).max(marked.get(&Some(*tp))).copied());
+    }
+}
+
+/// Also returns whether the logs differ from the checkpoint.
+fn recover_logs<D: Disk>(
+    context: &Arc<ShardContext<D>>,
+    evidence: Vec<(TopicIdPartition, LogEvidence)>,
+    now: TimestampMs,
+    report: &mut RecoveryReport,
+) -> Result<(BTreeMap<TopicIdPartition, Log<D>>, bool), OpenError> {
+    let recovered = in_parallel(context.disk.parallelism(), evidence, |(tp, evidence)| {
+        (evidence.doubt, recover_log(context, tp, evidence, now.0))
+    });
+    let mut logs = BTreeMap::new();
+    let mut is_changed = false;
+    for (doubt, recovered) in recovered {
+        let Some(found) = recovered.map_err(|error| explain(&context.disk, error))? else {
+            is_changed = true;
+            continue;
+        };
+        note(report, &found);
+        let found_doubt = doubt.max(found.corruption.as_ref().map(|_| Doubt::Damaged));
+        is_changed |= found.is_changed || found_doubt != doubt;
+        context.next_generation.fetch_max(found.parts.generation + 1, Ordering::Relaxed);
+        let config = sabotage::is_on(Sabotage::DefaultSettings).then(Arc::default);
+        let mut log = Log::from_parts(context, config, found.parts, now.0);
+        log.doubt = found_doubt;
+        logs.insert(log.partition(), log);
+    }
+    report.logs = logs.len();
+    Ok((logs, is_changed))
+}
+
+fn make_dirs<D: Disk>(disk: &D, id: ShardId, now: TimestampMs) -> io::Result<()> {
+    // A damaged directory of the shard is replaced by one without a checkpoint.
+    renew_dir(disk, &shard_dir(id), now)?;
+    disk.create_dir(PARTITIONS_DIR)?;
+    remove_unfinished(disk, &shard_dir(id));
+    disk.sync_dir("")
 }
 
 /// Removes leftovers of an interrupted or failed write, which would waste space on a full disk.
@@ -269,6 +357,7 @@ fn gather<D: Disk>(
             deleted_dirs.push(format!("{PARTITIONS_DIR}/{}", entry.name));
         }
     }
+    let is_checkpoint_lost = checkpoint.is_none();
     for record in checkpoint.map(|checkpoint| checkpoint.logs).unwrap_or_default() {
         let tp = record.tp;
         evidence.entry(tp).or_default().record = Some(record);
@@ -290,6 +379,9 @@ fn gather<D: Disk>(
         let log = evidence.entry(tp).or_default();
         log.deleted_generation = log.deleted_generation.max(Some(generation));
     }
+    // A misdirected write can bring entries of another shard.
+    evidence.retain(|tp, _| shard_of(tp, options.shard_count) == id);
+    evidence.values_mut().for_each(|log| log.is_checkpoint_lost = is_checkpoint_lost);
     Ok((evidence.into_iter().collect(), deleted_dirs))
 }
 

@@ -11,6 +11,7 @@ mod cache_window;
 mod checkpoints;
 mod clock;
 mod compactions;
+mod doubts;
 mod job;
 mod maintain;
 mod removals;
@@ -34,22 +35,25 @@ use self::removals::{DeletedLog, Removals};
 use self::visits::Visits;
 use self::write_backs::WriteBacks;
 
+use crate::checkpoint::Lineage;
 use crate::commit::{CommitDone, CommitJob, CommittedLog};
 use crate::config::{LogConfig, ShardId, ShardOptions};
+use crate::doubt::{Doubt, DoubtMarker};
 use crate::durable_mark::{DurableMark, MARK_BYTES, encode_durable_marks};
 use crate::file::{DirectoryFailed, Disk, is_full};
 use crate::journal::{ENTRY_HEADER_BYTES, EntryKind, EntryTarget, Journal, OutgoingEntry};
 use crate::layout::{DELETED_SUFFIX, PARTITIONS_DIR, partition_dir, shard_of};
 use crate::log::{
-    AppendBatchesError, AppendError, Appended, AppendedBatches, Log, LogId, LogParts,
+    AppendBatchesError, AppendError, Appended, AppendedBatches, Log, LogId, LogParts, TruncateError,
 };
 use crate::segment_header::SegmentHeader;
+use crate::set_aside::SetAsideReason;
 use crate::shard_context::ShardContext;
 use crate::space::AppendOrigin;
 use crate::tracked_map::TrackedMap;
 use crate::transactions::TransactionCheck;
 
-/// Why a log was not created or deleted.
+/// Why a log was not created, deleted or put in doubt.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LogSetError {
     /// The log exists already.
@@ -98,6 +102,12 @@ pub struct LogShard<D: Disk> {
     /// See [`Self::set_clock_trusted`].
     is_clock_trusted: bool,
     checkpoints: Checkpoints,
+    /// That of the last checkpoint that was taken.
+    lineage: Lineage,
+    /// See [`Self::shard_doubt`].
+    doubt: Option<Doubt>,
+    /// The markers on the disk, and the first checkpoint that contains their doubt.
+    markers: BTreeMap<DoubtMarker, u64>,
     compactions: Compactions<D>,
     write_backs: WriteBacks,
     cache_window: CacheWindow<D>,
@@ -110,15 +120,15 @@ pub struct LogShard<D: Disk> {
 
 impl<D: Disk> LogShard<D> {
     pub(crate) fn from_parts(
-        id: ShardId,
         options: ShardOptions,
         context: Arc<ShardContext<D>>,
         logs: BTreeMap<TopicIdPartition, Log<D>>,
         journal: Journal<D>,
+        (lineage, doubt): (Lineage, Option<Doubt>),
         now: TimestampMs,
     ) -> Self {
         Self {
-            id,
+            id: context.shard,
             cache_window: CacheWindow::new(options.page_cache_bytes_max),
             options,
             context,
@@ -134,6 +144,9 @@ impl<D: Disk> LogShard<D> {
             are_marks_due: false,
             clock: ShardClock::new(now),
             checkpoints: Checkpoints::default(),
+            lineage,
+            doubt,
+            markers: BTreeMap::new(),
             compactions: Compactions::new(),
             write_backs: WriteBacks::default(),
             is_sync_in_flight: false,
@@ -222,7 +235,9 @@ impl<D: Disk> LogShard<D> {
             }
             Err(error) => return Err(self.failed("new log", &error).into()),
         };
-        let log = Log::from_parts(&self.context, Some(config.into()), parts, self.clock.now_ms());
+        let now_ms = self.clock.now_ms();
+        let mut log = Log::from_parts(&self.context, Some(config.into()), parts, now_ms);
+        log.doubt = self.doubt;
         self.checkpoints.note_changed();
         self.logs.insert(tp, log);
         Ok(self.logs.get_mut(&tp).expect("it was just added"))
@@ -256,6 +271,31 @@ impl<D: Disk> LogShard<D> {
         results
     }
 
+    /// Like [`Self::delete_logs`], but sets the records of the logs aside first. If there is no
+    /// space for that, the log stays and its result is [`LogSetError::DiskFull`].
+    pub fn set_aside_logs(
+        &mut self,
+        tps: &[TopicIdPartition],
+        reason: SetAsideReason,
+        now: TimestampMs,
+    ) -> Vec<Result<(), LogSetError>> {
+        let set_aside = |tp: &TopicIdPartition| {
+            let log = self.logs.get(tp).ok_or(LogSetError::Unknown)?;
+            log.set_aside_from(log.log_start(), reason, now).map_err(|error| match error {
+                TruncateError::DirectoryFailed(failed) => failed.into(),
+                _ => LogSetError::DiskFull,
+            })
+        };
+        let mut results: Vec<_> = tps.iter().map(set_aside).collect();
+        let kept = tps.iter().zip(&results).filter(|(_, result)| result.is_ok());
+        let kept: Vec<_> = kept.map(|(tp, _)| *tp).collect();
+        let deleted = self.delete_logs(&kept);
+        for (result, deleted) in results.iter_mut().filter(|result| result.is_ok()).zip(deleted) {
+            *result = deleted;
+        }
+        results
+    }
+
     /// Removes one log and renames its directory. The rename is durable after a sync.
     fn remove_log(&mut self, tp: &TopicIdPartition) -> Result<(), LogSetError> {
         let log = self.logs.remove(tp).ok_or(LogSetError::Unknown)?;
@@ -284,8 +324,8 @@ impl<D: Disk> LogShard<D> {
     }
 
     /// See [`Journal::renew_files`].
-    pub(crate) fn renew_journal(&mut self, are_corrupt: bool) -> std::io::Result<()> {
-        self.journal.renew_files(self.id, self.options.journal_file_bytes, are_corrupt)
+    pub(crate) fn renew_journal(&mut self) -> std::io::Result<()> {
+        self.journal.renew_files(self.id, self.options.journal_file_bytes)
     }
 
     fn failed(&self, what: &str, error: &std::io::Error) -> DirectoryFailed {

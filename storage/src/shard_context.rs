@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use crate::compaction::CompactionMemory;
-use crate::config::ShardOptions;
+use crate::config::{ShardId, ShardOptions};
 use crate::file::Disk;
 use crate::open_files::OpenFiles;
 
@@ -15,6 +15,7 @@ const MEMORY_STEP_BYTES_MAX: u32 = 1 << 20;
 #[derive(Debug)]
 pub(crate) struct ShardContext<D: Disk> {
     pub(crate) disk: D,
+    pub(crate) shard: ShardId,
     pub(crate) files: Arc<OpenFiles<D>>,
     pub(crate) cluster_id: [u8; 16],
     pub(crate) journal_append_bytes_max: usize,
@@ -31,11 +32,17 @@ pub(crate) struct ShardContext<D: Disk> {
 }
 
 impl<D: Disk> ShardContext<D> {
-    pub(crate) fn new(disk: &D, options: &ShardOptions, next_generation: u32) -> Arc<Self> {
+    pub(crate) fn new(
+        disk: &D,
+        shard: ShardId,
+        options: &ShardOptions,
+        next_generation: u32,
+    ) -> Arc<Self> {
         let step_bytes_max = if disk.allocates_memory() { MEMORY_STEP_BYTES_MAX } else { u32::MAX };
         let cache_bytes = options.page_cache_bytes_max;
         Arc::new(Self {
             disk: disk.clone(),
+            shard,
             files: OpenFiles::new(disk.clone(), options.open_files_max, options.slice_files_max),
             cluster_id: options.cluster_id,
             journal_append_bytes_max: options.journal_append_bytes_max,

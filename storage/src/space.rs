@@ -119,6 +119,12 @@ impl SpaceGuard {
         !self.refuses(AppendOrigin::Leader) && free.saturating_sub(bytes) >= least
     }
 
+    /// Whether so little is free that records are rejected, or soon will be.
+    pub(crate) fn is_low(&self, space: DiskSpace) -> bool {
+        let reserve = self.lock_reserve();
+        space.free_bytes <= reserve.limits.resume_bytes() + reserve.missing_bytes()
+    }
+
     /// Locks the reserve, and with it the limits.
     pub(crate) fn lock_reserve(&self) -> MutexGuard<'_, Reserve> {
         self.shared.reserve.lock()

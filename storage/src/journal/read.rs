@@ -1,130 +1,129 @@
-//! Reads a journal: the chains of entries in both files, and whether synced entries are missing.
+//! Reads a journal: the chains of entries in both files, and whether entries are missing.
 
 use std::io;
 
 use bytes::Bytes;
 
 use super::{
-    ALIGNMENT, ENTRY_HEADER_BYTES, ENTRY_MAGIC, EntryKind, EntryTarget, JOURNAL_START, Journal,
-    JournalCorruption, ReplayEntry, file_header, open_or_create,
+    ALIGNMENT, ENTRY_HEADER_BYTES, ENTRY_MAGIC, EntryKind, EntryTarget, JOURNAL_START, KIND_APPEND,
+    KIND_END, KIND_MARKS, LAP_AT, Renewal, ReplayEntry, VERSION, VERSION_WITHOUT_END, file_header,
 };
 use crate::config::ShardId;
+use crate::doubt::Doubt;
 use crate::fields::FieldReader;
-use crate::file::{Disk, DiskFile, OpenMode};
+use crate::file::{Disk, DiskFile, OpenMode, is_unreadable};
 use crate::layout::journal_file;
 use crate::segment_header::HEADER_PAGE_BYTES;
+use crate::small_file::read_lossy;
 
-/// The result of [`open_journal`].
-pub(crate) struct OpenedJournal<D: Disk> {
-    pub(crate) journal: Journal<D>,
-    /// The entries after the checkpoint, in order.
+/// What both files contain after a checkpoint.
+#[derive(Debug)]
+pub(crate) struct JournalContent {
+    /// The entries to replay, in order.
     pub(crate) entries: Vec<ReplayEntry>,
-    pub(crate) corruption: Option<JournalCorruption>,
-}
-
-/// Opens the two files with their current size, or creates them. Reads the entries after
-/// `checkpoint_sequence`.
-///
-/// The returned journal starts a new lap. If there were entries, it accepts no new ones until a
-/// checkpoint covers `journal.sequence()`. Only then [`Journal::renew_files`] changes the size of
-/// the files.
-pub(crate) fn open_journal<D: Disk>(
-    disk: &D,
-    shard: ShardId,
-    file_bytes: u64,
-    checkpoint_sequence: u64,
-) -> io::Result<OpenedJournal<D>> {
-    let RemainingEntries { newest, sequence, entries, corruption } =
-        read_surviving(disk, shard, checkpoint_sequence)?;
-    let files =
-        [open_or_create(disk, shard, 0, file_bytes)?, open_or_create(disk, shard, 1, file_bytes)?];
-    let journal = Journal {
-        files,
-        disk: disk.clone(),
-        current: 1 - newest,
-        position: JOURNAL_START,
-        synced_position: JOURNAL_START,
-        has_unsynced: false,
-        lap: disk.salt(),
-        sequence,
-        other_last_sequence: None,
-        found: (!entries.is_empty()).then_some(sequence),
-    };
-    Ok(OpenedJournal { journal, entries, corruption })
-}
-
-/// The entries of both files after a checkpoint.
-struct RemainingEntries {
+    pub(crate) faults: Vec<JournalFault>,
     /// The file with the newest entries.
-    newest: usize,
-    /// The sequence of the last entry.
-    sequence: u64,
-    /// The entries in order.
-    entries: Vec<ReplayEntry>,
-    corruption: Option<JournalCorruption>,
+    pub(super) newest: usize,
+    /// The highest sequence that was found, even in an incomplete write.
+    pub(super) sequence: u64,
+    /// The sequence that the checkpoint covers.
+    pub(super) covered: u64,
+    pub(super) renewals: [Renewal; 2],
 }
 
-fn read_surviving<D: Disk>(
-    disk: &D,
-    shard: ShardId,
-    checkpoint_sequence: u64,
-) -> io::Result<RemainingEntries> {
-    let mut chains = Vec::new();
-    for number in 0..2 {
-        chains.push(read_chain(disk, shard, number)?);
-    }
-    let newest = usize::from(chains[1].last_sequence() > chains[0].last_sequence());
-    let mut corruption = find_corruption(&chains, newest, checkpoint_sequence);
-    let sequence = chains[newest].last_sequence().unwrap_or(0).max(checkpoint_sequence);
-    let mut entries: Vec<ReplayEntry> = Vec::new();
-    for number in [1 - newest, newest] {
-        let after = chains[number].entries.drain(..);
-        entries.extend(after.filter(|entry| entry.sequence > checkpoint_sequence));
-    }
-    let sequences = entries.iter().map(|entry| entry.sequence);
-    if !sequences.zip(checkpoint_sequence + 1..).all(|(found, expected)| found == expected) {
-        let path = journal_file(shard, 1 - newest);
-        corruption.get_or_insert(JournalCorruption { path, position: chains[1 - newest].end });
-    }
-    Ok(RemainingEntries { newest, sequence, entries, corruption })
+/// A reason why entries of the journal may be missing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct JournalFault {
+    pub(crate) path: String,
+    pub(crate) position: Option<u64>,
+    pub(crate) what: &'static str,
+    pub(crate) doubt: Doubt,
 }
 
-/// The result of [`inspect_journal`].
-pub(crate) struct InspectedJournal {
-    /// The entries that the next start replays, in order.
-    pub(crate) entries: Vec<ReplayEntry>,
-    pub(crate) corruption: Option<JournalCorruption>,
-    /// The files without a valid header.
-    pub(crate) unreadable_headers: Vec<usize>,
-}
-
-/// Reads both files in the same way as a start, without any changes.
-pub(crate) fn inspect_journal<D: Disk>(
-    disk: &D,
-    shard: ShardId,
-    checkpoint_sequence: u64,
-) -> io::Result<InspectedJournal> {
-    let surviving = read_surviving(disk, shard, checkpoint_sequence)?;
-    let mut unreadable_headers = Vec::new();
-    for number in 0..2 {
-        let file = match disk.open(&journal_file(shard, number), OpenMode::Read) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            Err(error) => return Err(error),
+impl JournalContent {
+    /// Reads the entries after the sequence that the checkpoint covers, or all entries if there is
+    /// no checkpoint. Changes nothing.
+    pub(crate) fn read<D: Disk>(
+        disk: &D,
+        shard: ShardId,
+        checkpoint: Option<u64>,
+    ) -> io::Result<Self> {
+        let chains = [read_chain(disk, shard, 0)?, read_chain(disk, shard, 1)?];
+        let newest = usize::from(chains[1].last_sequence() > chains[0].last_sequence());
+        let covered = checkpoint.unwrap_or(0);
+        let mut content = Self {
+            entries: Vec::new(),
+            faults: Vec::new(),
+            newest,
+            sequence: chains[newest].last_sequence().unwrap_or(0).max(covered),
+            covered,
+            renewals: [Renewal::Keep; 2],
         };
-        let header = file_header(shard, number, file.len()?);
-        let mut found = vec![0; header.len()];
-        if file.read_at(0, &mut found).is_err() || found != header {
-            unreadable_headers.push(number);
+        for number in [1 - newest, newest] {
+            let after = chains[number].entries.iter().filter(|entry| entry.sequence > covered);
+            content.entries.extend(after.cloned());
         }
+        // No file has a higher sequence, except in a user's records that look like an entry.
+        let bytes: u64 = chains.iter().map(|chain| chain.content.len() as u64).sum();
+        let sequence_max = content.sequence + bytes / ENTRY_HEADER_BYTES as u64;
+        let later = chains.each_ref().map(|chain| chain.later_entries(covered, sequence_max));
+        for (number, chain) in chains.iter().enumerate() {
+            if checkpoint.is_none() && chain.state == FileState::Missing {
+                continue;
+            }
+            let fault = chain.find_fault(&later[number], &chains[1 - number], covered);
+            content.renewals[number] = match fault.as_ref().map(|fault| fault.doubt) {
+                _ if chain.state == FileState::Missing => Renewal::Keep,
+                // Without a checkpoint, the sequences start again below those of earlier laps.
+                _ if checkpoint.is_none() => Renewal::Replace,
+                Some(Doubt::Damaged) => Renewal::Replace,
+                Some(Doubt::TornEnd) => Renewal::Empty,
+                None => Renewal::Keep,
+            };
+            content.faults.extend(fault);
+        }
+        let sequences = content.entries.iter().map(|entry| entry.sequence);
+        let is_complete = sequences.zip(covered + 1..).all(|(found, expected)| found == expected);
+        if checkpoint.is_some() && !is_complete && content.doubt() < Some(Doubt::Damaged) {
+            let older = &chains[1 - newest];
+            content.faults.push(older.fault("entries are missing", Doubt::Damaged));
+        }
+        let is_damaged = content.doubt() == Some(Doubt::Damaged);
+        for (chain, later) in chains.iter().zip(later) {
+            for found in later {
+                content.sequence = content.sequence.max(found.sequence);
+                // Damage to one entry must not cost the confirmed records of other logs.
+                if is_damaged && Some(found.lap) == chain.stored_lap() {
+                    content.entries.extend(found.entry);
+                }
+            }
+        }
+        content.entries.sort_by_key(|entry| entry.sequence);
+        Ok(content)
     }
-    let RemainingEntries { entries, corruption, .. } = surviving;
-    Ok(InspectedJournal { entries, corruption, unreadable_headers })
+
+    /// The doubt of every log of the shard: a missing entry may have belonged to any of them.
+    pub(crate) fn doubt(&self) -> Option<Doubt> {
+        self.faults.iter().map(|fault| fault.doubt).max()
+    }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum FileState {
+    Missing,
+    Unreadable,
+    /// The header is corrupt, or the file does not have the size that the header records.
+    WrongHeader,
+    /// An earlier version of varve created the file, and wrote no end entries.
+    WithoutEnd,
+    Intact,
+}
+
+/// The valid entries of a file, from its start to the first gap.
 struct Chain {
     path: String,
     content: Bytes,
+    state: FileState,
     lap: Option<u64>,
     entries: Vec<ReplayEntry>,
     /// The end of the last entry of the chain.
@@ -136,44 +135,110 @@ impl Chain {
         self.entries.last().map(|entry| entry.sequence)
     }
 
-    /// The valid entries after the gap that ends the chain, of any lap.
+    /// The lap in the first entry, even if that entry is corrupt.
+    fn stored_lap(&self) -> Option<u64> {
+        let at = usize::try_from(JOURNAL_START).ok()? + LAP_AT;
+        FieldReader::new(self.content.get(at..)?).u64().ok().filter(|lap| *lap != 0)
+    }
+
+    /// The valid entries from the end of the chain on, of any lap.
     fn entries_after_end(&self) -> impl Iterator<Item = FoundEntry> {
         const MAGIC: [u8; 4] = ENTRY_MAGIC.to_be_bytes();
-        memchr::memmem::find_iter(&self.content, &MAGIC)
-            .map(|position| position as u64)
-            .filter(|position| *position > self.end && position.is_multiple_of(ALIGNMENT))
+        let end = usize::try_from(self.end).unwrap_or(usize::MAX);
+        memchr::memmem::find_iter(self.content.get(end..).unwrap_or_default(), &MAGIC)
+            .map(|found| self.end + found as u64)
+            .filter(|position| position.is_multiple_of(ALIGNMENT))
             .filter_map(|position| read_entry(&self.content, position))
+    }
+
+    /// The entries after the gap that neither the chain nor the checkpoint covers.
+    fn later_entries(&self, covered: u64, sequence_max: u64) -> Vec<FoundEntry> {
+        let known = self.last_sequence().unwrap_or(0).max(covered);
+        let is_later = |found: &FoundEntry| (known + 1..=sequence_max).contains(&found.sequence);
+        self.entries_after_end().filter(is_later).collect()
+    }
+
+    /// Whether the end entry of the last write is there.
+    fn has_end(&self) -> bool {
+        match self.lap {
+            Some(lap) => self.entries_after_end().any(|it| it.entry.is_none() && it.lap == lap),
+            None => read_entry(&self.content, JOURNAL_START).is_some_and(|it| it.sequence == 0),
+        }
+    }
+
+    fn find_fault(&self, later: &[FoundEntry], other: &Self, covered: u64) -> Option<JournalFault> {
+        let of_file = |what| JournalFault { position: None, ..self.fault(what, Doubt::Damaged) };
+        match self.state {
+            FileState::Missing => return Some(of_file("the file is missing")),
+            FileState::Unreadable => return Some(of_file("the file cannot be read")),
+            FileState::WrongHeader => return Some(of_file("corrupt header, or wrong size")),
+            FileState::WithoutEnd | FileState::Intact => {}
+        }
+        let shows_sync = |found: &FoundEntry| {
+            let valid_end = if Some(found.lap) == self.lap { self.end } else { JOURNAL_START };
+            found.synced_position > valid_end
+        };
+        if later.iter().any(shows_sync) {
+            return Some(self.fault("corrupt entry, which had been synced", Doubt::Damaged));
+        }
+        // The other file continues this one, so the end of this one does not matter.
+        let ends = self.last_sequence().zip(other.entries.first().map(|first| first.sequence));
+        let is_continued =
+            ends.is_some_and(|(last, next)| last < next && next <= last.max(covered) + 1);
+        let is_ended = self.state == FileState::WithoutEnd || is_continued || self.has_end();
+        (!later.is_empty() || !is_ended).then(|| self.fault("incomplete write", Doubt::TornEnd))
+    }
+
+    fn fault(&self, what: &'static str, doubt: Doubt) -> JournalFault {
+        JournalFault { path: self.path.clone(), position: Some(self.end), what, doubt }
     }
 }
 
 fn read_chain<D: Disk>(disk: &D, shard: ShardId, number: usize) -> io::Result<Chain> {
-    read_chain_at(disk, journal_file(shard, number))
+    let mut chain = read_chain_at(disk, journal_file(shard, number))?;
+    let len = chain.content.len() as u64;
+    let is_version = |version| chain.content.starts_with(&file_header(version, shard, number, len));
+    if chain.state == FileState::Intact && !is_version(VERSION) {
+        let is_old = is_version(VERSION_WITHOUT_END);
+        chain.state = if is_old { FileState::WithoutEnd } else { FileState::WrongHeader };
+    }
+    Ok(chain)
 }
 
+/// Does not check the header.
 fn read_chain_at<D: Disk>(disk: &D, path: String) -> io::Result<Chain> {
-    let mut chain =
-        Chain { path, content: Bytes::new(), lap: None, entries: Vec::new(), end: JOURNAL_START };
-    let file = match disk.open(&chain.path, OpenMode::Read) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(chain),
+    let (content, state) = match read_content(disk, &path) {
+        Ok((content, true)) => (content, FileState::Intact),
+        Ok((content, false)) => (content, FileState::Unreadable),
+        Err(error) if is_unreadable(&error) => (Bytes::new(), FileState::Unreadable),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => (Bytes::new(), FileState::Missing),
         Err(error) => return Err(error),
     };
-    file.uncache(0, file.len()?)?;
-    let len = usize::try_from(file.len()?).map_err(io::Error::other)?;
-    let mut content = vec![0; len];
-    file.read_at(0, &mut content)?;
-    chain.content = content.into();
-    while let Some(found) = read_entry(&chain.content, chain.end) {
-        let follows = chain.lap.is_none_or(|lap| lap == found.lap)
-            && chain.last_sequence().is_none_or(|last| last + 1 == found.entry.sequence);
+    let mut chain =
+        Chain { path, content, state, lap: None, entries: Vec::new(), end: JOURNAL_START };
+    while let Some(FoundEntry { entry: Some(entry), lap, end, .. }) =
+        read_entry(&chain.content, chain.end)
+    {
+        let follows = chain.lap.is_none_or(|known| known == lap)
+            && chain.last_sequence().is_none_or(|last| last + 1 == entry.sequence);
         if !follows {
             break;
         }
-        chain.lap = Some(found.lap);
-        chain.end = found.end;
-        chain.entries.push(found.entry);
+        chain.lap = Some(lap);
+        chain.end = end;
+        chain.entries.push(entry);
     }
     Ok(chain)
+}
+
+/// The bytes of a file, and whether all of them could be read.
+fn read_content<D: Disk>(disk: &D, path: &str) -> io::Result<(Bytes, bool)> {
+    let file = disk.open(path, OpenMode::Read)?;
+    let len = file.len()?;
+    file.uncache(0, len)?;
+    let mut content = vec![0; usize::try_from(len).map_err(io::Error::other)?];
+    let is_complete = read_lossy(&file, 0, &mut content)?;
+    Ok((content.into(), is_complete))
 }
 
 /// The entries of one journal file and their positions, for `varve storage dump`.
@@ -189,7 +254,9 @@ pub(crate) fn read_entries<D: Disk>(disk: &D, path: &str) -> io::Result<Vec<(u64
 }
 
 struct FoundEntry {
-    entry: ReplayEntry,
+    /// `None` for an end entry.
+    entry: Option<ReplayEntry>,
+    sequence: u64,
     lap: u64,
     synced_position: u64,
     end: u64,
@@ -207,8 +274,9 @@ fn read_entry(content: &Bytes, position: u64) -> Option<FoundEntry> {
     let crc = reader.u32().ok()?;
     let covered_from = reader.position();
     let kind = match reader.u8().ok()? {
-        1 => EntryKind::Append,
-        2 => EntryKind::Marks,
+        KIND_APPEND => Some(EntryKind::Append),
+        KIND_MARKS => Some(EntryKind::Marks),
+        KIND_END => None,
         _ => return None,
     };
     let resets = reader.u8().ok()? != 0;
@@ -223,7 +291,7 @@ fn read_entry(content: &Bytes, position: u64) -> Option<FoundEntry> {
     // Positions in a segment have 32 bits.
     let is_possible = base_offset >= 0
         && (u64::from(HEADER_PAGE_BYTES)..=u64::from(u32::MAX)).contains(&target_position);
-    if kind == EntryKind::Append && !is_possible {
+    if kind == Some(EntryKind::Append) && !is_possible {
         return None;
     }
     let payload_start = start + ENTRY_HEADER_BYTES;
@@ -233,36 +301,18 @@ fn read_entry(content: &Bytes, position: u64) -> Option<FoundEntry> {
     if computed != crc {
         return None;
     }
-    let target =
-        EntryTarget { kind, tp, generation, resets, base_offset, position: target_position };
-    let payload = content.slice(payload_start..payload_end);
+    let entry = kind.map(|kind| ReplayEntry {
+        target: EntryTarget {
+            kind,
+            tp,
+            generation,
+            resets,
+            base_offset,
+            position: target_position,
+        },
+        sequence,
+        payload: content.slice(payload_start..payload_end),
+    });
     let end = (payload_end as u64).next_multiple_of(ALIGNMENT);
-    Some(FoundEntry { entry: ReplayEntry { target, sequence, payload }, lap, synced_position, end })
-}
-
-/// Searches after the end of each chain for a later entry whose `synced_position` shows that
-/// missing data had been synced.
-fn find_corruption(chains: &[Chain], newest: usize, checkpoint: u64) -> Option<JournalCorruption> {
-    let known = chains[newest].last_sequence().unwrap_or(0).max(checkpoint);
-    let other = chains[1 - newest].last_sequence().unwrap_or(0).max(checkpoint);
-    for (chain, expected_after) in [(&chains[newest], known), (&chains[1 - newest], other)] {
-        // The chain of the other file is complete if the newest file continues it.
-        let is_other_complete = std::ptr::eq(chain, &chains[1 - newest])
-            && chains[newest]
-                .entries
-                .first()
-                .is_some_and(|first| first.sequence <= other.saturating_add(1));
-        if is_other_complete {
-            continue;
-        }
-        let was_synced = |found: FoundEntry| {
-            found.entry.sequence > expected_after
-                && found.synced_position > chain.end
-                && chain.lap.is_none_or(|lap| lap == found.lap)
-        };
-        if chain.entries_after_end().any(was_synced) {
-            return Some(JournalCorruption { path: chain.path.clone(), position: chain.end });
-        }
-    }
-    None
+    Some(FoundEntry { entry, sequence, lap, synced_position, end })
 }

@@ -145,6 +145,7 @@ impl<D: Disk> Log<D> {
             discarded: Vec::new(),
             state_writer: StateWriter::new(parts.epochs_saved),
             is_changed: parts.checkpointed.is_none(),
+            doubt: None,
             cleanup_limit: None,
             is_leader: true,
             high_watermark: parts.high_watermark,

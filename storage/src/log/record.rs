@@ -9,7 +9,7 @@ impl<D: Disk> Log<D> {
     /// A corrupt log stays recorded as it was found, so that the next open finds the corruption again.
     pub(crate) fn record(&self) -> LogRecord {
         if let Some(record) = &self.corrupt_record {
-            return LogRecord::clone(record);
+            return LogRecord { doubt: self.doubt, ..LogRecord::clone(record) };
         }
         let epochs = self.shared.epochs.read();
         let saved_epoch = self.state_writer.saved_epoch();
@@ -27,6 +27,8 @@ impl<D: Disk> Log<D> {
             max_timestamp: self.active.segment.max_timestamp(),
             first_append_ms: self.active.first_append_ms,
             newest_ms: self.active.segment.newest_ms(),
+            doubt: self.doubt,
+            saved_epoch: epochs.starts()[..saved].last().copied(),
             epochs: epochs.starts()[saved..].to_vec(),
             producers: if self.needs_snapshot() {
                 RecordedProducers::Snapshot

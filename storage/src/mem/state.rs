@@ -86,10 +86,14 @@ impl State {
 
     pub(super) fn used(&self) -> u64 {
         let named = self.names.values().filter_map(|node| match node {
-            Node::File(id) => self.inodes.get(id),
+            Node::File(id) => Some(*id),
             Node::Dir => None,
         });
-        named.map(|inode| inode.live.len() as u64).sum()
+        // A file may have several names.
+        let mut ids: Vec<InodeId> = named.collect();
+        ids.sort_unstable();
+        ids.dedup();
+        ids.iter().filter_map(|id| self.inodes.get(id)).map(|inode| inode.live.len() as u64).sum()
     }
 
     pub(super) fn alive(&self) -> io::Result<()> {

@@ -1,6 +1,7 @@
 //! What a data directory contains about one log.
 
 use crate::checkpoint::LogRecord;
+use crate::doubt::Doubt;
 use crate::durable_mark::DurableMark;
 use crate::journal::ReplayEntry;
 
@@ -13,6 +14,11 @@ pub(crate) struct LogEvidence {
     /// Generations up to this one belong to a deleted log.
     pub(crate) deleted_generation: Option<u32>,
     pub(crate) has_dir: bool,
+    /// The shard has no checkpoint, so it is unknown which records were confirmed, and which
+    /// journal entries are obsolete.
+    pub(crate) is_checkpoint_lost: bool,
+    /// The doubt that is durable already.
+    pub(crate) doubt: Option<Doubt>,
 }
 
 impl LogEvidence {

@@ -7,23 +7,26 @@ mod rebuild;
 mod replay;
 mod scan;
 mod start;
+mod state;
 
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use varve_protocol::vocabulary::TopicIdPartition;
+use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 
 pub(crate) use self::replay::{payload_below, payload_end};
 use super::LogEvidence;
 use super::generations::SegmentIdentity;
 use crate::checkpoint::LogRecord;
-use crate::file::{Disk, DiskFile, OpenMode};
+use crate::doubt::{Doubt, DoubtMarker};
+use crate::file::{Disk, DiskFile, OpenMode, is_unreadable};
 use crate::layout::{PARTITIONS_DIR, partition_dir};
 use crate::log::LogParts;
 use crate::partition_state::PartitionState;
 use crate::reserve::with_reserve;
 use crate::segment_header::{HEADER_PAGE_BYTES, Seal};
+use crate::set_aside::set_aside_corrupt;
 use crate::shard_context::ShardContext;
 
 const FIRST: u64 = HEADER_PAGE_BYTES as u64;
@@ -89,7 +92,13 @@ struct Recovery<'a, D: Disk> {
     has_headerless_records: bool,
     identities: Vec<SegmentIdentity>,
     state: Option<PartitionState>,
+    /// The state file is corrupt, missing or out of date.
+    is_state_lost: bool,
     record: Option<LogRecord>,
+    /// See [`LogEvidence::is_checkpoint_lost`].
+    is_checkpoint_lost: bool,
+    /// The doubt that is durable.
+    doubt: Option<Doubt>,
     /// Everything below was known to be durable. `None` if nothing was.
     durable_end: Option<i64>,
     /// Everything below that the journal does not write again is in synced segments. `None` if
@@ -109,10 +118,9 @@ struct Recovery<'a, D: Disk> {
 pub(super) fn recover_log<D: Disk>(
     context: &Arc<ShardContext<D>>,
     tp: TopicIdPartition,
-    mut evidence: LogEvidence,
+    evidence: LogEvidence,
     now_ms: i64,
 ) -> Result<Option<RecoveredLog<D>>, RecoverError> {
-    evidence.drop_deleted();
     if !evidence.has_dir && !evidence.mentions_log() {
         return Ok(None);
     }
@@ -129,7 +137,10 @@ pub(super) fn recover_log<D: Disk>(
         has_headerless_records: false,
         identities: Vec::new(),
         state: None,
+        is_state_lost: false,
         record: None,
+        is_checkpoint_lost: evidence.is_checkpoint_lost,
+        doubt: evidence.doubt,
         durable_end: None,
         synced_end: None,
         corruption: None,
@@ -197,8 +208,9 @@ impl<D: Disk> Recovery<'_, D> {
     }
 
     fn run(mut self, evidence: LogEvidence) -> io::Result<Option<RecoveredLog<D>>> {
-        with_reserve(self.disk(), || self.disk().create_dir(&self.dir))?;
+        self.open_dir(&evidence)?;
         self.list_files(&evidence.entries)?;
+        self.load_state()?;
         self.resolve_evidence(&evidence);
         self.drop_void()?;
         self.replay(&evidence.entries)?;
@@ -214,12 +226,37 @@ impl<D: Disk> Recovery<'_, D> {
             return self.recreate().map(Some);
         }
         let start = self.choose_start()?;
+        self.restore_epochs(&start)?;
         let base = self.base_record(&start);
         let scanned = self.scan(&start)?;
         self.recover_headerless()?;
         self.drop_void_snapshots(scanned.log_end)?;
         self.sync()?;
         self.finish(&start, scanned, base).map(Some)
+    }
+
+    /// Creates the log's directory if it is missing. One that cannot be listed is set aside.
+    fn open_dir(&mut self, evidence: &LogEvidence) -> io::Result<()> {
+        let is_damaged = self.disk().list(&self.dir).is_err_and(|error| is_unreadable(&error));
+        // A power failure can only remove the directory of a log that no checkpoint contains.
+        if is_damaged || (!evidence.has_dir && evidence.record.is_some()) {
+            self.raise_doubt(Doubt::Damaged)?;
+        }
+        if is_damaged {
+            set_aside_corrupt(self.disk(), &self.dir, TimestampMs(self.now_ms))?;
+            self.names_changed = true;
+        }
+        with_reserve(self.disk(), || self.disk().create_dir(&self.dir))
+    }
+
+    /// Raises the log's doubt. Durable on return, so call it before you destroy the evidence.
+    fn raise_doubt(&mut self, doubt: Doubt) -> io::Result<()> {
+        if self.doubt < Some(doubt) {
+            let marker = DoubtMarker { log: Some(self.tp), doubt };
+            DoubtMarker::store(self.disk(), self.context.shard, &[marker])?;
+            self.doubt = Some(doubt);
+        }
+        Ok(())
     }
 
     /// `missing` ends at `i64::MAX` unless the records and epochs after it are known.

@@ -70,6 +70,7 @@ impl Checkpoints {
 
     /// The last checkpoint of a shutdown starts; one that is in flight never reports its result.
     pub(super) fn begin_last(&mut self) -> u64 {
+        self.is_wanted = false;
         self.is_in_flight = false;
         self.is_changed = false;
         self.taken += 1;

@@ -18,7 +18,7 @@ use super::LogShard;
 use super::job::{
     CheckpointJob, JobKind, MaintenanceDone, MaintenanceJob, Outcome, SealWork, SnapshotWrite, Work,
 };
-use crate::checkpoint::CheckpointEncoder;
+use crate::checkpoint::{Checkpoint, CheckpointEncoder};
 use crate::file::{DirectoryFailed, Disk};
 use crate::log::{LogId, UNSAVED_EPOCHS_MAX};
 use crate::sabotage::{self, Sabotage};
@@ -187,9 +187,15 @@ impl<D: Disk> LogShard<D> {
 
     fn snapshot(&mut self, number: u64) -> CheckpointJob<D> {
         let sequence = self.journal.sequence();
-        let next_generation = self.context.next_generation.load(Ordering::Relaxed);
-        let mut encoder =
-            CheckpointEncoder::new(sequence, next_generation, self.options.shard_count);
+        self.lineage.number += 1;
+        let mut encoder = CheckpointEncoder::new(&Checkpoint {
+            sequence,
+            next_generation: self.context.next_generation.load(Ordering::Relaxed),
+            shard_count: self.options.shard_count,
+            lineage: self.lineage,
+            doubt: self.doubt,
+            logs: Vec::new(),
+        });
         let mut job = CheckpointJob {
             shard: self.id,
             number,
@@ -279,6 +285,7 @@ impl<D: Disk> LogShard<D> {
     fn on_checkpoint(&mut self, sequence: u64, number: u64, logs: Vec<(LogId, u32, i64)>) {
         self.journal.on_checkpoint(sequence);
         self.checkpoints.on_durable(number);
+        self.remove_markers(number);
         for (id, generation, active_base) in logs {
             let Some(log) = self.log_of(id) else { continue };
             log.drop_synced();

@@ -84,8 +84,9 @@ fn every_relevant_flipped_bit_is_reported() {
         // After their last data byte, these files contain only allocated space. A journal also
         // contains obsolete entries after the end of its chain.
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
-        let is_reported =
-            ["index", "snapshot", "state", "checkpoint"].iter().any(|end| path.ends_with(end));
+        let is_reported = ["index", "snapshot", "state", "checkpoint", "copy"]
+            .iter()
+            .any(|end| path.ends_with(end));
         let is_segment = path.ends_with(".log");
         let stride = (used / 150).max(1);
         for place in (0..used).step_by(stride) {
@@ -126,8 +127,8 @@ fn corruption_is_reported_with_its_consequence() {
     corrupt(".log", 4_096 + 15, Remedy::RestoreLog, "sealed");
     corrupt(".index", 40, Remedy::NextStart, "");
     corrupt("partition.state", 20, Remedy::RestoreLog, "");
-    corrupt("checkpoint", 20, Remedy::RestoreShard, "");
-    corrupt("journal-0", 10, Remedy::NextStart, "corrupt header");
+    corrupt("checkpoint", 20, Remedy::NextStart, "");
+    corrupt("journal-0", 10, Remedy::RestoreShard, "corrupt header");
     corrupt("metadata/entries-00000000000000000001", 4_110, Remedy::RestoreEntries, "synced");
     corrupt("metadata/entries-00000000000000000001", 10, Remedy::RestoreEntries, "header");
 }

@@ -2,10 +2,10 @@
 //! truncated. Also tests other disk errors: a full disk, a failed sync, a missing index.
 
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
-use varve_storage::config::{LogConfig, ShardId, ShardOptions};
+use varve_storage::config::{LogConfig, ShardId};
 use varve_storage::{
-    AppendError, AppendOrigin, Disk, DiskFile, LogShard, OpenError, OpenMode, ReadError,
-    RecoveryReport, Severity, SimDisk, TruncateError, check,
+    AppendError, AppendOrigin, Disk, DiskFile, LogShard, OpenMode, ReadError, RecoveryReport,
+    Severity, SimDisk, TruncateError, check,
 };
 
 use crate::world::{World, batch, partition, read_all, tiny_config, tiny_options};
@@ -235,31 +235,6 @@ fn an_empty_log_goes_on_without_its_directory() {
     assert_eq!((log.log_start(), log.log_end()), (Offset(400), Offset(400)));
 }
 
-#[test]
-fn a_corrupt_journal_is_refused_unless_accepted() {
-    let mut world = world();
-    for _ in 0..4 {
-        world.append(0, 2, 50, None).unwrap();
-        world.commit().unwrap();
-    }
-    let disk = world.disk.after_power_cut(4);
-    for number in 0..2 {
-        let path = format!("shard-0/journal-{number}");
-        let file = disk.open(&path, OpenMode::Read).unwrap();
-        if file.has_data_from(4096).unwrap() {
-            disk.flip_bit(&path, 4096 + 100, 1);
-        }
-    }
-    let (now, options) = (TimestampMs(1), tiny_options());
-    let refused = LogShard::open(disk.after_kill(), ShardId(0), options.clone(), now);
-    assert!(matches!(refused, Err(OpenError::JournalCorrupt { .. })));
-    let accepting = ShardOptions { accept_journal_corruption: true, ..options.clone() };
-    let (_, report) = LogShard::open(disk.clone(), ShardId(0), accepting, now).unwrap();
-    assert!(report.journal_corruption_accepted);
-    // The next start does not report it again.
-    let _ = LogShard::open(disk, ShardId(0), options, now).unwrap();
-}
-
 /// The journal has an entry with the maximum sequence and a valid CRC. The start reports
 /// corruption, and does not count on from this sequence.
 #[test]
@@ -282,22 +257,7 @@ fn a_journal_without_a_valid_end_is_corrupt() {
     let covered = file.map(4_096 + 12, end - 12).unwrap();
     file.write_at(4_096 + 8, &[&crc32c::crc32c(&covered).to_be_bytes()]).unwrap();
     assert!(!check(&disk, 1, |_| {}).is_ok_and(|report| report.is_intact()));
-    let refused = LogShard::open(disk, ShardId(0), tiny_options(), TimestampMs(1));
-    assert!(matches!(refused, Err(OpenError::JournalCorrupt { .. })), "{refused:?}");
-}
-
-#[test]
-fn a_corrupt_checkpoint_is_refused_and_can_be_done_without() {
-    let world = World::filled();
-    let disk = world.disk.after_kill();
-    disk.flip_bit("shard-0/checkpoint", 60, 1);
-    let refused = LogShard::open(disk.clone(), ShardId(0), tiny_options(), TimestampMs(1));
-    assert!(matches!(refused, Err(OpenError::CheckpointCorrupt { .. })));
-    let disk = disk.after_kill();
-    disk.remove("shard-0/checkpoint").unwrap();
-    let (shard, report) = open(&disk);
-    assert_eq!(report.corrupt, []);
-    assert_eq!(read_all(&shard.log(&partition(0)).unwrap().reader()).len(), 40);
+    assert_eq!(open(&disk).1.damage.len(), 1);
 }
 
 #[test]

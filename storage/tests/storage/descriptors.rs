@@ -15,13 +15,7 @@ fn config() -> LogConfig {
 }
 
 fn open(disk: &SimDisk) -> LogShard<SimDisk> {
-    let options = ShardOptions {
-        open_files_max: 16,
-        slice_files_max: 8,
-        // There is no checkpoint, so the start of the journal is unknown.
-        accept_journal_corruption: true,
-        ..tiny_options()
-    };
+    let options = ShardOptions { open_files_max: 16, slice_files_max: 8, ..tiny_options() };
     let (mut shard, report) = LogShard::open(disk.clone(), ShardId(0), options, NOW).unwrap();
     assert!(report.corrupt.is_empty(), "{report:?}");
     if let Some(log) = shard.log_mut(&partition(0)) {
@@ -69,6 +63,7 @@ fn a_log_of_many_segments_is_opened_checked_read_and_compacted() {
     drop(shard);
     // Without a checkpoint, the start reads every batch and syncs every file.
     disk.remove("shard-0/checkpoint").unwrap();
+    disk.remove("shard-0/checkpoint-copy").unwrap();
     let mut shard = open(&disk);
     assert_eq!(read(&shard), SEGMENTS);
     let compacts = LogConfig { cleanup: CleanupPolicy::COMPACT, ..tiny_config() };

@@ -19,7 +19,7 @@ fn changed_options() -> Vec<(&'static str, ShardOptions)> {
         ("small commits", ShardOptions { journal_commit_bytes_max: 0, ..usual.clone() }),
         ("other steps", ShardOptions { allocation_step_bytes_max: 4_096, ..usual.clone() }),
         ("more open files", ShardOptions { open_files_max: 1_000, ..usual.clone() }),
-        ("corruption accepted", ShardOptions { accept_journal_corruption: true, ..usual }),
+        ("another broker epoch", ShardOptions { broker_epoch: 7, ..usual }),
     ]
 }
 

@@ -7,7 +7,6 @@ use super::{HeaderlessFile, LiveFile, Recovery};
 use crate::file::{Disk, DiskFile, OpenMode};
 use crate::journal::ReplayEntry;
 use crate::layout::parse_offset_name;
-use crate::partition_state::PartitionState;
 use crate::recovery::LogEvidence;
 use crate::recovery::generations::{SegmentIdentity, VoidRange, is_void, void_range};
 use crate::segment_header::{HEADER_PAGE_BYTES, Seal, SegmentHeader};
@@ -34,13 +33,6 @@ impl<D: Disk> Recovery<'_, D> {
                 covers_end: entry.target.base_offset,
                 resets: entry.target.resets,
             });
-        }
-        match PartitionState::load(self.disk(), &self.dir) {
-            Ok(state) => self.state = state,
-            Err(error) => {
-                let reason = format!("{}/partition.state: {error}", self.dir);
-                self.note_corruption(0..i64::MAX, reason);
-            }
         }
         Ok(())
     }
@@ -149,6 +141,11 @@ impl<D: Disk> Recovery<'_, D> {
             }
         }
         self.live.sort_by_key(|live| live.identity.base_offset);
+        if self.is_checkpoint_lost || (self.is_state_lost && self.record.is_none()) {
+            // Nothing shows what was confirmed, so only the last segment can have a torn end.
+            let last_base = self.live.last().map(|last| last.identity.base_offset);
+            self.durable_end = self.durable_end.max(last_base);
+        }
         for pair in self.live.windows(2) {
             // A truncation makes the remaining records durable.
             if pair[1].identity.generation > pair[0].identity.generation {

@@ -4,6 +4,7 @@ use std::io;
 
 use super::{FIRST, RecoveredLog, Recovery};
 use crate::checkpoint::{LogRecord, RecordedProducers};
+use crate::doubt::Doubt;
 use crate::file::Disk;
 use crate::log::LogParts;
 use crate::max_timestamp::MaxTimestamp;
@@ -31,6 +32,7 @@ impl<D: Disk> Recovery<'_, D> {
         if !self.lacks_first_segment() || self.was_durable(self.lowest_start()) {
             return Ok(());
         }
+        self.raise_doubt(Doubt::TornEnd)?;
         for live in self.live.drain(..).collect::<Vec<_>>() {
             self.disk().remove(&live.path)?;
         }
@@ -100,6 +102,8 @@ impl<D: Disk> Recovery<'_, D> {
             max_timestamp: MaxTimestamp::NONE,
             first_append_ms: None,
             newest_ms: None,
+            doubt: None,
+            saved_epoch: None,
             epochs: Vec::new(),
             producers: RecordedProducers::Snapshot,
         });

@@ -47,7 +47,7 @@ impl<D: Disk> Recovery<'_, D> {
                 && record.position > FIRST;
             record.end_offset.is_some() && (target.base_offset < record.active_base || is_lost)
         });
-        if is_older {
+        if is_older || (self.is_checkpoint_lost && self.is_obsolete(entry)) {
             // Older segments than the checkpoint's are completely synced, or were rewritten,
             // deleted or lost since. A new file would start with a gap.
             return Ok(None);
@@ -97,6 +97,15 @@ impl<D: Disk> Recovery<'_, D> {
             uncached_from: u64::MAX,
         });
         Ok(Some(self.live.len() - 1))
+    }
+
+    /// Whether retention or compaction has removed the segment of an entry.
+    fn is_obsolete(&self, entry: &ReplayEntry) -> bool {
+        let base_offset = entry.target.base_offset;
+        self.live.iter().map(|live| &live.identity).any(|other| {
+            (other.base_offset..other.covers_end).contains(&base_offset)
+                || (base_offset < other.base_offset && other.base_offset <= self.lowest_start())
+        })
     }
 
     pub(super) fn apply(&mut self, number: usize, position: u64, bytes: &[u8]) -> io::Result<()> {

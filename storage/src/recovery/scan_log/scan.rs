@@ -2,15 +2,17 @@
 
 use std::io;
 
-use varve_protocol::vocabulary::Offset;
+use varve_protocol::vocabulary::{Offset, TimestampMs};
 
 use super::Recovery;
 use super::start::ScanStart;
+use crate::doubt::Doubt;
 use crate::epochs::EpochCache;
-use crate::file::{Disk, DiskFile};
+use crate::file::{Disk, DiskFile, is_full};
 use crate::producer_state::ProducerStates;
 use crate::scan::{CheckedScan, ScanError};
 use crate::segment_header::Seal;
+use crate::set_aside::{SetAside, SetAsideReason};
 
 /// The state of the log at the end of the scan.
 pub(super) struct ScannedLog {
@@ -131,18 +133,41 @@ impl<D: Disk> Recovery<'_, D> {
     /// Ends the log where the scan ended, in segment `number`. Removes later segments, and erases
     /// the rest of this one, so that no later scan can take it for data.
     fn cut(&mut self, number: usize, seal: &Seal) -> io::Result<()> {
+        let file = self.open(number)?;
+        let has_rest = file.has_data_from(seal.end_position)?;
+        if !has_rest && number + 1 == self.live.len() {
+            return Ok(());
+        }
+        self.raise_doubt(Doubt::TornEnd)?;
+        self.is_torn = true;
+        if self.doubt == Some(Doubt::Damaged) {
+            match self.set_aside_rest(number, seal.end_position) {
+                // The disk needs the space.
+                Err(error) if is_full(&error) => {}
+                set_aside => set_aside?,
+            }
+        }
         for live in self.live.drain(number + 1..).collect::<Vec<_>>() {
             self.disk().remove(&live.path)?;
             self.names_changed = true;
-            self.is_torn = true;
         }
-        let file = self.open(number)?;
-        let live = &mut self.live[number];
-        if file.has_data_from(seal.end_position)? {
+        if has_rest {
+            let live = &mut self.live[number];
             file.erase(seal.end_position, live.len, false)?;
             live.needs_sync = true;
-            self.is_torn = true;
         }
         Ok(())
+    }
+
+    /// Sets everything aside that follows `position` in segment `number`. In a damaged log, these
+    /// bytes may have been confirmed.
+    fn set_aside_rest(&self, number: usize, position: u64) -> io::Result<()> {
+        let now = TimestampMs(self.now_ms);
+        let mut item = SetAside::create(self.disk(), SetAsideReason::Corrupt, &self.dir, now)?;
+        item.copy_batches(&self.live[number].path, position..u64::MAX)?;
+        for live in &self.live[number + 1..] {
+            item.link(&live.path)?;
+        }
+        item.finish().map(drop)
     }
 }

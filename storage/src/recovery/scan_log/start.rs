@@ -179,6 +179,8 @@ impl<D: Disk> Recovery<'_, D> {
             max_timestamp: start.seal.max_timestamp,
             first_append_ms: start.seal.first_append_ms,
             newest_ms: start.seal.newest_ms,
+            doubt: None,
+            saved_epoch: None,
             epochs,
             producers: RecordedProducers::Snapshot,
         }

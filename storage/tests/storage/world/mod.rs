@@ -122,6 +122,16 @@ impl World {
         match opened {
             Ok((mut shard, report)) => {
                 assert!(report.corrupt.is_empty(), "{report:#?}");
+                // A power failure or a kill is no damage.
+                let doubts = shard.logs().map(|log| log.doubt());
+                assert!(
+                    doubts.max().flatten() < Some(varve_storage::Doubt::Damaged),
+                    "{report:#?}"
+                );
+                if shard.shard_doubt() == Some(varve_storage::Doubt::Damaged) {
+                    shard.clear_shard_doubt();
+                    shard.close().map_err(|_| PowerCut)?;
+                }
                 let partitions: Vec<_> = shard.logs().map(|log| log.partition()).collect();
                 if self.has_retention {
                     self.maintain_without_settings(&mut shard)?;

@@ -1,0 +1,99 @@
+//! Raises and clears the [`Doubt`] of a shard's logs.
+
+use varve_protocol::vocabulary::TopicIdPartition;
+
+use super::{LogSetError, LogShard};
+use crate::doubt::{Doubt, DoubtMarker};
+use crate::file::{Disk, is_full};
+
+impl<D: Disk> LogShard<D> {
+    /// The doubt that a new log gets. A shard that has lost data cannot tell a new log from a lost
+    /// one. Only the broker's metadata can: see [`Self::clear_shard_doubt`].
+    #[must_use]
+    pub fn shard_doubt(&self) -> Option<Doubt> {
+        self.doubt
+    }
+
+    /// Raises the doubt of logs to at least `doubt`. Durable on return. For a partition without a
+    /// log, it raises [`Self::shard_doubt`].
+    ///
+    /// # Errors
+    /// [`LogSetError::DiskFull`] if even the reserve is used up: the doubt is raised, but durable
+    /// only with the next checkpoint.
+    /// [`LogSetError::DirectoryFailed`].
+    pub fn raise_doubt(
+        &mut self,
+        tps: &[TopicIdPartition],
+        doubt: Doubt,
+    ) -> Result<(), LogSetError> {
+        let is_lower = |tp: &&TopicIdPartition| {
+            self.logs.get(tp).map_or(self.doubt, |log| log.doubt) < Some(doubt)
+        };
+        let marker = |tp: &TopicIdPartition| DoubtMarker { log: Some(*tp), doubt };
+        let markers: Vec<_> = tps.iter().filter(is_lower).map(marker).collect();
+        self.store_markers(&markers)
+    }
+
+    /// Raises the doubt of all logs, and of every log that is created before
+    /// [`Self::clear_shard_doubt`]. Durable on return.
+    ///
+    /// # Errors
+    /// As for [`Self::raise_doubt`].
+    pub fn raise_shard_doubt(&mut self, doubt: Doubt) -> Result<(), LogSetError> {
+        self.store_markers(&[DoubtMarker { log: None, doubt }])
+    }
+
+    /// The log has caught up with its leader. Durable with the next checkpoint, which is due now.
+    pub fn clear_doubt(&mut self, tp: &TopicIdPartition) {
+        if self.logs.get_mut(tp).and_then(|log| log.doubt.take()).is_some() {
+            self.checkpoints.request();
+        }
+    }
+
+    /// The shard has a log for every partition that the metadata assigns to it, so later logs are
+    /// really new. Existing logs keep their doubt. Durable with the next checkpoint, which is due
+    /// now.
+    pub fn clear_shard_doubt(&mut self) {
+        if self.doubt.take().is_some() {
+            self.checkpoints.request();
+        }
+    }
+
+    fn store_markers(&mut self, markers: &[DoubtMarker]) -> Result<(), LogSetError> {
+        if markers.is_empty() {
+            return Ok(());
+        }
+        let stored = DoubtMarker::store(&self.context.disk, self.id, markers);
+        self.apply_markers(markers);
+        stored.map_err(|error| match is_full(&error) {
+            true => LogSetError::DiskFull,
+            false => self.failed("doubt marker", &error).into(),
+        })
+    }
+
+    /// Raises the doubt that markers stand for.
+    pub(crate) fn apply_markers(&mut self, markers: &[DoubtMarker]) {
+        for marker in markers {
+            let doubt = Some(marker.doubt);
+            match marker.log.map(|tp| self.logs.get_mut(&tp)) {
+                Some(Some(log)) => log.doubt = log.doubt.max(doubt),
+                // The log is missing, and the broker creates it again.
+                Some(None) => self.doubt = self.doubt.max(doubt),
+                None => {
+                    self.doubt = self.doubt.max(doubt);
+                    self.logs.values_mut().for_each(|log| log.doubt = log.doubt.max(doubt));
+                }
+            }
+            self.markers.insert(*marker, self.checkpoints.taken() + 1);
+            self.checkpoints.request();
+        }
+    }
+
+    /// Removes the markers that the durable checkpoint `number` contains.
+    pub(super) fn remove_markers(&mut self, number: u64) {
+        let (disk, id) = (&self.context.disk, self.id);
+        // If a removal fails, the next checkpoint tries again.
+        self.markers
+            .retain(|marker, first| *first > number || disk.remove(&marker.path(id)).is_err());
+    }
+}

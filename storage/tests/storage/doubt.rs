@@ -1,0 +1,311 @@
+//! Damage to the files of a shard never prevents its start. The logs keep every intact record, and
+//! are in doubt wherever a confirmed record may be missing.
+
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
+use varve_storage::config::{ShardId, ShardOptions};
+use varve_storage::{Disk, DiskFile, Doubt, LogShard, OpenMode, SimDisk, mark_restored};
+
+use crate::world::{Random, World, partition, read_all, run, tiny_config, tiny_options};
+
+const NOW: TimestampMs = TimestampMs(90_000);
+const CHECKPOINTS: [&str; 2] = ["shard-0/checkpoint", "shard-0/checkpoint-copy"];
+const DAMAGED: Option<Doubt> = Some(Doubt::Damaged);
+
+fn open(disk: &SimDisk) -> LogShard<SimDisk> {
+    LogShard::open(disk.clone(), ShardId(0), tiny_options(), NOW).unwrap().0
+}
+
+/// The number of batches of a log, and its doubt.
+fn state(shard: &LogShard<SimDisk>, number: i32) -> (usize, Option<Doubt>) {
+    let log = shard.log(&partition(number)).unwrap();
+    (read_all(&log.reader()).len(), log.doubt())
+}
+
+fn clear(shard: &mut LogShard<SimDisk>) {
+    let tps: Vec<_> = shard.logs().map(|log| log.partition()).collect();
+    tps.iter().for_each(|tp| shard.clear_doubt(tp));
+    shard.clear_shard_doubt();
+    for job in shard.maintain(NOW) {
+        shard.finish_maintenance(job.run()).unwrap();
+    }
+}
+
+fn content(disk: &SimDisk, path: &str) -> Vec<u8> {
+    let file = disk.open(path, OpenMode::Read).unwrap();
+    file.map(0, usize::try_from(file.len().unwrap()).unwrap()).unwrap().to_vec()
+}
+
+fn replace(disk: &SimDisk, path: &str, content: &[u8]) {
+    let file = disk.open(path, OpenMode::Replace).unwrap();
+    file.write_at(0, &[content]).unwrap();
+    file.sync().unwrap();
+}
+
+fn first_dir(disk: &SimDisk) -> String {
+    format!("p/{}", disk.list("p").unwrap()[0].name)
+}
+
+/// A disk after a power failure. Log 0 has one batch and log 1 has three, all only in the journal.
+/// Also returns the journal file, and the end of its last batch.
+fn journalled() -> (SimDisk, &'static str, u64) {
+    let mut world = World::open(SimDisk::new(3), tiny_options()).unwrap();
+    world.create(0).unwrap();
+    world.create(1).unwrap();
+    world.shard().close().unwrap();
+    let before = world.disk.after_kill();
+    for number in [0, 1, 1, 1] {
+        world.append(number, 2, 150, None).unwrap();
+        world.commit().unwrap();
+    }
+    let path = "shard-0/journal-1";
+    let journal = content(&world.disk, path);
+    replace(&before, path, &journal);
+    let end = journal.windows(8).rposition(|bytes| bytes == b"........").unwrap() + 8;
+    (before, path, end as u64)
+}
+
+#[test]
+fn damage_to_any_byte_of_the_journal_loses_no_record_without_doubt() {
+    let (intact, path, end) = journalled();
+    let shard = open(&intact.after_kill());
+    assert_eq!((state(&shard, 0), state(&shard, 1)), ((1, None), (3, None)));
+    let check = |disk: &SimDisk, context: &str| {
+        let shard = open(disk);
+        for (number, log_end) in [(0, 2), (1, 6)] {
+            let log = shard.log(&partition(number)).unwrap();
+            assert!(log.doubt().is_some() || log.log_end() == Offset(log_end), "{context}");
+        }
+    };
+    let bytes = content(&intact, path);
+    for position in 4096..end {
+        let disk = intact.after_kill();
+        disk.flip_bit(path, position, 2);
+        check(&disk, &format!("bit at {position}"));
+    }
+    for position in (0..usize::try_from(end).unwrap()).step_by(512) {
+        let (short, zeroed) = (intact.after_kill(), intact.after_kill());
+        replace(&short, path, &bytes[..position]);
+        check(&short, &format!("shortened to {position}"));
+        replace(&zeroed, path, &[&bytes[..position], &vec![0; bytes.len() - position]].concat());
+        check(&zeroed, &format!("zeros from {position}"));
+    }
+    intact.remove(path).unwrap();
+    assert_eq!(state(&open(&intact), 1), (0, DAMAGED));
+}
+
+#[test]
+fn a_corrupt_entry_does_not_cost_the_records_of_other_logs() {
+    let (disk, path, _) = journalled();
+    disk.flip_bit(path, 4096 + 200, 1);
+    let mut shard = open(&disk);
+    assert_eq!((state(&shard, 0), state(&shard, 1)), ((0, DAMAGED), (3, DAMAGED)));
+    clear(&mut shard);
+    assert_eq!(state(&open(&disk.after_power_cut(1)), 1), (3, None));
+}
+
+/// The start destroys the evidence, so it must store the doubt first.
+#[test]
+fn doubt_survives_a_power_failure_at_every_sync_of_the_start() {
+    let (torn_journal, path, end) = journalled();
+    let (lost_journal, torn_segment) = (torn_journal.after_kill(), torn_journal.after_kill());
+    torn_journal.flip_bit(path, end - 1, 0);
+    lost_journal.remove(path).unwrap();
+    let segment = format!("{}/{:020}.log", first_dir(&torn_segment), 0);
+    replace(&torn_segment, &segment, &[content(&torn_segment, &segment), vec![7; 900]].concat());
+    let torn = Some(Doubt::TornEnd);
+    for (damaged, doubts) in
+        [(torn_journal, [torn; 2]), (lost_journal, [DAMAGED; 2]), (torn_segment, [torn, None])]
+    {
+        for nth in 0.. {
+            let disk = damaged.after_kill();
+            disk.power_cut_at_sync(nth);
+            let is_over = LogShard::open(disk.clone(), ShardId(0), tiny_options(), NOW).is_ok();
+            for seed in 0..4 {
+                let disk = disk.after_power_cut(seed);
+                let mut shard = open(&disk);
+                assert_eq!([state(&shard, 0).1, state(&shard, 1).1], doubts, "sync {nth}");
+                clear(&mut shard);
+                assert_eq!(state(&open(&disk.after_power_cut(seed)), 0).1, None, "sync {nth}");
+            }
+            if is_over {
+                break;
+            }
+        }
+    }
+}
+
+/// The journal files contain leftovers of earlier laps and runs.
+#[test]
+fn a_kill_raises_no_doubt() {
+    for seed in 0..6 {
+        let mut world = World::open(SimDisk::new(seed), tiny_options()).unwrap();
+        for round in 0..8 {
+            run(&mut world, &mut Random(seed * 8 + round), 60).unwrap();
+            world.disk = world.disk.after_kill();
+            world.reopen().unwrap();
+            world.adopt();
+            assert_eq!(world.shard().shard_doubt(), None, "seed {seed}");
+            assert!(world.shard().logs().all(|log| log.doubt().is_none()), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn one_copy_of_the_checkpoint_is_enough_and_restores_the_other() {
+    let mut world = World::filled();
+    let old = content(&world.disk, CHECKPOINTS[0]);
+    for _ in 0..40 {
+        world.append(0, 10, 60, Some(7)).unwrap();
+        world.commit().unwrap();
+        world.maintain(1_000).unwrap();
+    }
+    for fault in ["flipped", "missing", "old"] {
+        let disk = world.disk.after_kill();
+        for path in CHECKPOINTS {
+            match fault {
+                "flipped" => disk.flip_bit(path, 60, 1),
+                "missing" => disk.remove(path).unwrap(),
+                _ => replace(&disk, path, &old),
+            }
+            assert_eq!(state(&open(&disk), 0), (80, None), "{path} is {fault}");
+        }
+    }
+}
+
+/// The journal still has entries of segments that were removed long ago.
+#[test]
+fn a_start_without_a_checkpoint_recovers_from_the_segments() {
+    for seed in 0..24 {
+        let mut world = World::open(SimDisk::new(seed), tiny_options()).unwrap();
+        world.has_retention = seed % 2 == 0;
+        for round in 0..3 {
+            world.reopen().unwrap();
+            world.adopt();
+            run(&mut world, &mut Random(seed * 3 + round), 70).unwrap();
+            world.commit().unwrap();
+        }
+        let disk = world.disk.after_power_cut(seed);
+        let intact = open(&disk.after_kill());
+        disk.flip_bit(CHECKPOINTS[0], 40, 0);
+        disk.remove(CHECKPOINTS[1]).unwrap();
+        let shard = open(&disk);
+        for expected in intact.logs().filter(|log| log.log_end() > log.log_start()) {
+            let log = shard.log(&expected.partition()).unwrap();
+            assert_eq!((log.log_end(), log.doubt()), (expected.log_end(), DAMAGED), "seed {seed}");
+            assert!(
+                read_all(&log.reader()).ends_with(&read_all(&expected.reader())),
+                "seed {seed}"
+            );
+        }
+    }
+}
+
+/// Regression: everything after the flipped bit counted as a torn end, and was removed.
+#[test]
+fn a_start_without_a_checkpoint_keeps_the_segments_after_a_corrupt_one() {
+    let disk = World::filled().disk.after_kill();
+    disk.flip_bit(&format!("{}/{:020}.log", first_dir(&disk), 0), 5_000, 0);
+    disk.remove("shard-0").unwrap();
+    let segments = |disk: &SimDisk| {
+        let files = disk.list(&first_dir(disk)).unwrap();
+        files.iter().filter(|file| file.name.ends_with(".log")).count()
+    };
+    let before = segments(&disk);
+    assert_eq!(open(&disk).log(&partition(0)).unwrap().doubt(), DAMAGED);
+    assert!(segments(&disk) >= before);
+}
+
+#[test]
+fn a_lost_shard_puts_later_logs_in_doubt_until_the_broker_clears_it() {
+    let (disk, ..) = journalled();
+    disk.remove("shard-0").unwrap();
+    disk.remove("p").unwrap();
+    let _ = open(&disk).create_log(partition(0), tiny_config()).unwrap();
+    let disk = disk.after_kill();
+    let mut shard = open(&disk);
+    let _ = shard.create_log(partition(1), tiny_config()).unwrap();
+    shard.clear_shard_doubt();
+    let _ = shard.create_log(partition(2), tiny_config()).unwrap();
+    shard.close().unwrap();
+    let shard = open(&disk.after_power_cut(1));
+    assert_eq!([0, 1, 2].map(|number| state(&shard, number).1), [DAMAGED, DAMAGED, None]);
+}
+
+#[test]
+fn raised_doubt_is_durable_on_return() {
+    let (disk, ..) = journalled();
+    let mut shard = open(&disk);
+    shard.raise_doubt(&[partition(1)], Doubt::Damaged).unwrap();
+    let found = open(&disk.after_power_cut(1));
+    assert_eq!(
+        (state(&found, 0).1, state(&found, 1).1, found.shard_doubt()),
+        (None, DAMAGED, None)
+    );
+    shard.raise_shard_doubt(Doubt::TornEnd).unwrap();
+    let found = open(&disk.after_power_cut(1));
+    assert_eq!((state(&found, 0).1, state(&found, 1).1), (Some(Doubt::TornEnd), DAMAGED));
+}
+
+#[test]
+fn an_old_or_restored_copy_is_in_doubt() {
+    let start = |disk: &SimDisk, broker_epoch, broker_epoch_min| {
+        let options = ShardOptions { broker_epoch, broker_epoch_min, ..tiny_options() };
+        state(&LogShard::open(disk.clone(), ShardId(0), options, NOW).unwrap().0, 1)
+    };
+    let (disk, ..) = journalled();
+    assert_eq!(start(&disk, 5, -1), (3, None));
+    let (old, restored) = (disk.after_power_cut(1), disk.after_power_cut(1));
+    assert_eq!(start(&disk, 8, 5), (3, None));
+    assert_eq!(start(&disk.after_power_cut(1), 9, 8), (3, None));
+    assert_eq!(start(&old, 9, 8), (3, DAMAGED));
+    assert_eq!(start(&old.after_power_cut(1), 10, 9), (3, DAMAGED));
+    mark_restored(&restored, 1, "metadata").unwrap();
+    assert_eq!(start(&restored.after_power_cut(1), 9, 5), (3, DAMAGED));
+}
+
+#[test]
+fn a_lost_state_file_is_replaced_by_the_epochs_of_the_batches() {
+    let mut world = World::open(SimDisk::new(5), tiny_options()).unwrap();
+    world.create(0).unwrap();
+    let path = format!("{}/partition.state", first_dir(&world.disk));
+    let mut old = Vec::new();
+    for round in 0..40 {
+        world.logs.get_mut(&0).unwrap().epoch = round / 4;
+        world.append(0, 10, 60, None).unwrap();
+        world.commit().unwrap();
+        if round % 10 == 9 {
+            world.advance_start(0, i64::from(round / 10) + 1).unwrap();
+        }
+        if round == 9 {
+            old = content(&world.disk, &path);
+        }
+    }
+    world.shard().close().unwrap();
+    for fault in ["flipped", "missing", "old"] {
+        let disk = world.disk.after_kill();
+        match fault {
+            "flipped" => disk.flip_bit(&path, 20, 1),
+            "missing" => disk.remove(&path).unwrap(),
+            _ => replace(&disk, &path, &old),
+        }
+        for doubt in [DAMAGED, None] {
+            let mut shard = open(&disk);
+            assert_eq!(state(&shard, 0), (40, doubt), "{fault}");
+            let reader = shard.log(&partition(0)).unwrap().reader();
+            assert_eq!(reader.log_start(), Offset(4));
+            for offset in (5..400).step_by(10) {
+                assert_eq!(reader.epoch_at(Offset(offset.into())), Some(LeaderEpoch(offset / 40)));
+            }
+            clear(&mut shard);
+        }
+    }
+}
+
+/// The checkpoint shows an empty log, but later records may have gone directly to its segment.
+#[test]
+fn a_log_without_its_directory_is_in_doubt() {
+    let (disk, ..) = journalled();
+    disk.remove(&first_dir(&disk)).unwrap();
+    let shard = open(&disk);
+    assert_eq!((state(&shard, 0), state(&shard, 1)), ((1, DAMAGED), (3, None)));
+}

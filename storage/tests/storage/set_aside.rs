@@ -1,0 +1,122 @@
+//! Records that the broker removes without a user's order are set aside first.
+
+use std::collections::BTreeSet;
+
+use varve_protocol::vocabulary::{Offset, TimestampMs};
+use varve_storage::config::ShardId;
+use varve_storage::{
+    Disk, LogShard, SetAsideReason, SimDisk, SpaceLimits, TruncateError, dump, dump_records,
+    expire_set_aside, list_set_aside,
+};
+
+use crate::world::{World, partition, tiny_options};
+
+const NOW: TimestampMs = TimestampMs(90_000);
+const REASON: SetAsideReason = SetAsideReason::UncleanElection;
+
+fn open(disk: &SimDisk) -> LogShard<SimDisk> {
+    LogShard::open(disk.clone(), ShardId(0), tiny_options(), NOW).unwrap().0
+}
+
+/// The base offsets of all batches that are set aside.
+fn set_aside_batches(disk: &SimDisk) -> BTreeSet<i64> {
+    let mut offsets = BTreeSet::new();
+    for path in list_set_aside(disk).unwrap().into_iter().flat_map(|item| item.files) {
+        // A power failure can leave an incomplete file.
+        let _ = dump(disk, &path, |line| {
+            if line.kind == "batch" {
+                offsets.insert(line.fields[1].1.parse().unwrap());
+            }
+        });
+    }
+    offsets
+}
+
+/// After a power failure at any sync, each batch from `from` on is in the log or set aside.
+#[track_caller]
+fn check(from: i64, remove: impl Fn(&mut LogShard<SimDisk>) -> bool) {
+    let expected: BTreeSet<i64> = (from..410).step_by(10).collect();
+    for nth in 0.. {
+        let mut world = World::filled();
+        // This batch is durable only in the journal.
+        world.append(0, 10, 60, Some(7)).unwrap();
+        world.commit().unwrap();
+        world.disk.power_cut_at_sync(nth);
+        let is_done = remove(world.shard());
+        for seed in 0..6 {
+            let disk = world.disk.after_power_cut(seed);
+            let mut shard = open(&disk);
+            shard.close().unwrap();
+            let log_end = shard.log(&partition(0)).map_or(0, |log| log.log_end().0);
+            if is_done || log_end < 410 {
+                assert_eq!((log_end, &set_aside_batches(&disk)), (from, &expected), "sync {nth}");
+            }
+        }
+        if is_done {
+            break;
+        }
+    }
+}
+
+#[test]
+fn truncated_records_are_set_aside() {
+    for offset in [0, 35, 400] {
+        check(offset / 10 * 10, |shard| {
+            let log = shard.log_mut(&partition(0)).unwrap();
+            log.set_aside_and_truncate(Offset(offset), REASON, NOW).is_ok()
+        });
+    }
+}
+
+#[test]
+fn a_removed_log_is_set_aside() {
+    check(0, |shard| shard.set_aside_logs(&[partition(0)], REASON, NOW) == [Ok(())]);
+}
+
+#[test]
+fn the_records_after_corrupt_bytes_can_be_printed() {
+    let mut world = World::filled();
+    assert_eq!(world.shard().set_aside_logs(&[partition(0)], REASON, NOW), [Ok(())]);
+    let files = list_set_aside(&world.disk).unwrap().remove(0).files;
+    world.disk.flip_bit(&files[0], 4096 + 200, 0);
+    let mut offsets = Vec::new();
+    for path in files {
+        let printed = dump_records(&world.disk, &path, |batch, record| {
+            offsets.push(batch.offset_of(record).0);
+            true
+        });
+        printed.unwrap();
+    }
+    assert_eq!(offsets, (10..400).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_full_disk_prevents_a_copy_but_not_the_removal_of_a_log() {
+    let mut world = World::filled();
+    let disk = world.disk.clone();
+    disk.set_capacity(Some(disk.bytes_used()));
+    let log = world.shard().log_mut(&partition(0)).unwrap();
+    assert_eq!(log.set_aside_and_truncate(Offset(35), REASON, NOW), Err(TruncateError::DiskFull));
+    assert_eq!((log.log_end(), list_set_aside(&disk).unwrap()), (Offset(400), Vec::new()));
+    assert_eq!(world.shard().set_aside_logs(&[partition(0)], REASON, NOW), [Ok(())]);
+    assert_eq!(set_aside_batches(&disk).len(), 40);
+}
+
+#[test]
+fn items_stay_until_they_expire_or_the_disk_needs_their_space() {
+    let mut world = World::filled();
+    let disk = world.disk.clone();
+    for (offset, time) in [(395, 1_000), (385, 2_000), (375, 3_000)] {
+        let log = world.shard().log_mut(&partition(0)).unwrap();
+        log.set_aside_and_truncate(Offset(offset), REASON, TimestampMs(time)).unwrap();
+    }
+    let item = list_set_aside(&disk).unwrap().remove(0);
+    assert_eq!((item.reason, item.partition()), (REASON, Some(partition(0))));
+    let remaining = |now| expire_set_aside(&disk, 10_000, TimestampMs(now)).unwrap().1;
+    assert_eq!((remaining(10_999), remaining(11_000)), (3, 2));
+    let limits = SpaceLimits { free_bytes_min: 8_000, reserve_bytes: 0 };
+    disk.set_capacity(Some(disk.bytes_used() + 9_000));
+    disk.space_guard().open(&disk, limits).unwrap();
+    assert_eq!(remaining(11_000), 1);
+    assert_eq!(set_aside_batches(&disk), BTreeSet::from([370]));
+}
