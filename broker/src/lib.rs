@@ -11,8 +11,11 @@ pub mod coordinator;
 /// Checks and prints the files of a data directory; does not change them.
 pub mod data_dir {
     pub use varve_storage::{
-        CheckReport, DumpLine, Problem, RealDisk, Severity, check, dump, inspect, is_in_use,
+        CheckReport, DumpLine, Problem, RealDisk, SET_ASIDE_DIR, SetAsideItem, Severity, check,
+        dump, dump_records, inspect, is_in_use, list_set_aside, mark_restored,
     };
+
+    pub use crate::metadata::METADATA_DIRECTORY;
 }
 mod fetch;
 mod handlers;

@@ -9,6 +9,10 @@ use serde_json::{Value, json};
 use crate::metadata::MetadataImage;
 use crate::topic_config::StaticConfig;
 
+/// The read-only configuration key of a broker that has its warnings, one in each line. It is
+/// missing if there are none.
+pub const WARNINGS: &str = "varve.warnings";
+
 /// The state of a cluster, as far as it is known.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterOverview {
@@ -33,6 +37,8 @@ pub struct BrokerOverview {
     pub is_fenced: bool,
     /// Whether the broker is in maintenance.
     pub is_draining: bool,
+    /// The warnings that the broker has reported; see [`WARNINGS`].
+    pub warnings: Vec<String>,
 }
 
 impl BrokerOverview {
@@ -44,6 +50,10 @@ impl BrokerOverview {
             (false, true) => "maintenance",
             (false, false) => "alive",
         }
+    }
+
+    fn named_warnings(&self) -> impl Iterator<Item = String> {
+        self.warnings.iter().map(|warning| format!("broker {} {warning}", self.id))
     }
 }
 
@@ -144,6 +154,8 @@ pub struct ClusterHealth {
     pub controller: Option<i32>,
     /// One sentence for each problem. Empty if the cluster is healthy.
     pub reasons: Vec<String>,
+    /// One sentence for each condition that needs attention, but is not a problem.
+    pub warnings: Vec<String>,
     /// Fenced brokers.
     pub nodes_down: Vec<i32>,
     /// Brokers in maintenance. This is not a problem.
@@ -169,6 +181,7 @@ impl ClusterHealth {
         json!({
             "healthy": self.is_healthy(),
             "reasons": self.reasons,
+            "warnings": self.warnings,
             "controller": self.controller,
             "nodes_down": self.nodes_down,
             "in_maintenance": self.in_maintenance,
@@ -224,6 +237,7 @@ impl ClusterOverview {
             rack: broker.rack.clone(),
             is_fenced: broker.is_fenced,
             is_draining: broker.is_draining,
+            warnings: Vec::new(),
         });
         let brokers = brokers.collect();
         let mut partitions = Vec::with_capacity(image.partition_count());
@@ -266,6 +280,7 @@ impl ClusterOverview {
         let mut health = ClusterHealth {
             controller: self.controller,
             reasons: Vec::new(),
+            warnings: self.brokers.iter().flat_map(BrokerOverview::named_warnings).collect(),
             nodes_down: brokers(|broker| broker.is_fenced),
             in_maintenance: brokers(|broker| !broker.is_fenced && broker.is_draining),
             leaderless: names(PartitionState::Leaderless),

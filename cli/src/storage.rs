@@ -1,7 +1,9 @@
-//! `varve storage`: checks and prints the files of a data directory without changing them. The
-//! broker does not have to run.
+//! `varve storage`: checks and prints the files of a data directory, and marks one that was
+//! restored. The broker does not have to run.
 //!
 //! `varve_broker::data_dir` reads and checks the files. This module only prints the results.
+
+mod set_aside;
 
 use std::path::{Path, PathBuf};
 
@@ -22,6 +24,18 @@ pub(crate) enum StorageCommand {
     Check(CheckArgs),
     /// Print the content of a file of a data directory
     Dump(DumpArgs),
+    /// List the data that a broker has set aside, or print the records of one item
+    SetAside(set_aside::SetAsideArgs),
+    /// Mark a data directory as an old copy, after you have restored it or a part of it from a
+    /// backup, and before you start its broker
+    MarkRestored(MarkRestoredArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct MarkRestoredArgs {
+    /// Data directory
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
 }
 
 #[derive(Debug, clap::Args)]
@@ -48,7 +62,22 @@ pub(crate) fn run(command: &StorageCommand) -> Result<(), CliError> {
     match command {
         StorageCommand::Check(arguments) => check(arguments),
         StorageCommand::Dump(arguments) => dump(arguments),
+        StorageCommand::SetAside(arguments) => set_aside::run(arguments),
+        StorageCommand::MarkRestored(arguments) => mark_restored(&arguments.directory),
     }
+}
+
+fn mark_restored(directory: &Path) -> Result<(), CliError> {
+    let (disk, shard_count) = data_dir::inspect(directory).map_err(CliError::usage)?;
+    let name = directory.display();
+    if data_dir::is_in_use(directory) {
+        return Err(CliError::failed(format!("a broker is using {name}")).help("stop it first"));
+    }
+    data_dir::mark_restored(&disk, shard_count, data_dir::METADATA_DIRECTORY)
+        .map_err(|error| CliError::failed(format!("{name}: {error}")))?;
+    print_text(&format!(
+        "Marked {name} as restored. The cluster does not rely on its data until it has caught up."
+    ))
 }
 
 fn check(arguments: &CheckArgs) -> Result<(), CliError> {

@@ -403,6 +403,38 @@ fn corruption_on_the_disk_is_reported_and_not_changed() {
     );
 }
 
+/// Regression: a start with older metadata deleted the records of newer topics.
+#[test]
+fn logs_that_restored_metadata_does_not_know_are_set_aside() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let start = || Dev::start(&["--persist", folder.path().to_str().expect("UTF-8")]);
+    let data = folder.path().join("broker-1");
+    let (metadata, backup) = (data.join("metadata"), folder.path().join("backup"));
+    let data = data.to_str().expect("UTF-8");
+    start().says(&["produce", "old", "-o", ""], "kept\n");
+    std::fs::create_dir(&backup).expect("a new folder");
+    for file in std::fs::read_dir(&metadata).expect("a folder").flatten() {
+        std::fs::copy(file.path(), backup.join(file.file_name())).expect("a copy");
+    }
+    let dev = start();
+    dev.says(&["produce", "new", "-o", ""], "one\ntwo\n");
+    check(&["storage", "mark-restored", data], 1, "", "a broker is using");
+    drop(dev);
+    std::fs::remove_dir_all(&metadata).expect("it is ours");
+    std::fs::rename(&backup, &metadata).expect("it is ours");
+    check(&["storage", "mark-restored", data], 0, "as restored", "");
+
+    let dev = start();
+    assert_eq!(dev.says(&["consume", "old", "-n", "1", "-f", "%v"], ""), "kept");
+    let health = dev.says(&["cluster", "health"], "");
+    assert!(health.contains("broker 1 has set aside 1 item"), "{health}");
+    let items = dev.says(&["storage", "set-aside", data, "--format", "json"], "");
+    let items: serde_json::Value = serde_json::from_str(&items).expect("JSON");
+    assert_eq!(items[0]["reason"], "unknown-log");
+    let item = items[0]["item"].as_str().expect("a name");
+    check(&["storage", "set-aside", data, item, "-f", "%o=%v "], 0, "0=one 1=two ", "");
+}
+
 #[test]
 fn dev_passes_settings_to_its_brokers() {
     let dev = Dev::start(&["--set", "num_partitions=7"]);

@@ -7,15 +7,18 @@
 //! - `page_cache`: how much data stays in the page cache.
 //! - `space`: watches the free disk space. `signals`: handles SIGTERM and SIGINT. `observer`: the
 //!   data for the HTTP port.
+//! - `set_aside`: watches the data that is set aside. `warnings`: what an operator should see.
 
 mod error;
 mod observer;
 mod page_cache;
 mod scrub;
 mod serving;
+mod set_aside;
 mod signals;
 mod space;
 mod start;
+mod warnings;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

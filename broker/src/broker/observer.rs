@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use varve_protocol::vocabulary::TopicIdPartition;
+use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
 use super::Broker;
 use crate::clock;
@@ -16,6 +16,7 @@ use crate::http::{
 use crate::metrics::{Exposition, Kind, Metrics};
 use crate::overview::ClusterOverview;
 use crate::shard::FollowerLag;
+use crate::spawn;
 
 /// How long a scrape waits until the shards return the lag of the followers.
 const LAG_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,6 +64,27 @@ impl MonitoredBroker for BrokerMonitor {
         let voters = status.membership.voters.iter().map(|voter| voter.0).collect();
         let controller = metadata.controller().map(|controller| controller.0);
         Some(ClusterOverview::of(&metadata.image(), metadata.fixed(), controller, voters))
+    }
+
+    fn add_warnings(&self, overview: &mut ClusterOverview) {
+        let Some(broker) = self.broker.get() else { return };
+        let ask = |id| {
+            let broker = Arc::clone(broker);
+            spawn::started(async move {
+                match broker.forwarder.as_ref().filter(|_| id != broker.metadata.broker_id()) {
+                    Some(forwarder) => forwarder.warnings_of(id).await.unwrap_or_default(),
+                    None => broker.warnings(),
+                }
+            })
+        };
+        let own = broker.metadata.broker_id().0;
+        let is_asked =
+            |id, is_fenced: bool| id == own || (!is_fenced && broker.forwarder.is_some());
+        let asked = overview.brokers.iter_mut().filter(|one| is_asked(one.id, one.is_fenced));
+        let asked: Vec<_> = asked.map(|one| (ask(BrokerId(one.id)), one)).collect();
+        for (warnings, one) in asked {
+            one.warnings = tokio::runtime::Handle::current().block_on(warnings).unwrap_or_default();
+        }
     }
 
     fn gauges(&self, detail: Detail) -> Exposition {

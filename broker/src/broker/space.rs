@@ -1,7 +1,7 @@
 //! Watches the free disk space of the data directory. A [`SpaceGuard`](varve_storage::SpaceGuard)
 //! decides whether the broker accepts records. This task logs changes, updates the metrics, and
 //! retries the creation of logs once there is space again. It also logs when the disk waits for file
-//! descriptors.
+//! descriptors, and runs the [`SetAsideMonitor`], which can free space.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +10,9 @@ use tokio::sync::watch;
 use varve_storage::{AppendOrigin, Disk, DiskSpace, RealDisk};
 
 use super::Broker;
+use super::set_aside::SetAsideMonitor;
 use crate::metrics::StorageMetrics;
-use crate::spawn;
+use crate::{clock, spawn};
 
 /// The interval of the measurements. It limits how long producers are rejected after space was
 /// freed.
@@ -28,6 +29,7 @@ pub(super) async fn monitor_disk_space(
     let mut has_failed = false;
     let mut descriptor_waits = 0;
     let mut was_waiting = false;
+    let mut set_aside = SetAsideMonitor::new(broker.config.storage.set_aside_retention_ms.0);
     loop {
         let count = disk.descriptor_wait_count();
         let is_waiting = std::mem::replace(&mut descriptor_waits, count) != count;
@@ -38,9 +40,14 @@ pub(super) async fn monitor_disk_space(
             );
         }
         was_waiting = is_waiting;
-        let measured = {
-            let disk = disk.clone();
-            spawn::blocking(move || disk.space_guard().measure(&disk)).await
+        let measured;
+        (set_aside, measured) = {
+            let (disk, metrics) = (disk.clone(), Arc::clone(&broker.metrics));
+            spawn::blocking(move || {
+                set_aside.check(&disk, &metrics.storage, clock::wall());
+                (set_aside, disk.space_guard().measure(&disk))
+            })
+            .await
         };
         match measured {
             Ok(space) => {

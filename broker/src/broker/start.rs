@@ -55,6 +55,7 @@ pub fn start(config: Arc<BrokerConfig>) -> Result<RunningBroker, StartError> {
     let began = clock::monotonic_ms();
     let data_dir = lock_data_dir(&config)?;
     open_space_guard(&config, &data_dir);
+    data_dir.renew_shared_dirs(clock::wall())?;
     let descriptors = DescriptorPlan::make(config.limits.connections_max, data_dir.shard_count());
     let kafka = KafkaPorts::bind(&config)?;
     let kafka_addr = kafka.tcp.local_addr()?;
@@ -175,7 +176,8 @@ pub fn start(config: Arc<BrokerConfig>) -> Result<RunningBroker, StartError> {
     let (tls, quic) = (config.listeners.kafka.tls.cert.is_some(), config.listeners.kafka.quic);
     tracing::info!(
         kafka = %kafka_addr, tls, quic, http = ?http_addr, partitions = broker.partitions.count(),
-        created = reconciled.created, removed = reconciled.removed, duration_ms = took_ms,
+        created = reconciled.created, removed = reconciled.removed,
+        set_aside = reconciled.set_aside, duration_ms = took_ms,
         "broker started"
     );
     let signals = runtime.block_on(signals.over());

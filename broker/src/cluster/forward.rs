@@ -15,8 +15,9 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::create_topics::{
     CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreatableTopicResult,
 };
+use varve_protocol::messages::describe_configs::DescribeConfigsResource;
 use varve_protocol::messages::{
-    AllocateProducerIdsRequest, CreateTopicsRequest, CreateTopicsResponse, ForwardRequest,
+    AllocateProducerIdsRequest, CreateTopicsRequest, DescribeConfigsRequest, ForwardRequest,
     ForwardResponse,
 };
 use varve_protocol::vocabulary::{BrokerId, ProducerId};
@@ -27,7 +28,9 @@ use varve_protocol::wire::{
 
 use crate::clock;
 use crate::controller::{ChangeError, CreatedTopic, NewTopic, ProducerIdBlock, TopicError};
+use crate::handlers::configs::config_resource::BROKER;
 use crate::metadata::{ControllerGateway, HostFuture, KAFKA_LISTENER, MetadataHandle};
+use crate::overview::WARNINGS;
 use crate::peers::PeerError;
 use crate::peers::Peers;
 use crate::security::Principal;
@@ -42,6 +45,13 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
 /// How long a response waits for this broker's metadata.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a health check waits for the warnings of another broker.
+const WARNINGS_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Whether every broker answers this forwarded request, not only the controller.
+pub(crate) fn is_for_any_broker(request: &ForwardRequest) -> bool {
+    request.frame.starts_with(&ApiKey::DescribeConfigs.code().to_be_bytes())
+}
 
 /// The requests that only the controller can decide.
 pub(crate) fn is_forwarded(api: ApiKey) -> bool {
@@ -186,6 +196,21 @@ impl Forwarder {
         }
     }
 
+    /// Asks another broker for its warnings. `None` if it has none, or does not answer in time.
+    pub(crate) async fn warnings_of(&self, broker: BrokerId) -> Option<Vec<String>> {
+        let resource = DescribeConfigsResource {
+            resource_type: BROKER,
+            resource_name: broker.to_string(),
+            configuration_keys: Some(vec![WARNINGS.to_owned()]),
+            ..Default::default()
+        };
+        let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+        let forwarded = self.peers.request(broker, &own_request(&request)?, WARNINGS_TIMEOUT).await;
+        let mut response = own_response::<DescribeConfigsRequest>(forwarded.ok()?)?;
+        let warnings = response.results.pop()?.configs.pop()?.value?;
+        Some(warnings.lines().map(str::to_owned).collect())
+    }
+
     async fn create(
         &self,
         topics: Vec<NewTopic>,
@@ -193,24 +218,11 @@ impl Forwarder {
         let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
         let topics = topics.into_iter().map(creatable).collect();
         let request = CreateTopicsRequest { topics, ..CreateTopicsRequest::default() };
-        let header = RequestHeader {
-            api_key: ApiKey::CreateTopics.code(),
-            api_version: ApiKey::CreateTopics.announced().max_version,
-            correlation_id: 0,
-            client_id: None,
-        };
-        let frame = encode_request(&header, &request).ok().and_then(|frame| frame.to_bytes().ok());
-        let frame = frame.ok_or(ChangeError::NotController)?.slice(SIZE_BYTES..);
-        let request = ForwardRequest {
-            client_id: None,
-            listener: KAFKA_LISTENER.to_owned(),
-            principal: Principal::broker().to_string(),
-            peer_host: String::new(),
-            frame,
-        };
+        let request = own_request(&request).ok_or(ChangeError::NotController)?;
         let forwarded =
             self.forward_to_controller(&request).await.map_err(|_| ChangeError::NotController)?;
-        let response = forwarded.frame.and_then(created).ok_or(ChangeError::NotController)?;
+        let response =
+            own_response::<CreateTopicsRequest>(forwarded).ok_or(ChangeError::NotController)?;
         let mut results: Vec<Result<CreatedTopic, TopicError>> = Vec::new();
         for name in names {
             let found = response.topics.iter().find(|topic| topic.name == name);
@@ -279,10 +291,28 @@ fn creatable(topic: NewTopic) -> CreatableTopic {
     }
 }
 
-fn created(frame: Bytes) -> Option<CreateTopicsResponse> {
-    let version = ApiKey::CreateTopics.announced().max_version;
-    let mut reader = Reader::new(frame);
-    ResponseHeader::decode(&mut reader, ApiKey::CreateTopics, version).ok()?;
+/// Wraps a request of this broker, in the newest version.
+fn own_request<R: Request>(request: &R) -> Option<ForwardRequest> {
+    let header = RequestHeader {
+        api_key: R::API.code(),
+        api_version: R::API.announced().max_version,
+        correlation_id: 0,
+        client_id: None,
+    };
+    Some(ForwardRequest {
+        client_id: None,
+        listener: KAFKA_LISTENER.to_owned(),
+        principal: Principal::broker().to_string(),
+        peer_host: String::new(),
+        frame: encode_request(&header, request).ok()?.to_bytes().ok()?.slice(SIZE_BYTES..),
+    })
+}
+
+/// Unwraps the response to an [`own_request`].
+fn own_response<R: Request>(forwarded: ForwardResponse) -> Option<R::Response> {
+    let version = R::API.announced().max_version;
+    let mut reader = Reader::new(forwarded.frame?);
+    ResponseHeader::decode(&mut reader, R::API, version).ok()?;
     Message::decode(&mut reader, version).ok()
 }
 

@@ -268,7 +268,8 @@ impl InternalService {
         let principal = Principal::parse(&request.principal);
         later(async move {
             let broker = started(broker).await?;
-            let response = if broker.metadata.is_controller() {
+            let is_ours = broker.metadata.is_controller() || forward::is_for_any_broker(&request);
+            let response = if is_ours {
                 let metadata = broker.metadata.clone();
                 let reply =
                     Dispatcher::new(broker).call_forwarded(&client, principal, request.frame);

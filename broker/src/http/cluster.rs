@@ -16,10 +16,10 @@ use crate::spawn;
 /// Creates a response from this broker's view of the cluster, on a thread that may block.
 async fn with_overview(
     observed: Arc<dyn MonitoredBroker>,
-    answer: impl FnOnce(&ClusterOverview) -> Response + Send + 'static,
+    answer: impl FnOnce(&mut ClusterOverview) -> Response + Send + 'static,
 ) -> Response {
     spawn::blocking(move || match observed.overview() {
-        Some(overview) => answer(&overview),
+        Some(mut overview) => answer(&mut overview),
         None => {
             let body = json!({"error": "this broker is starting and has not joined a cluster yet"});
             json_answer(StatusCode::SERVICE_UNAVAILABLE, &body)
@@ -30,7 +30,8 @@ async fn with_overview(
 
 /// Returns 200 if the cluster is healthy, otherwise 503.
 pub(super) async fn health(State(observed): Shown) -> Response {
-    with_overview(observed, |overview| {
+    with_overview(Arc::clone(&observed), move |overview| {
+        observed.add_warnings(overview);
         let health = overview.health();
         let status =
             if health.is_healthy() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

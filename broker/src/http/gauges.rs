@@ -282,6 +282,16 @@ pub fn write_disk(data_dir: &Path, storage: &StorageMetrics, out: &mut Expositio
             &storage.disk_total_bytes,
         ),
         ("varve_disk_space_alert", alert, &storage.disk_space_alert),
+        (
+            "varve_set_aside_items",
+            "Items that the broker has set aside instead of deleting them.",
+            &storage.set_aside_items,
+        ),
+        (
+            "varve_set_aside_bytes",
+            "Size of the items that are set aside.",
+            &storage.set_aside_bytes,
+        ),
     ] {
         out.family(name, Kind::Gauge, help);
         out.count(name, &labels, gauge.value());

@@ -34,6 +34,10 @@ pub trait MonitoredBroker: Send + Sync + 'static {
     /// The state of the cluster according to this broker. `None` while it starts. May take long.
     fn overview(&self) -> Option<ClusterOverview>;
 
+    /// Asks the unfenced brokers for their warnings, and adds them to `overview`. Called on a
+    /// blocking thread of a runtime.
+    fn add_warnings(&self, overview: &mut ClusterOverview);
+
     /// Metrics that are read from their owners: offsets, sizes, group states. May block on the disk
     /// and the shards. Called on a blocking thread of a runtime.
     fn gauges(&self, detail: Detail) -> Exposition;

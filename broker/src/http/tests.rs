@@ -48,6 +48,9 @@ impl MonitoredBroker for Node {
             ..ClusterOverview::default()
         })
     }
+    fn add_warnings(&self, overview: &mut ClusterOverview) {
+        overview.brokers[1].warnings.push("has set aside 1 item".to_owned());
+    }
     fn gauges(&self, detail: Detail) -> Exposition {
         if let Some((begun, released)) = self.slow_scrape.lock().take() {
             begun.send(()).expect("the test waits for it");
@@ -121,6 +124,7 @@ fn the_endpoints_report_health_and_metrics() {
         let (status, body) = ask(address, "/v1/cluster/health");
         assert_eq!(status, 503);
         assert!(body.contains("1 partition is under-replicated"), "{body}");
+        assert!(body.contains(r#""warnings":["broker 2 has set aside 1 item"]"#), "{body}");
         assert_eq!(ask(address, "/v1/brokers/1/safe-to-stop").0, 409);
         assert_eq!(ask(address, "/v1/brokers/2/safe-to-stop").0, 200);
         assert_eq!(ask(address, "/v1/brokers/3/safe-to-stop").0, 404);

@@ -23,6 +23,23 @@ pub trait PartitionHost: Send + Sync + 'static {
         partitions: Vec<TopicIdPartition>,
     ) -> HostFuture<'_, Vec<Result<(), HostError>>>;
 
+    /// Like [`Self::delete`], for logs that the metadata does not know. Their records are set aside.
+    fn set_aside(
+        &self,
+        partitions: Vec<TopicIdPartition>,
+    ) -> HostFuture<'_, Vec<Result<(), HostError>>>;
+
+    /// Reports logs that should exist at the start, but do not. They are in doubt once they are
+    /// created.
+    fn report_missing(
+        &self,
+        partitions: Vec<TopicIdPartition>,
+    ) -> HostFuture<'_, Vec<Result<(), HostError>>>;
+
+    /// Reports that every log of the metadata exists, for the first time since the start. Later
+    /// logs are new, and cannot have lost records.
+    fn report_complete(&self) -> HostFuture<'_, ()>;
+
     /// Changes the settings of logs.
     fn set_config(
         &self,

@@ -48,13 +48,15 @@ impl MetadataPublisher {
         handle: MetadataHandle,
         mut ready: oneshot::Receiver<HostReady>,
     ) {
+        let mut removed = BTreeSet::new();
         loop {
             tokio::select! {
                 biased;
                 ready = &mut ready => {
                     // An error means that the broker failed to start.
                     let Ok(HostReady { host, reconciled }) = ready else { return };
-                    let outcome = reconcile(&handle, &*host).await;
+                    let outcome = reconcile(&handle, &*host, &removed).await;
+                    drop(removed);
                     let unmade = missing_logs(&handle.image(), &*host, handle.broker_id());
                     drop(handle);
                     // As above.
@@ -63,6 +65,8 @@ impl MetadataPublisher {
                 }
                 batch = self.batches.recv() => {
                     let Some(batch) = batch else { return };
+                    let (previous, broker) = (self.shared.image.load_full(), self.shared.broker_id);
+                    removed.extend(removed_logs(&previous, &batch.image, &batch.delta, broker));
                     publish(batch, &self.shared, &FailedLogs::new());
                 }
             }
@@ -79,7 +83,12 @@ impl MetadataPublisher {
         host: Arc<dyn PartitionHost>,
         mut unmade: BTreeSet<TopicIdPartition>,
     ) {
+        let mut is_complete = false;
         loop {
+            if !is_complete && unmade.is_empty() {
+                is_complete = true;
+                host.report_complete().await;
+            }
             tokio::select! {
                 biased;
                 batch = self.batches.recv() => {
@@ -109,7 +118,7 @@ async fn finish(
     let failed = create_logs((&previous, &image), &delta, shared, host, unmade).await;
     set_roles(&image, &delta, shared, host).await;
     show(shared, &image, &delta);
-    delete_logs(&previous, &image, &delta, shared.broker_id, host).await;
+    delete_logs(&removed_logs(&previous, &image, &delta, shared.broker_id), host).await;
     change_configs(&previous, &image, &delta, shared, host).await;
     publish(batch, shared, &failed);
 }
@@ -210,14 +219,13 @@ async fn set_roles(
     }
 }
 
-/// Logs of deleted topics, and of replicas that were moved away.
-async fn delete_logs(
+/// The logs of deleted topics, and of replicas that were moved away.
+fn removed_logs(
     previous: &MetadataImage,
     image: &MetadataImage,
     delta: &Delta,
     broker: BrokerId,
-    host: &dyn PartitionHost,
-) {
+) -> Vec<TopicIdPartition> {
     let of_topic = |topic: &Arc<TopicImage>| {
         hosted_partitions(topic, broker).map(|(name, _)| name).collect::<Vec<_>>()
     };
@@ -227,6 +235,10 @@ async fn delete_logs(
         .iter()
         .filter(|name| is_hosted(previous, name, broker) && !is_hosted(image, name, broker));
     gone.extend(moved_away.copied());
+    gone
+}
+
+async fn delete_logs(gone: &[TopicIdPartition], host: &dyn PartitionHost) {
     for next in gone.chunks(LOGS_AT_ONCE_MAX) {
         for (partition, result) in next.iter().zip(host.delete(next.to_vec()).await) {
             if let Err(error) = result {

@@ -14,8 +14,10 @@ use super::roles::all_roles;
 pub struct Reconciled {
     /// Missing logs that were created.
     pub created: usize,
-    /// Deleted logs of topics that no longer exist.
+    /// Deleted logs of topics and replicas that the metadata has removed.
     pub removed: usize,
+    /// Logs that the metadata does not know, which were set aside.
+    pub set_aside: usize,
     /// Logs that could not be created. Their partitions return storage errors.
     pub failed: usize,
 }
@@ -27,8 +29,8 @@ pub enum ReconcileError {
     #[error(
         "the metadata log has no topics, but the data directory has {logs} partition logs, for \
          example {example}: the metadata was lost or belongs to another data directory. Nothing \
-         was deleted. Restore the directory 'metadata' from a backup, or move the partition logs \
-         away to start with an empty broker"
+         was deleted. Restore the directory 'metadata' from a backup, and run `varve storage \
+         mark-restored`; or start the broker with another, empty data directory"
     )]
     MetadataLost {
         /// How many logs there are.
@@ -38,14 +40,18 @@ pub enum ReconcileError {
     },
 }
 
-/// Makes the logs on the disk agree with the image. Creates missing logs, deletes those of deleted
-/// topics, and sets configuration and roles of all. Never deletes data of an existing topic.
+/// Makes the logs on the disk agree with the image. Creates missing logs, and sets configuration
+/// and roles of all.
+///
+/// `removed` are the logs whose removal from the metadata this process has seen. They are deleted.
+/// Other logs that the image does not have are set aside: the metadata may be older than they are.
 ///
 /// # Errors
 /// [`ReconcileError`] when the metadata seems to be lost. Nothing has changed then.
 pub async fn reconcile(
     handle: &MetadataHandle,
     host: &dyn PartitionHost,
+    removed: &BTreeSet<TopicIdPartition>,
 ) -> Result<Reconciled, ReconcileError> {
     let image = handle.image();
     let broker = handle.broker_id();
@@ -58,12 +64,17 @@ pub async fn reconcile(
     if let Some(example) = found.first().filter(|_| image.topics_created() == 0) {
         return Err(ReconcileError::MetadataLost { logs: found.len(), example: *example });
     }
-    let orphans: Vec<_> = found.difference(&wanted).copied().collect();
+    let (orphans, unknown): (Vec<_>, Vec<_>) =
+        found.difference(&wanted).copied().partition(|name| removed.contains(name));
     let missing: BTreeSet<_> = wanted.difference(&found).copied().collect();
-    let removed = orphans.len();
-    if removed > 0 {
-        tracing::info!(logs = removed, example = %orphans[0], "deleting logs of deleted topics");
-        log_failures("failed to delete logs of deleted topics", host.delete(orphans).await);
+    let (removed, set_aside) = (orphans.len(), unknown.len());
+    if let Some(example) = orphans.first() {
+        tracing::info!(logs = removed, %example, "deleting logs of removed replicas");
+        log_failures("failed to delete logs of removed replicas", host.delete(orphans).await);
+    }
+    if let Some(example) = unknown.first() {
+        tracing::warn!(logs = set_aside, %example, "setting aside logs that are not in the metadata");
+        log_failures("failed to set logs aside", host.set_aside(unknown).await);
     }
     // Before new logs are created, which can take long: without settings, logs neither apply
     // retention nor accept records.
@@ -76,11 +87,13 @@ pub async fn reconcile(
         configs.extend(existing.map(|name| (name, config.clone())));
     }
     log_failures("failed to change log configuration", host.set_config(configs).await);
+    let reported = host.report_missing(missing.iter().copied().collect()).await;
+    log_failures("failed to store the doubt of missing logs", reported);
     let logs = hosted_logs(&image, &missing, broker, handle.fixed());
     let failed = log_failures("failed to create logs", host.create(logs).await);
     let roles = all_roles(&image, broker, handle.fixed());
     log_failures("failed to change replica roles", host.set_roles(roles).await);
-    Ok(Reconciled { created: missing.len() - failed, removed, failed })
+    Ok(Reconciled { created: missing.len() - failed, removed, set_aside, failed })
 }
 
 fn log_failures(what: &str, results: Vec<Result<(), HostError>>) -> usize {

@@ -124,6 +124,10 @@ pub struct StorageMetrics {
     pub disk_total_bytes: Gauge,
     /// 0 if there is enough space, 1 if it is low, 2 while records are rejected.
     pub disk_space_alert: Gauge,
+    /// The number of items that are set aside.
+    pub set_aside_items: Gauge,
+    /// The total length of their files, in bytes.
+    pub set_aside_bytes: Gauge,
     /// Segments deleted by retention or DeleteRecords.
     pub segments_deleted: Counter,
     /// Compaction runs.

@@ -55,6 +55,12 @@ pub(crate) enum Command<A> {
     Create { logs: Vec<NewLog>, answer: A },
     /// Deletes logs. A log that does not exist is not an error.
     Delete { partitions: Vec<TopicIdPartition>, answer: A },
+    /// Like `Delete`, but sets the records aside.
+    SetAside { partitions: Vec<TopicIdPartition>, answer: A },
+    /// These logs should exist at the start, but do not.
+    ReportMissing { partitions: Vec<TopicIdPartition>, answer: A },
+    /// Every log of the metadata exists, so later logs are not in doubt.
+    ReportComplete,
     /// Changes the settings of logs.
     SetConfig { configs: Vec<(TopicIdPartition, Arc<LogConfig>)>, answer: A },
     /// Advances the start of a log to an offset, at most to the last stable offset. `None` stands

@@ -179,9 +179,22 @@ impl<D: Disk, A> ShardCore<D, A> {
                 self.answer(answer, Outcome::LogsChanged(results));
             }
             Command::Delete { partitions, answer } => {
-                let results = self.delete(&partitions);
+                let results = self.remove(&partitions, LogShard::delete_logs);
                 self.answer(answer, Outcome::LogsChanged(results));
             }
+            Command::SetAside { partitions, answer } => {
+                let results = self.remove(&partitions, |logs, tps| {
+                    logs.set_aside_logs(tps, varve_storage::SetAsideReason::UnknownLog, now.wall)
+                });
+                self.answer(answer, Outcome::LogsChanged(results));
+            }
+            Command::ReportMissing { partitions, answer } => {
+                // A power failure can remove a log without records. Damage can remove one whose
+                // first records are too new for the checkpoint. Both look the same.
+                let raised = self.logs.raise_doubt(&partitions, varve_storage::Doubt::TornEnd);
+                self.answer(answer, Outcome::LogsChanged(vec![raised; partitions.len()]));
+            }
+            Command::ReportComplete => self.logs.clear_shard_doubt(),
             Command::SetConfig { configs, answer } => {
                 let change = |(tp, config)| self.set_config(tp, config);
                 let results = configs.into_iter().map(change).collect();
@@ -532,7 +545,12 @@ impl<D: Disk, A> ShardCore<D, A> {
         Ok(())
     }
 
-    fn delete(&mut self, tps: &[TopicIdPartition]) -> Vec<Result<(), LogSetError>> {
+    /// Closes partitions, and removes their logs with `remove_logs`.
+    fn remove(
+        &mut self,
+        tps: &[TopicIdPartition],
+        remove_logs: impl FnOnce(&mut LogShard<D>, &[TopicIdPartition]) -> Vec<Result<(), LogSetError>>,
+    ) -> Vec<Result<(), LogSetError>> {
         for tp in tps {
             if let Some(mut partition) = self.partitions.remove(tp) {
                 self.effects.push(Effect::Closed { partition: *tp });
@@ -548,7 +566,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             Err(LogSetError::Unknown) => Ok(()),
             other => other,
         };
-        self.logs.delete_logs(tps).into_iter().map(unknown_is_done).collect()
+        remove_logs(&mut self.logs, tps).into_iter().map(unknown_is_done).collect()
     }
 
     fn set_config(

@@ -545,6 +545,31 @@ impl PartitionHost for Partitions {
         Box::pin(async move { host_errors(Partitions::delete(self, partitions).await) })
     }
 
+    fn set_aside(
+        &self,
+        partitions: Vec<TopicIdPartition>,
+    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+        let command = |partitions, answer| Command::SetAside { partitions, answer };
+        Box::pin(async move { host_errors(self.change(partitions, |name| *name, command).await) })
+    }
+
+    fn report_missing(
+        &self,
+        partitions: Vec<TopicIdPartition>,
+    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+        let command = |partitions, answer| Command::ReportMissing { partitions, answer };
+        Box::pin(async move { host_errors(self.change(partitions, |name| *name, command).await) })
+    }
+
+    fn report_complete(&self) -> HostFuture<'_, ()> {
+        Box::pin(async move {
+            for queue in &self.inner.queues {
+                // The send fails only if the broker is shutting down.
+                let _ = queue.send(Message::Command(Command::ReportComplete)).await;
+            }
+        })
+    }
+
     fn set_config(
         &self,
         configs: Vec<(TopicIdPartition, LogConfig)>,

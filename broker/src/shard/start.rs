@@ -169,8 +169,15 @@ fn log_recovery(report: &RecoveryReport, logs: &LogShard<RealDisk>) {
     let RecoveryReport { logs: count, scanned_bytes, replayed_bytes, torn_tails, .. } = report;
     tracing::info!(
         shard = %logs.id(), logs = count, scanned_bytes, replayed_bytes, torn_tails,
-        "logs recovered"
+        logs_in_doubt = report.logs_in_doubt, "logs recovered"
     );
+    for damage in &report.damage {
+        tracing::error!(
+            shard = %logs.id(), damage,
+            "recovered from damaged data; missing records are copied from other replicas. Replace \
+             the disk if this happens again"
+        );
+    }
     for file in &report.rebuilt {
         tracing::error!(
             file,

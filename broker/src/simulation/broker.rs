@@ -315,7 +315,7 @@ impl SimulatedBroker {
         {
             self.shard_tick_ms = now_ms + SHARD_TICK_MS;
             shard.tick();
-            if self.space.measure(&self.disk, now_ms) {
+            if self.space.measure(&self.disk, now_ms, self.now.wall) {
                 self.metadata.retry_logs();
             }
             let is_due = shard.with(|core| core.is_maintenance_due());

@@ -236,6 +236,26 @@ impl PartitionHost for SteppedShard {
         Box::pin(async move { self.change(Command::Delete { partitions, answer: Token::Host }) })
     }
 
+    fn set_aside(
+        &self,
+        partitions: Vec<TopicIdPartition>,
+    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+        Box::pin(async move { self.change(Command::SetAside { partitions, answer: Token::Host }) })
+    }
+
+    fn report_missing(
+        &self,
+        partitions: Vec<TopicIdPartition>,
+    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+        Box::pin(
+            async move { self.change(Command::ReportMissing { partitions, answer: Token::Host }) },
+        )
+    }
+
+    fn report_complete(&self) -> HostFuture<'_, ()> {
+        Box::pin(async move { self.command(Command::ReportComplete) })
+    }
+
     fn set_config(
         &self,
         configs: Vec<(TopicIdPartition, LogConfig)>,

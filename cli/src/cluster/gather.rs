@@ -5,9 +5,9 @@ use std::future::Future;
 use std::task::Poll;
 use std::time::Duration;
 
-use varve_broker::overview::{BrokerOverview, ClusterOverview, PartitionOverview};
+use varve_broker::overview::{BrokerOverview, ClusterOverview, PartitionOverview, WARNINGS};
 use varve_broker::topic_config::MAINTENANCE;
-use varve_client::{Admin, ClusterDescription, ConfigResource, Reassignment};
+use varve_client::{Admin, ClusterDescription, ConfigEntry, ConfigResource, Reassignment};
 
 use crate::exit::CliError;
 
@@ -51,10 +51,14 @@ pub(super) async fn describe_brokers(
     let ask = |broker: &varve_client::BrokerDescription| {
         let (id, rack, is_fenced) = (broker.id, broker.rack.clone(), broker.is_fenced);
         async move {
-            let asked = tokio::time::timeout(timeout, is_in_maintenance(admin, id));
-            let is_draining = if is_fenced { None } else { asked.await.ok() }.transpose()?;
-            let (is_fenced, is_draining) = (is_draining.is_none(), is_draining.unwrap_or(false));
-            Ok(BrokerOverview { id, rack, is_fenced, is_draining })
+            let resource = ConfigResource::Broker(id);
+            let asked = tokio::time::timeout(timeout, admin.describe_config(&resource));
+            let entries = if is_fenced { None } else { asked.await.ok() }.transpose()?;
+            let (is_fenced, entries) = (entries.is_none(), entries.unwrap_or_default());
+            let is_draining = value(&entries, MAINTENANCE) == Some("true");
+            let warnings = value(&entries, WARNINGS).unwrap_or_default().lines();
+            let warnings = warnings.map(str::to_owned).collect();
+            Ok(BrokerOverview { id, rack, is_fenced, is_draining, warnings })
         }
     };
     all(cluster.brokers.iter().map(ask)).await.into_iter().collect()
@@ -79,10 +83,11 @@ async fn all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> 
 /// Whether a broker is in maintenance. The broker itself answers this request, so it must be alive.
 pub(super) async fn is_in_maintenance(admin: &Admin, id: i32) -> Result<bool, CliError> {
     let entries = admin.describe_config(&ConfigResource::Broker(id)).await?;
-    let is_set = |entry: &varve_client::ConfigEntry| {
-        entry.name == MAINTENANCE && entry.value.as_deref() == Some("true")
-    };
-    Ok(entries.iter().any(is_set))
+    Ok(value(&entries, MAINTENANCE) == Some("true"))
+}
+
+fn value<'a>(entries: &'a [ConfigEntry], name: &str) -> Option<&'a str> {
+    entries.iter().find(|entry| entry.name == name)?.value.as_deref()
 }
 
 async fn partitions(admin: &Admin) -> Result<Vec<PartitionOverview>, CliError> {

@@ -95,6 +95,9 @@ fn print_health(health: &ClusterHealth, output: &OutputArgs) -> Result<(), CliEr
         names(&health.under_replicated),
         names(&health.under_min_isr),
     );
+    for warning in &health.warnings {
+        text.push_str(&format!("\nWARNING           {warning}"));
+    }
     if health.leaderless.len().max(health.under_replicated.len()) > NAMES_MAX {
         text.push_str(
             "\n\nTo list all of them: varve cluster partitions --leaderless (--under-replicated)",

@@ -9,20 +9,33 @@ use varve_protocol::messages::describe_configs::{
     DescribeConfigsResponse, DescribeConfigsResult, DescribeConfigsSynonym,
 };
 
-use super::config_resource::{ResourceError, is_without_keys, parse_own_resource};
+use super::config_resource::{BROKER, ResourceError, is_without_keys, parse_own_resource};
 use crate::broker::Broker;
 use crate::controller::{ConfigError, ConfigResource};
 use crate::handlers::RequestContext;
 use crate::handlers::message::message;
 use crate::metadata::{MetadataHandle, check_topic_name};
-use crate::topic_config::{ConfigEntry, ConfigSynonym};
+use crate::overview::WARNINGS;
+use crate::topic_config::{ConfigEntry, ConfigKind, ConfigSource, ConfigSynonym};
 
 pub(crate) async fn handle(
     broker: &Arc<Broker>,
     context: &RequestContext,
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {
-    let response = answer(&broker.metadata, request);
+    let wants_warnings = |resource: &DescribeConfigsResource| {
+        let keys = resource.configuration_keys.as_deref().unwrap_or_default();
+        resource.resource_type == BROKER
+            && !resource.resource_name.is_empty()
+            && (keys.is_empty() || keys.iter().any(|key| key == WARNINGS))
+    };
+    let wanted: Vec<bool> = request.resources.iter().map(wants_warnings).collect();
+    let mut response = answer(&broker.metadata, request);
+    for (result, is_wanted) in response.results.iter_mut().zip(wanted) {
+        if is_wanted && result.error_code == 0 {
+            result.configs.extend(warnings(broker));
+        }
+    }
     context.note_codes(response.results.iter().map(|resource| resource.error_code));
     response
 }
@@ -62,6 +75,19 @@ pub(crate) fn answer(
     };
     let results = request.resources.into_iter().map(&mut describe).collect();
     DescribeConfigsResponse { results, ..DescribeConfigsResponse::default() }
+}
+
+/// The warnings of this broker as a read-only value. `None` if there are none.
+fn warnings(broker: &Broker) -> Option<DescribeConfigsResourceResult> {
+    let warnings = broker.warnings();
+    (!warnings.is_empty()).then(|| DescribeConfigsResourceResult {
+        name: WARNINGS.to_owned(),
+        value: Some(warnings.join("\n")),
+        read_only: true,
+        config_source: ConfigSource::Default.code(),
+        config_type: ConfigKind::String.code(),
+        ..DescribeConfigsResourceResult::default()
+    })
 }
 
 fn describe_resource(

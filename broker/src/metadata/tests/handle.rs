@@ -229,8 +229,9 @@ fn a_log_that_cannot_be_created_is_created_at_the_next_start() {
         *host.refuses.lock() = false;
     });
     with_metadata(&log, &host, async |handle| {
-        let done = reconcile(&handle, &*host).await.unwrap();
+        let done = reconcile(&handle, &*host, &[].into()).await.unwrap();
         assert_eq!((done.created, done.removed, done.failed), (1, 0, 0));
+        assert_eq!(*host.missing.lock(), host.list());
         assert_eq!(host.list().len(), 1);
     });
 }
@@ -313,11 +314,16 @@ fn a_log_that_cannot_be_created_is_created_once_there_is_space() {
     });
 }
 
+/// Regression: a start with older metadata deleted the logs of newer topics.
 #[test]
-fn orphaned_logs_are_removed_unless_the_metadata_seems_lost() {
+fn a_start_deletes_only_logs_whose_removal_it_has_seen() {
     let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
     with_metadata(&log, &host, async |handle| {
         handle.create_topics(vec![topic("a", 2), topic("b", 1)], false).await.unwrap();
+    });
+    let mut of_a = Vec::new();
+    with_metadata(&log, &host, async |handle| {
+        of_a.extend(handle.image().topic("a").unwrap().topic_id_partitions());
     });
     // A crash between the image and the logs: the topic is gone, its logs are not.
     let leftover = host.logs.lock().clone();
@@ -326,15 +332,16 @@ fn orphaned_logs_are_removed_unless_the_metadata_seems_lost() {
     });
     *host.logs.lock() = leftover;
     with_metadata(&log, &host, async |handle| {
-        let done = reconcile(&handle, &*host).await.unwrap();
-        assert_eq!((done.created, done.removed), (0, 2));
+        let done = reconcile(&handle, &*host, &[of_a[0]].into()).await.unwrap();
+        assert_eq!((done.created, done.removed, done.set_aside), (0, 1, 1));
+        assert_eq!(*host.set_aside.lock(), [of_a[1]]);
         let of_b: Vec<_> = handle.image().topic("b").unwrap().topic_id_partitions().collect();
         assert_eq!(host.list(), of_b);
     });
     // The metadata log is gone: the logs must stay.
     let lost = MemoryLog::default();
     with_metadata(&lost, &host, async |handle| {
-        let refused = reconcile(&handle, &*host).await;
+        let refused = reconcile(&handle, &*host, &[].into()).await;
         assert!(matches!(refused, Err(ReconcileError::MetadataLost { logs: 1, .. })));
         assert_eq!(host.list().len(), 1);
     });

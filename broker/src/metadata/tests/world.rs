@@ -92,6 +92,9 @@ pub(crate) struct MemoryHost {
     pub(crate) refuses: Mutex<bool>,
     /// The logs that received a role.
     pub(crate) led: Mutex<BTreeSet<TopicIdPartition>>,
+    pub(crate) set_aside: Mutex<Vec<TopicIdPartition>>,
+    /// The logs that were reported as missing.
+    pub(crate) missing: Mutex<Vec<TopicIdPartition>>,
     /// The most logs that were created or deleted by one call.
     pub(crate) at_once_max: Mutex<usize>,
 }
@@ -130,6 +133,26 @@ impl PartitionHost for MemoryHost {
             };
             partitions.into_iter().map(remove).collect()
         })
+    }
+
+    fn set_aside(
+        &self,
+        partitions: Vec<TopicIdPartition>,
+    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+        self.set_aside.lock().extend(&partitions);
+        self.delete(partitions)
+    }
+
+    fn report_missing(
+        &self,
+        partitions: Vec<TopicIdPartition>,
+    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+        self.missing.lock().extend(&partitions);
+        Box::pin(async move { vec![Ok(()); partitions.len()] })
+    }
+
+    fn report_complete(&self) -> HostFuture<'_, ()> {
+        Box::pin(async {})
     }
 
     fn set_config(

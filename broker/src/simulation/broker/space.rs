@@ -1,6 +1,7 @@
 //! Watches the free space of the simulated disk, like the task in `broker::space`.
 
-use varve_storage::{AppendOrigin, Disk, SimDisk};
+use varve_protocol::vocabulary::TimestampMs;
+use varve_storage::{AppendOrigin, Disk, SimDisk, expire_set_aside};
 
 /// The interval of the measurements.
 const MEASURE_MS: i64 = 500;
@@ -21,13 +22,15 @@ impl DiskSpaceMonitor {
     }
 
     /// Measures the free space if it is time. Returns whether to retry the creation of logs.
-    pub(super) fn measure(&mut self, disk: &SimDisk, now_ms: i64) -> bool {
+    pub(super) fn measure(&mut self, disk: &SimDisk, now_ms: i64, wall: TimestampMs) -> bool {
         if now_ms - self.measured_ms < MEASURE_MS {
             return false;
         }
         self.measured_ms = now_ms;
         let guard = disk.space_guard();
-        // Ignore an error: the simulator detects a failed disk itself.
+        // Ignore errors: the simulator detects a failed disk itself. Data that is set aside does not
+        // expire within a run, but a full disk removes it.
+        let _ = expire_set_aside(disk, i64::MAX, wall);
         let _ = guard.measure(disk);
         let is_low = guard.refuses(AppendOrigin::Leader);
         let has_room_again = std::mem::replace(&mut self.is_low, is_low) && !is_low;
