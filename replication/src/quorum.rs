@@ -16,15 +16,18 @@
 //!
 //! The quorum uses no clock, file, socket or source of randomness: the same inputs and seed give
 //! the same outputs. Sources: Ongaro's thesis on Raft, with pre-vote (§9.6) and leader leases by
-//! check-quorum (§6.2), as implemented by TiKV's crate.
+//! check-quorum (§6.2), as implemented by TiKV's crate. `catch_up` adds the rules for disks that
+//! lose what they have confirmed.
 
+mod catch_up;
 mod convert;
 mod entry;
 mod guard;
 mod message;
 mod node;
-mod participation;
 mod raft_ids;
+mod rejoin;
+mod report;
 mod start;
 mod status;
 mod step;
@@ -35,7 +38,8 @@ mod timeouts;
 mod vocabulary;
 
 pub use entry::{
-    HardState, LogEntry, MalformedBytes, Membership, MembershipChange, Payload, QuorumSnapshot,
+    HardState, LogEntry, MalformedBytes, Membership, MembershipChange, Payload, QuorumDoubt,
+    QuorumSnapshot,
 };
 pub use node::Quorum;
 pub use vocabulary::{

@@ -12,6 +12,16 @@ pub enum Sabotage {
     TruncateToHighWatermark,
     /// The quorum's log does not store this broker's vote.
     ForgetVote,
+    /// A start does not put a damaged or restored metadata log in doubt.
+    TrustDamagedMetadata,
+    /// A voter without doubt does not ask the others for their logs after a start.
+    TrustOldMetadata,
+    /// A voter that may have lost votes or entries votes and campaigns at once.
+    VoteBeforeCatchingUp,
+    /// A voter that may have lost votes or entries acknowledges uncommitted entries at once.
+    CountBeforeCatchingUp,
+    /// An election in which an old copy of a voter may take part uses the next term.
+    ReuseTerms,
     /// The controller accepts an ISR proposal with any partition epoch and any broker epochs
     /// (without KIP-497 and KIP-903).
     IsrWithoutEpochs,

@@ -19,7 +19,7 @@ use crate::checkpoint::{Checkpoint, CheckpointError};
 use crate::config::ShardId;
 use crate::doubt::{Doubt, DoubtMarker};
 use crate::durable_mark::decode_durable_marks;
-use crate::entry_log::{EntryLogError, inspect_entries};
+use crate::entry_log::{EntryLogError, inspect_entries, is_entry_log_file};
 use crate::file::{DirEntry, Disk};
 use crate::journal::{EntryKind, JournalContent};
 use crate::layout::{
@@ -109,9 +109,9 @@ impl fmt::Display for Remedy {
             }
             Self::OtherVersion => "use the version of varve that wrote the file",
             Self::RestoreEntries => {
-                "the broker does not start; restore the directory from a backup, or, in a \
-                 cluster, stop the broker and remove the directory, so that the broker copies it \
-                 from the others"
+                "in a cluster, the broker sets the files aside and copies the log from the others; \
+                 a single broker does not start if entries are missing, and its error says how to \
+                 continue"
             }
         })
     }
@@ -177,7 +177,7 @@ pub fn check<D: Disk>(
         report.check_shard(disk, shard, shard_count, &mut evidence)?;
     }
     for entry in names(disk, "")?.into_iter().filter(|entry| entry.is_dir) {
-        let holds_entries = |entry: &DirEntry| entry.name.starts_with("entries-");
+        let holds_entries = |entry: &DirEntry| is_entry_log_file(&entry.name);
         if names(disk, &entry.name)?.iter().any(holds_entries) {
             report.check_entries(disk, &entry.name)?;
         }
@@ -302,6 +302,9 @@ impl CheckReport {
                         Remedy::NextStart,
                         "torn write at the end, which the broker truncates",
                     );
+                }
+                if let Some(path) = &inspected.invalid_copy {
+                    self.note(path, None, Remedy::NextStart, "one of the two copies is invalid");
                 }
                 for path in inspected.remains {
                     let what = "file of an unfinished snapshot, which the broker removes";

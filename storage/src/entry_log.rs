@@ -5,23 +5,26 @@
 //! truncations. They are records in the order in which they happened, so one fdatasync makes
 //! entries and vote durable together. A snapshot starts a new file.
 //!
-//! A torn tail (unsynced records of which a power failure kept only a part) is truncated. Any other
-//! inconsistency is an error, because a consensus log must never lose what it has acknowledged. The
-//! two cases can be distinguished: the file is only appended to, over zeros, so a power failure
-//! leaves whole sectors of zeros. A broken record without such a sector was corrupted after it was
-//! written.
+//! A second file stores the synced end and a copy of the hard state; see `synced`. A torn tail
+//! (unsynced records of which a power failure kept only a part) is truncated. A log with any other
+//! inconsistency does not open, because a consensus log must never silently lose what it has
+//! acknowledged. Its owner can read what is left ([`EntryLog::salvage`]) and continue with that
+//! ([`EntryLog::replace`]).
 
 mod recover;
+mod synced;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use recover::inspect as inspect_entries;
+pub use recover::SalvagedEntries;
+pub(crate) use recover::{inspect as inspect_entries, is_own as is_entry_log_file};
 
 use std::collections::VecDeque;
 use std::io;
 
 use bytes::Bytes;
 
+use self::synced::SyncedEnd;
 use crate::fields::FieldWriter;
 use crate::file::{DirectoryFailed, Disk, DiskFile, OpenMode, is_full};
 use crate::reserve::with_reserve;
@@ -30,14 +33,19 @@ use crate::write_back::write_paced;
 
 const LOG_MAGIC: [u8; 8] = *b"VRVENTRY";
 const SNAPSHOT_MAGIC: [u8; 8] = *b"VRVESNAP";
-const VERSION: u32 = 1;
+const SNAPSHOT_VERSION: u32 = 1;
+/// The version of a log file whose directory may have no file `synced` yet.
+const LOG_VERSION_FIRST: u32 = 1;
+const LOG_VERSION: u32 = 2;
 const RECORD_MAGIC: u32 = 0x5652_4552;
 /// The file's header takes one page.
 const LOG_START: u64 = 4096;
 const RECORD_HEADER_BYTES: usize = 4 + 4 + 4 + 8 + 8 + 8 + 1 + 3 + 8 + 8 + 4;
 const ALIGNMENT: u64 = 8;
-/// The maximum size of an entry, a hard state or a snapshot.
+/// The maximum size of an entry or a snapshot.
 pub const ENTRY_BYTES_MAX: usize = 256 << 20;
+/// The maximum size of a hard state.
+const HARD_STATE_BYTES_MAX: usize = 448;
 
 /// One entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,16 +83,11 @@ pub struct RecoveredEntries {
 /// Why an operation of an entry log failed.
 #[derive(Debug, thiserror::Error)]
 pub enum EntryLogError {
-    /// Durable data is corrupt.
-    #[error(
-        "{path} is corrupt: {reason}. Restore the file from a backup; in a cluster, you can also \
-         remove the directory {dir}, so that this broker copies it from the others"
-    )]
+    /// Durable data is corrupt, unreadable or missing.
+    #[error("{path} is corrupt: {reason}")]
     Corrupt {
         /// The file.
         path: String,
-        /// The directory of the log.
-        dir: String,
         /// What is wrong, and where.
         reason: String,
     },
@@ -96,11 +99,21 @@ pub enum EntryLogError {
         /// The index that was given.
         found: u64,
     },
-    /// An entry, hard state or snapshot is larger than [`ENTRY_BYTES_MAX`].
-    #[error("{size} bytes exceed the maximum of {ENTRY_BYTES_MAX}")]
+    /// An entry, hard state or snapshot is too large.
+    #[error("{size} bytes exceed the maximum of {max}")]
     TooLarge {
         /// Its size.
         size: usize,
+        /// The limit for its kind.
+        max: usize,
+    },
+    /// A later version of varve wrote the log.
+    #[error("{path} has the unknown version {version}; use the version of varve that wrote it")]
+    Version {
+        /// The file.
+        path: String,
+        /// The version in its header.
+        version: u32,
     },
     /// The disk is full. Nothing has changed.
     #[error("the disk is full")]
@@ -146,6 +159,10 @@ pub struct EntryLog<D: Disk> {
     disk: D,
     dir: String,
     file: D::File,
+    /// The file `synced`.
+    synced_file: D::File,
+    /// The file number and the sequence that it stores.
+    synced_record: (u64, u64),
     /// The number in the file's name. It increases with every snapshot.
     number: u64,
     position: u64,
@@ -244,6 +261,7 @@ impl<D: Disk> EntryLog<D> {
     /// # Errors
     /// As for [`Self::append`].
     pub fn set_hard_state(&mut self, state: &Bytes) -> Result<(), EntryLogError> {
+        check_size(state.len(), HARD_STATE_BYTES_MAX)?;
         self.write(&[Record { kind: RecordKind::HardState, term: 0, index: 0, payload: state }])?;
         self.hard_state = Some(state.clone());
         Ok(())
@@ -270,17 +288,31 @@ impl<D: Disk> EntryLog<D> {
         self.entries.truncate(keep);
     }
 
-    /// Makes all earlier changes durable.
+    /// Makes all earlier changes durable, and then the synced end.
     ///
     /// # Errors
-    /// [`EntryLogError::DirectoryFailed`].
+    /// [`EntryLogError::DiskFull`], if the file system needs space to overwrite a file: the call can
+    /// be repeated. [`EntryLogError::DirectoryFailed`].
     pub fn sync(&mut self) -> Result<(), EntryLogError> {
-        if self.synced_position == self.position {
+        if self.synced_position != self.position {
+            self.file.sync().map_err(|error| self.failed("sync", &error))?;
+            self.synced_position = self.position;
+        }
+        if self.synced_record == (self.number, self.sequence) {
             return Ok(());
         }
-        self.file.sync().map_err(|error| self.failed("sync", &error))?;
-        self.synced_position = self.position;
+        let end = self.end();
+        with_reserve(&self.disk, || end.write(&self.synced_file))
+            .map_err(|error| self.refused("write", &error))?;
+        self.synced_file.sync().map_err(|error| self.failed("sync", &error))?;
+        self.synced_record = end.record;
         Ok(())
+    }
+
+    fn end(&self) -> SyncedEnd {
+        let last = self.entries.back().map_or(self.snapshot, |entry| (entry.index, entry.term));
+        let hard_state = self.hard_state.clone();
+        SyncedEnd { record: (self.number, self.sequence), last, hard_state }
     }
 
     /// Replaces the entries up to `index` by a snapshot. Later entries stay if the log has an entry
@@ -297,17 +329,35 @@ impl<D: Disk> EntryLog<D> {
         if index < self.snapshot.0 {
             return Err(EntryLogError::Index { expected: self.snapshot.0, found: index });
         }
-        check_size(data.len())?;
+        check_size(data.len(), ENTRY_BYTES_MAX)?;
         let keeps = self.term(index) == Some(term);
-        let kept: VecDeque<Entry> =
-            if keeps { self.entries_from(index + 1).cloned().collect() } else { VecDeque::new() };
-        let number = self.number + 1;
-        let scratch = scratch_path(&self.dir, number);
-        let mut fresh = match self.write_snapshot(number, (index, term), data, kept) {
+        let content = RecoveredEntries {
+            hard_state: self.hard_state.clone(),
+            snapshot: Some(EntrySnapshot { index, term, data: data.clone() }),
+            entries: if keeps { self.entries_from(index + 1).cloned().collect() } else { vec![] },
+        };
+        let old = self.number;
+        *self = Self::write_new(&self.disk, &self.dir, old + 1, content)?;
+        // The old files are no longer needed. If a removal fails, the next start removes them.
+        let _ = self.disk.remove(&log_path(&self.dir, old));
+        let _ = self.disk.remove(&snapshot_path(&self.dir, old));
+        self.sync()
+    }
+
+    /// Writes a log with a new number, which replaces the earlier ones. It is durable on return,
+    /// but the file `synced` does not name it yet.
+    fn write_new(
+        disk: &D,
+        dir: &str,
+        number: u64,
+        content: RecoveredEntries,
+    ) -> Result<Self, EntryLogError> {
+        let scratch = scratch_path(dir, number);
+        let mut fresh = match Self::write_scratch(disk, dir, number, content) {
             Err(EntryLogError::DiskFull) => {
                 // Nothing refers to these files, and the disk needs their space.
-                let _ = self.disk.remove(&scratch);
-                let _ = self.disk.remove(&snapshot_path(&self.dir, number));
+                let _ = disk.remove(&scratch);
+                let _ = disk.remove(&snapshot_path(dir, number));
                 return Err(EntryLogError::DiskFull);
             }
             written => written?,
@@ -315,35 +365,46 @@ impl<D: Disk> EntryLog<D> {
         let placed = fresh
             .file
             .sync()
-            .and_then(|()| self.disk.rename(&scratch, &log_path(&self.dir, number)))
-            .and_then(|()| self.disk.sync_dir(&self.dir));
-        placed.map_err(|error| self.failed("snapshot", &error))?;
+            .and_then(|()| disk.rename(&scratch, &log_path(dir, number)))
+            .and_then(|()| disk.sync_dir(dir));
+        placed.map_err(|error| fresh.failed("snapshot", &error))?;
         fresh.synced_position = fresh.position;
-        // The old files are no longer needed. If a removal fails, the next start removes them.
-        let _ = self.disk.remove(&log_path(&self.dir, self.number));
-        let _ = self.disk.remove(&snapshot_path(&self.dir, self.number));
-        *self = fresh;
-        Ok(())
+        Ok(fresh)
     }
 
     /// Writes a snapshot and the log file that follows it. The log file still has a scratch
     /// name.
-    fn write_snapshot(
-        &self,
+    fn write_scratch(
+        disk: &D,
+        dir: &str,
         number: u64,
-        (index, term): (u64, u64),
-        data: &Bytes,
-        entries: VecDeque<Entry>,
+        content: RecoveredEntries,
     ) -> Result<Self, EntryLogError> {
-        let path = snapshot_path(&self.dir, number);
-        let body = encode_snapshot(index, term, data);
-        replace_file(&self.disk, &path, &[&body])
-            .map_err(|error| self.refused("snapshot", &error))?;
-        let created =
-            with_reserve(&self.disk, || create(&self.disk, &self.dir, number, (index, term)));
-        let mut fresh = created.map_err(|error| self.refused("new file", &error))?;
-        fresh.hard_state.clone_from(&self.hard_state);
-        fresh.entries = entries;
+        let refused = |what, error| refused(disk, dir, what, &error);
+        let mut snapshot = (0, 0);
+        if let Some(EntrySnapshot { index, term, data }) = &content.snapshot {
+            snapshot = (*index, *term);
+            replace_file(disk, &snapshot_path(dir, number), &[&encode_snapshot(snapshot, data)])
+                .map_err(|error| refused("snapshot", error))?;
+        }
+        let header = file_header(LOG_VERSION, number, snapshot);
+        let file = with_reserve(disk, || create(disk, &scratch_path(dir, number), &header));
+        let synced_file = disk.open(&synced::path(dir), OpenMode::Write);
+        let mut fresh = Self {
+            disk: disk.clone(),
+            dir: dir.to_owned(),
+            file: file.map_err(|error| refused("new file", error))?,
+            synced_file: synced_file.map_err(|error| refused("new file", error))?,
+            synced_record: (0, 0),
+            number,
+            position: LOG_START,
+            synced_position: LOG_START,
+            allocated: LOG_START,
+            sequence: 0,
+            hard_state: content.hard_state,
+            snapshot,
+            entries: content.entries.into(),
+        };
         fresh.write_everything()?;
         Ok(fresh)
     }
@@ -368,7 +429,7 @@ impl<D: Disk> EntryLog<D> {
         self.disk.latch().check()?;
         let mut bytes = Vec::new();
         for (record, sequence) in records.iter().zip(self.sequence + 1..) {
-            check_size(record.payload.len())?;
+            check_size(record.payload.len(), ENTRY_BYTES_MAX)?;
             record.encode(&mut bytes, self.number, sequence, self.synced_position);
         }
         let end = self.position + bytes.len() as u64;
@@ -404,17 +465,19 @@ impl<D: Disk> EntryLog<D> {
     }
 
     fn refused(&self, what: &str, error: &io::Error) -> EntryLogError {
-        if is_full(error) {
-            return EntryLogError::DiskFull;
-        }
-        self.failed(what, error).into()
+        refused(&self.disk, &self.dir, what, error)
     }
 
     fn failed(&self, what: &str, error: &io::Error) -> DirectoryFailed {
-        let latch = self.disk.latch();
-        latch.close(&format!("{what} of {}", self.dir), error);
-        latch.failure().expect("the latch was just closed")
+        self.disk.latch().fail(&format!("{what} of {}", self.dir), error)
     }
+}
+
+fn refused<D: Disk>(disk: &D, dir: &str, what: &str, error: &io::Error) -> EntryLogError {
+    if is_full(error) {
+        return EntryLogError::DiskFull;
+    }
+    disk.latch().fail(&format!("{what} of {dir}"), error).into()
 }
 
 struct Record<'a> {
@@ -444,8 +507,8 @@ impl Record<'_> {
     }
 }
 
-fn check_size(size: usize) -> Result<(), EntryLogError> {
-    if size > ENTRY_BYTES_MAX { Err(EntryLogError::TooLarge { size }) } else { Ok(()) }
+fn check_size(size: usize, max: usize) -> Result<(), EntryLogError> {
+    if size > max { Err(EntryLogError::TooLarge { size, max }) } else { Ok(()) }
 }
 
 fn log_path(dir: &str, number: u64) -> String {
@@ -460,41 +523,24 @@ fn snapshot_path(dir: &str, number: u64) -> String {
     format!("{dir}/snapshot-{number:020}")
 }
 
-fn encode_snapshot(index: u64, term: u64, data: &[u8]) -> Vec<u8> {
+fn encode_snapshot((index, term): (u64, u64), data: &[u8]) -> Vec<u8> {
     let mut body = FieldWriter::with_capacity(data.len() + 16);
     body.u64(index).u64(term).raw(data);
-    crate::fields::seal_envelope(SNAPSHOT_MAGIC, VERSION, &body.bytes)
+    crate::fields::seal_envelope(SNAPSHOT_MAGIC, SNAPSHOT_VERSION, &body.bytes)
 }
 
-fn file_header(number: u64, snapshot: (u64, u64)) -> Vec<u8> {
+fn file_header(version: u32, number: u64, snapshot: (u64, u64)) -> Vec<u8> {
     let mut header = FieldWriter::with_capacity(64);
-    header.raw(&LOG_MAGIC).u32(VERSION).u64(number).u64(snapshot.0).u64(snapshot.1);
+    header.raw(&LOG_MAGIC).u32(version).u64(number).u64(snapshot.0).u64(snapshot.1);
     let crc = crc32c::crc32c(&header.bytes);
     header.u32(crc);
     header.bytes
 }
 
-/// Creates an empty log under a scratch name. Does not sync.
-fn create<D: Disk>(
-    disk: &D,
-    dir: &str,
-    number: u64,
-    snapshot: (u64, u64),
-) -> io::Result<EntryLog<D>> {
-    let file = disk.open(&scratch_path(dir, number), OpenMode::Replace)?;
+/// Creates a log file without records. Does not sync.
+fn create<D: Disk>(disk: &D, path: &str, header: &[u8]) -> io::Result<D::File> {
+    let file = disk.open(path, OpenMode::Replace)?;
     file.allocate(LOG_START)?;
-    file.write_at(0, &[&file_header(number, snapshot)])?;
-    Ok(EntryLog {
-        disk: disk.clone(),
-        dir: dir.to_owned(),
-        file,
-        number,
-        position: LOG_START,
-        synced_position: LOG_START,
-        allocated: LOG_START,
-        sequence: 0,
-        hard_state: None,
-        snapshot,
-        entries: VecDeque::new(),
-    })
+    file.write_at(0, &[header])?;
+    Ok(file)
 }

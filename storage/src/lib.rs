@@ -70,6 +70,7 @@ pub use doubt::{Doubt, mark_restored};
 pub use dump::{DumpLine, dump, dump_records};
 pub use entry_log::{
     ENTRY_BYTES_MAX, Entry, EntryLog, EntryLogError, EntrySnapshot, RecoveredEntries,
+    SalvagedEntries,
 };
 pub use epochs::EpochStart;
 pub use file::{DirEntry, DirectoryFailed, Disk, DiskFile, FailureLatch, OpenMode, SECTOR_BYTES};
@@ -83,7 +84,10 @@ pub use producer_state::{BATCHES_RETAINED, ProducerSummary};
 pub use reader::{LogReader, ReadError, ReadSlices, TimestampOffset};
 pub use recovery::{CorruptLog, OpenError, RecoveryReport};
 pub use reserve::RESERVE_BYTES;
-pub use set_aside::{SetAside, SetAsideItem, SetAsideReason, expire_set_aside, list_set_aside};
+pub use set_aside::{
+    SetAside, SetAsideItem, SetAsideReason, expire_set_aside, list_set_aside, renew_dir,
+    set_aside_shards,
+};
 pub use shard::{LogSetError, LogShard, MaintenanceDone, MaintenanceJob, MaintenanceTally};
 pub use slice::FileSlice;
 pub use space::{AppendOrigin, DiskSpace, SpaceGuard, SpaceLimits};

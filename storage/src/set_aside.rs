@@ -11,7 +11,7 @@ use std::ops::Range;
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 
 use crate::file::{Disk, DiskFile, OpenMode, SECTOR_BYTES, is_full, is_unreadable};
-use crate::layout::{SET_ASIDE_DIR, parent, parse_partition_dir};
+use crate::layout::{PARTITIONS_DIR, SET_ASIDE_DIR, parent, parse_partition_dir};
 use crate::reserve::with_reserve;
 use crate::segment_header::HEADER_PAGE_BYTES;
 use crate::small_file::read_lossy;
@@ -30,10 +30,13 @@ pub enum SetAsideReason {
     UnknownLog,
     /// The data is corrupt, or follows corrupt data.
     Corrupt,
+    /// The cluster has replaced metadata that this broker had committed.
+    Diverged,
 }
 
 impl SetAsideReason {
-    const ALL: [Self; 4] = [Self::UncleanElection, Self::Doubt, Self::UnknownLog, Self::Corrupt];
+    const ALL: [Self; 5] =
+        [Self::UncleanElection, Self::Doubt, Self::UnknownLog, Self::Corrupt, Self::Diverged];
 
     fn name(self) -> &'static str {
         match self {
@@ -41,6 +44,7 @@ impl SetAsideReason {
             Self::Doubt => "doubt",
             Self::UnknownLog => "unknown-log",
             Self::Corrupt => "corrupt",
+            Self::Diverged => "diverged",
         }
     }
 }
@@ -289,8 +293,33 @@ pub(crate) fn set_aside_corrupt<D: Disk>(disk: &D, path: &str, now: TimestampMs)
     }
 }
 
+/// Sets the logs of all shards aside, with their journals and checkpoints. No shard may be open.
+/// Durable on return.
+///
+/// # Errors
+/// An error of the disk.
+pub fn set_aside_shards<D: Disk>(
+    disk: &D,
+    reason: SetAsideReason,
+    now: TimestampMs,
+) -> io::Result<()> {
+    let mut dirs = disk.list("")?;
+    dirs.retain(|entry| entry.name == PARTITIONS_DIR || entry.name.starts_with("shard-"));
+    if dirs.is_empty() {
+        return Ok(());
+    }
+    let mut item = SetAside::create(disk, reason, PARTITIONS_DIR, now)?;
+    for dir in dirs {
+        item.move_in(&dir.name)?;
+    }
+    item.finish().map(drop)
+}
+
 /// Creates a directory if it is missing. One that cannot be listed is set aside first.
-pub(crate) fn renew_dir<D: Disk>(disk: &D, dir: &str, now: TimestampMs) -> io::Result<()> {
+///
+/// # Errors
+/// An error of the disk.
+pub fn renew_dir<D: Disk>(disk: &D, dir: &str, now: TimestampMs) -> io::Result<()> {
     if disk.list(dir).is_err_and(|error| is_unreadable(&error)) {
         set_aside_corrupt(disk, dir, now)?;
     }

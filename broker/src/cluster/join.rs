@@ -16,6 +16,9 @@ use crate::controller::BrokerRegistration;
 const REGISTER_PAUSE: Duration = Duration::from_millis(50);
 /// After this time, the start fails if another broker has rejected this one and none is connected.
 const REFUSED_MS_MAX: i64 = 3_000;
+/// The start fails if the controller reports a duplicate for this long. A new controller cannot
+/// distinguish a running process from a dead one before it has missed its heartbeats.
+const DUPLICATE_MS_MAX: i64 = 10_000;
 
 /// How often the log reports what the start waits for.
 const WAITING_LOG_INTERVAL_MS: i64 = 5_000;
@@ -30,6 +33,7 @@ impl Membership {
     ) -> Result<(), JoinError> {
         let began_ms = clock::monotonic_ms();
         let mut logged_ms = 0;
+        let mut duplicate_since_ms = None;
         loop {
             let waited_ms = clock::monotonic_ms() - began_ms;
             if waited_ms > logged_ms + WAITING_LOG_INTERVAL_MS {
@@ -46,7 +50,14 @@ impl Membership {
             let request = registration_request(registration, &cluster_id);
             let response = ask_registration(&self.metadata, &self.peers, &request).await;
             let code = response.as_ref().map(|response| ErrorCode::from_code(response.error_code));
+            let is_duplicate = code == Some(ErrorCode::DuplicateBrokerRegistration);
+            duplicate_since_ms = is_duplicate.then(|| duplicate_since_ms.unwrap_or(waited_ms));
             match (code, response) {
+                _ if duplicate_since_ms
+                    .is_some_and(|since| waited_ms - since < DUPLICATE_MS_MAX) =>
+                {
+                    tokio::time::sleep(REGISTER_PAUSE).await;
+                }
                 (Some(ErrorCode::None), Some(response)) => {
                     self.wait_until_registered(response.broker_epoch).await;
                     if self.peers.epoch() >= response.broker_epoch {
@@ -86,13 +97,28 @@ impl Membership {
                 "waiting for the other voters: this broker's data directory is new, and no broker \
                  of an existing cluster is connected. A new cluster forms once all of \
                  cluster.voters are connected with new data directories. Start the missing \
-                 voters; if the cluster existed and a majority lost their disks, restore one of \
-                 them from a backup"
+                 voters"
             );
             return;
         }
         let (voters, leader) = (&status.membership.voters, status.role.leader);
         let missing = missing_of(voters);
+        if status.doubt.is_some() {
+            tracing::warn!(
+                ?voters,
+                ?missing,
+                ?leader,
+                term,
+                last_index = last,
+                "waiting for the other voters: this broker's metadata log is new, damaged or \
+                 restored, so it does not vote before all other voters have reported their logs. \
+                 Start the missing voters. If none is missing and a majority has lost its log, \
+                 committed metadata may be lost: to continue with the most complete log, stop those \
+                 voters, restore backups if you have any, and run 'varve storage mark-restored' on \
+                 each"
+            );
+            return;
+        }
         let tried: Vec<_> =
             missing.iter().map(|id| (*id, self.peers.addresses(BrokerId(*id)))).collect();
         tracing::warn!(
@@ -126,7 +152,7 @@ impl Membership {
             if shown() >= epoch {
                 return;
             }
-            self.metadata.wait_applied(seen + 1).await;
+            self.metadata.wait_applied_change(seen).await;
         }
     }
 }

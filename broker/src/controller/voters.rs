@@ -214,6 +214,8 @@ mod tests {
             membership: Membership { voters: ids(voters), learners: Vec::new() },
             first_voters: ids(voters),
             matched: members.iter().map(behind).collect(),
+            doubt: None,
+            is_catching_up: false,
         };
         let (number, allow_even) = match request.split_once(' ') {
             Some((number, _)) => (number, true),
@@ -269,6 +271,8 @@ mod tests {
             membership: Membership { voters: vec![BrokerId(1)], learners: vec![BrokerId(2)] },
             first_voters: vec![BrokerId(1)],
             matched: vec![(BrokerId(2), 0)],
+            doubt: None,
+            is_catching_up: false,
         };
         let broker = BrokerId(2);
         let request = |directory| VoterChange { broker, directory, votes: true, allow_even: true };

@@ -61,6 +61,13 @@ impl MetadataHandle {
         let _ = self.shared.applied.subscribe().wait_for(|applied| *applied >= index).await;
     }
 
+    /// Returns when the image shows the log up to another entry than `index`. That can be an earlier
+    /// one, if the broker discards its log before it has registered.
+    pub async fn wait_applied_change(&self, index: u64) {
+        // An error means that the broker is shutting down.
+        let _ = self.shared.applied.subscribe().wait_for(|applied| *applied != index).await;
+    }
+
     /// Returns when the cluster has an id, and gives it.
     pub async fn wait_cluster_id(&self) -> String {
         let mut applied = self.shared.applied.subscribe();
@@ -98,7 +105,8 @@ impl MetadataHandle {
     pub fn log_extent(&self) -> LogExtent {
         let status = self.shared.status.borrow();
         let first_voters = status.first_voters.clone();
-        LogExtent { last: status.last, commit: status.commit, first_voters }
+        let is_leaderless = status.role.leader.is_none();
+        LogExtent { last: status.last, commit: status.commit, first_voters, is_leaderless }
     }
 
     fn push_priority_input(&self, push: impl FnOnce(&mut PriorityInput)) {

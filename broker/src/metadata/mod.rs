@@ -43,7 +43,9 @@ pub use publisher::{HostReady, MetadataPublisher};
 pub use reconcile::{ReconcileError, Reconciled, reconcile};
 pub(crate) use replica_changes::count_replica_changes;
 pub use start::{KAFKA_LISTENER, MetadataOptions, NoTransport, OpenedMetadata, StartedMetadata};
-pub use store::{AppendError, LogOwner, METADATA_DIRECTORY, MetadataStore, OpenError};
+pub use store::{
+    AppendError, LogOwner, METADATA_DIRECTORY, MetadataStore, OpenError, StoreOptions,
+};
 pub use varve_metadata::{
     ApplyError, BrokerImage, CLUSTER_METADATA, CONSUMER_OFFSETS, DecodeError, Delta, Endpoint,
     InvalidTopicName, MetadataImage, PartitionImage, TRANSACTION_STATE, TopicImage,

@@ -13,13 +13,13 @@ use bytes::Bytes;
 use varve_metadata::{Delta, MetadataImage, decode_batch, diff, encode_batch};
 use varve_protocol::vocabulary::BrokerId;
 use varve_replication::quorum::{
-    LogEntry, MembershipChange, Payload, Persist, Quorum, QuorumRole, QuorumStatus,
+    LogEntry, MembershipChange, Payload, Persist, Quorum, QuorumDoubt, QuorumRole, QuorumStatus,
 };
 
 use super::planner::Planner;
 use super::store::{AppendError, QuorumLog};
-use crate::controller::ChangeError;
 use crate::controller::queued_change::{PlannedChange, QueuedChange};
+use crate::controller::{BrokerRegistration, ChangeError};
 use crate::peers::LogExtent;
 
 /// Sends messages to the other members. Messages may be lost.
@@ -42,7 +42,11 @@ pub(super) struct Batch {
 /// A member of the quorum.
 pub(super) struct Node {
     broker: BrokerId,
+    /// Identifies this process.
+    incarnation: u128,
     quorum: Quorum,
+    /// The doubt of the quorum, as it was last logged.
+    doubt: Option<QuorumDoubt>,
     log: Box<dyn QuorumLog>,
     log_state: LogState,
     /// As of the last applied entry.
@@ -68,12 +72,28 @@ impl Node {
         quorum: Quorum,
         log: Box<dyn QuorumLog>,
         image: MetadataImage,
-        broker: BrokerId,
+        registration: &BrokerRegistration,
         planner: Planner,
     ) -> Self {
-        let applied = quorum.status().applied;
-        let (log_state, image) = (LogState::Writable, Arc::new(image));
-        Self { broker, quorum, log, log_state, image, applied, confirmed: 0, planner }
+        Self {
+            broker: registration.id,
+            incarnation: registration.incarnation,
+            doubt: quorum.doubt(),
+            applied: quorum.status().applied,
+            quorum,
+            log,
+            log_state: LogState::Writable,
+            image: Arc::new(image),
+            confirmed: 0,
+            planner,
+        }
+    }
+
+    /// Whether the process has to end, because its partitions use metadata that the cluster has
+    /// replaced. The next start discards that metadata before it opens them.
+    pub(super) fn must_restart(&self) -> bool {
+        self.quorum.has_diverged()
+            && self.image.broker(self.broker).is_some_and(|own| own.incarnation == self.incarnation)
     }
 
     fn is_writable(&self) -> bool {
@@ -144,23 +164,17 @@ impl Node {
         if !self.is_writable() {
             return;
         }
-        let (last, commit) = (log.last, log.commit);
         let status = self.quorum.status();
         let is_other = !log.first_voters.is_empty() && log.first_voters != status.first_voters;
-        if status.last == 0 && commit > 0 && is_other {
+        if status.last == 0 && log.commit > 0 && is_other {
             let voters = &log.first_voters;
             tracing::info!(%broker, ?voters, "adopting the voters of the existing cluster");
-            match self.log.adopt_voters(voters) {
-                Ok(()) => self.quorum.adopt_voters(voters.clone(), commit),
-                Err(error) => self.on_log_failed(error.to_string()),
+            let state = self.quorum.adopt_voters(voters.clone());
+            if let Err(error) = self.log.adopt_voters(voters, &state) {
+                self.on_log_failed(error.to_string());
             }
-            return;
         }
-        let abstained = self.quorum.abstains();
-        self.quorum.on_member_log(broker, last, commit);
-        if self.quorum.abstains() && !abstained && status.membership.voters.contains(&self.broker) {
-            tracing::warn!("voter has an empty metadata log, not voting until it has caught up");
-        }
+        self.quorum.on_peer_connected(broker);
     }
 
     /// The process of another broker has died.
@@ -217,6 +231,9 @@ impl Node {
         }
         let mut committed = Committed::on(&self.image);
         self.retry_full_disk(transport, &mut committed);
+        if self.quorum.has_diverged() && self.is_writable() {
+            self.discard_log(&mut committed);
+        }
         loop {
             self.planner.follow_role(&self.quorum, &self.image);
             self.plan_waiting(&mut committed);
@@ -241,14 +258,55 @@ impl Node {
             self.finish_step(transport, &mut committed);
         }
         self.snapshot_if_due();
+        self.log_doubt();
         committed.into_batch(&self.image, self.applied)
+    }
+
+    /// Sets aside committed entries that the cluster has replaced, and continues like a broker with
+    /// an empty disk.
+    fn discard_log(&mut self, committed: &mut Committed) {
+        let QuorumStatus { commit, last, .. } = self.quorum.status();
+        tracing::error!(
+            commit_index = commit,
+            last_index = last,
+            "found committed metadata that the cluster does not have, probably because another \
+             broker started with an old copy of its disk while this one was down; setting the \
+             metadata and all partition logs of this broker aside"
+        );
+        if self.must_restart() {
+            return self.on_log_failed("the cluster has replaced committed entries".to_owned());
+        }
+        let state = self.quorum.discard_log();
+        self.doubt = state.doubt;
+        if let Err(error) = self.log.discard(&state) {
+            return self.on_log_failed(error.to_string());
+        }
+        self.image = Arc::default();
+        self.applied = 0;
+        committed.delta = diff(&committed.base, &self.image);
+        committed.has_advanced = true;
+    }
+
+    fn log_doubt(&mut self) {
+        let doubt = self.quorum.doubt();
+        match (std::mem::replace(&mut self.doubt, doubt), doubt) {
+            (None, Some(_)) => tracing::warn!(
+                "found that the metadata log has lost acknowledged entries, not voting until it \
+                 has caught up"
+            ),
+            (Some(_), None) if self.applied > 0 => {
+                tracing::info!(applied_index = self.applied, "metadata log has caught up");
+            }
+            _ => {}
+        }
     }
 
     /// Whether there is nothing to do for the quorum or any waiting change, as at most ticks.
     fn is_idle(&self) -> bool {
         let follows_role = self.quorum.role().is_leader == self.planner.image().is_some();
         let is_full = matches!(self.log_state, LogState::Full(_));
-        follows_role && !is_full && !self.planner.has_waiting() && !self.quorum.has_work()
+        let has_work = self.quorum.has_work() || self.quorum.has_diverged();
+        follows_role && !is_full && !self.planner.has_waiting() && !has_work
     }
 
     fn plan_waiting(&mut self, committed: &mut Committed) {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use varve_protocol::vocabulary::BrokerId;
-use varve_replication::quorum::{Persist, QuorumSnapshot};
+use varve_replication::quorum::{HardState, Persist, QuorumSnapshot};
 
 use super::store::{AppendError, QuorumLog};
 use crate::clock;
@@ -48,8 +48,12 @@ impl QuorumLog for TimedLog {
         written
     }
 
-    fn adopt_voters(&mut self, voters: &[BrokerId]) -> Result<(), AppendError> {
-        self.log.adopt_voters(voters)
+    fn adopt_voters(&mut self, voters: &[BrokerId], state: &HardState) -> Result<(), AppendError> {
+        self.log.adopt_voters(voters, state)
+    }
+
+    fn discard(&mut self, state: &HardState) -> Result<(), AppendError> {
+        self.log.discard(state)
     }
 
     fn is_snapshot_due(&self) -> bool {

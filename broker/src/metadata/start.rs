@@ -4,7 +4,7 @@
 //! listeners; [`OpenedMetadata::start`] registers it, so that the image is complete; the shards
 //! recover their logs; [`super::reconcile()`] makes logs and image agree; then requests are served.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -12,9 +12,7 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
 use varve_metadata::{Endpoint, MetadataImage};
 use varve_protocol::vocabulary::BrokerId;
-use varve_replication::quorum::{
-    MembershipChange, Payload, Quorum, QuorumOptions, RecoveredQuorum,
-};
+use varve_replication::quorum::{Quorum, QuorumOptions};
 use varve_storage::Disk;
 
 use super::handle::MetadataHandle;
@@ -22,8 +20,12 @@ use super::node::{Node, QuorumTransport};
 use super::planner::Planner;
 use super::publisher::MetadataPublisher;
 use super::quorum_metrics::{QuorumMetrics, TimedLog};
-use super::store::{LogOwner, MetadataStore, OpenError, QuorumLog, RecoveredMetadata};
+use super::store::{
+    LogOwner, MetadataStore, OpenError, QuorumLog, RecoveredMetadata, SNAPSHOT_ENTRY_BYTES_MIN,
+    StoreOptions,
+};
 use super::writer::MetadataWriter;
+use crate::clock;
 use crate::config::BrokerConfig;
 use crate::controller::pending_heartbeats::PendingHeartbeats;
 use crate::controller::plan::{BrokerRegistration, MetadataLimits, PlanSettings};
@@ -139,15 +141,19 @@ impl OpenedMetadata {
     /// Opens the metadata of a data directory. Blocks for the disk.
     ///
     /// # Errors
-    /// [`OpenError`] when the log is corrupt, was written by a later version, or belongs to another
-    /// broker or cluster.
+    /// [`OpenError`]; see [`MetadataStore::open`].
     pub fn open<D: Disk>(disk: D, mut options: MetadataOptions) -> Result<Self, OpenError> {
         let owner = LogOwner {
             broker: options.quorum.id,
             directory: options.registration.directory,
             voters: options.quorum.voters.clone(),
         };
-        let (log, recovered) = MetadataStore::open(disk, owner)?;
+        let store_options = StoreOptions {
+            is_alone: options.is_alone,
+            snapshot_bytes_min: SNAPSHOT_ENTRY_BYTES_MIN,
+            clock: Box::new(clock::wall),
+        };
+        let (log, recovered) = MetadataStore::open(disk, owner, store_options)?;
         options.registration.directory = log.owner().directory;
         options.quorum.voters.clone_from(&log.owner().voters);
         check_cluster(&recovered, &options)?;
@@ -207,7 +213,7 @@ impl OpenedMetadata {
         let metrics = Arc::new(QuorumMetrics { fsync_duration, ..QuorumMetrics::default() });
         let log = Box::new(TimedLog::new(log, Arc::clone(&metrics)));
         let planner = Planner::new(broker_id, settings, cluster_id, ids);
-        let mut node = Node::new(quorum, log, image, broker_id, planner);
+        let mut node = Node::new(quorum, log, image, &registration, planner);
         if is_alone {
             change_at_start(&mut node, EnsureClusterId)?;
             change_at_start(&mut node, RegisterBroker(registration))?;
@@ -256,28 +262,7 @@ fn check_cluster(
         let (found, expected) = (found.clone(), expected.clone());
         return Err(OpenError::OtherCluster { found, expected });
     }
-    if !options.is_alone {
-        return Ok(());
-    }
-    let RecoveredQuorum { snapshot, entries, .. } = &recovered.quorum;
-    let members = snapshot.iter().map(|snapshot| &snapshot.membership);
-    let mut others: BTreeSet<BrokerId> = members
-        .flat_map(|members| members.voters.iter().chain(&members.learners))
-        .copied()
-        .collect();
-    for entry in entries {
-        if let Payload::Membership(
-            MembershipChange::AddVoter(id) | MembershipChange::AddLearner(id),
-        ) = entry.payload
-        {
-            others.insert(id);
-        }
-    }
-    others.remove(&options.quorum.id);
-    if others.is_empty() {
-        return Ok(());
-    }
-    Err(OpenError::NotAlone { found: others.iter().map(|id| id.0).collect() })
+    Ok(())
 }
 
 /// Makes a change before the image is used. Only for a broker that is a cluster by itself.

@@ -5,19 +5,26 @@
 //! snapshot is the image as one batch. It replaces the entries before it, so that replay stays
 //! short. The owner of the log and the initial voters are stored with the vote. A later change of
 //! the configuration file therefore cannot change the meaning of the log.
+//!
+//! A damaged log is set aside, and replaced by its readable beginning. That log is in doubt, like a
+//! new or restored one, until the quorum has caught up. A broker that is a cluster by itself cannot
+//! catch up. It continues only if no entry is missing, or if an operator has accepted the loss.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use varve_metadata::record::{ClusterIdRecord, MetadataRecord};
 use varve_metadata::{ApplyError, DecodeError, MetadataImage, decode_batch};
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerId, TimestampMs};
 use varve_replication::quorum::{
-    HardState, LogEntry, MalformedBytes, Membership, Payload, Persist, QuorumSnapshot,
-    RecoveredQuorum,
+    HardState, LogEntry, MalformedBytes, Membership, MembershipChange, Payload, Persist,
+    QuorumDoubt, QuorumSnapshot, RecoveredQuorum,
 };
 use varve_replication::sabotage::{self, Sabotage};
-use varve_storage::{Disk, Entry, EntryLog, EntryLogError};
+use varve_storage::{
+    Disk, Entry, EntryLog, EntryLogError, RESTORED_FILE, RecoveredEntries, SetAside,
+    SetAsideReason, renew_dir, set_aside_shards,
+};
 
 use crate::peers::internal_address;
 
@@ -25,7 +32,7 @@ use crate::peers::internal_address;
 pub const METADATA_DIRECTORY: &str = "metadata";
 /// A snapshot is written after this many bytes of entries, or after the size of the last snapshot
 /// if that is larger. All snapshots together therefore cost no more than the entries.
-const SNAPSHOT_ENTRY_BYTES_MIN: u64 = 1 << 20;
+pub(super) const SNAPSHOT_ENTRY_BYTES_MIN: u64 = 1 << 20;
 
 /// A durable log of the quorum's entries, its vote and a snapshot.
 pub trait QuorumLog: Send {
@@ -36,7 +43,7 @@ pub trait QuorumLog: Send {
     /// [`AppendError`]; nothing has changed.
     fn reserve(&mut self, entry_bytes: usize) -> Result<(), AppendError>;
 
-    /// Makes the data of a quorum step durable, with one sync. Can be repeated after
+    /// Makes the data of a quorum step durable. Can be repeated after
     /// [`AppendError::Full`].
     ///
     /// # Errors
@@ -44,11 +51,20 @@ pub trait QuorumLog: Send {
     /// are on the disk, and nothing may be written until a restart.
     fn persist(&mut self, persist: &Persist) -> Result<(), AppendError>;
 
-    /// Replaces the initial voters while the log has no entries. Durable on return.
+    /// Replaces the initial voters and the hard state while the log has no entries. Durable on
+    /// return.
     ///
     /// # Errors
     /// [`AppendError`].
-    fn adopt_voters(&mut self, voters: &[BrokerId]) -> Result<(), AppendError>;
+    fn adopt_voters(&mut self, voters: &[BrokerId], state: &HardState) -> Result<(), AppendError>;
+
+    /// Sets aside a log whose committed entries the cluster has replaced, and continues with only
+    /// this hard state. Also sets all partition logs aside, because their leader epochs may have
+    /// been assigned again. They must not be open. Durable on return.
+    ///
+    /// # Errors
+    /// [`AppendError`]; nothing may be written until a restart.
+    fn discard(&mut self, state: &HardState) -> Result<(), AppendError>;
 
     /// Whether a snapshot should be written now.
     fn is_snapshot_due(&self) -> bool;
@@ -70,6 +86,22 @@ pub struct LogOwner {
     pub directory: u128,
     /// The initial voters. Entries of the log can change them.
     pub voters: Vec<BrokerId>,
+}
+
+/// The settings of a metadata log.
+pub struct StoreOptions {
+    /// This broker is a cluster by itself, so no other broker has the log.
+    pub is_alone: bool,
+    /// A snapshot is written after at least this many bytes of entries.
+    pub snapshot_bytes_min: u64,
+    /// The wall clock, for data that is set aside.
+    pub clock: Box<dyn Fn() -> TimestampMs + Send>,
+}
+
+impl std::fmt::Debug for StoreOptions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StoreOptions").field("is_alone", &self.is_alone).finish_non_exhaustive()
+    }
 }
 
 /// Why a write to the metadata log failed.
@@ -105,17 +137,18 @@ pub enum OpenError {
         /// What is wrong with it.
         reason: MalformedBytes,
     },
-    /// Committed entries are missing.
+    /// Entries are missing, and no other broker has them.
     #[error(
-        "the metadata log ends at entry {last}, but entry {committed} was committed: entries were \
-         lost. Restore the directory '{METADATA_DIRECTORY}' from a backup, or, in a cluster, \
-         remove this broker's data directory, so that the broker copies it from the others"
+        "the metadata log has lost entries, and no other broker has a copy: {reason}. Nothing was \
+         changed. Restore the directory '{METADATA_DIRECTORY}' from a recent backup, or keep it to \
+         continue with its first {readable} entries. Then run 'varve storage mark-restored'. The \
+         broker sets aside the logs of topics that the remaining metadata does not know"
     )]
     Lost {
-        /// The last entry.
-        last: u64,
-        /// The last one that was committed.
-        committed: u64,
+        /// What is damaged.
+        reason: String,
+        /// The last entry that can be read.
+        readable: u64,
     },
     /// The data directory belongs to another broker.
     #[error(
@@ -151,7 +184,7 @@ pub enum OpenError {
     /// A snapshot or an entry contradicts what comes before it.
     #[error(
         "the metadata log is corrupt at {place}, although its checksums match: {reason}. Restore \
-         the directory '{METADATA_DIRECTORY}' from a backup"
+         the directory '{METADATA_DIRECTORY}' from a backup, and run 'varve storage mark-restored'"
     )]
     Apply {
         /// Which snapshot or entry.
@@ -185,13 +218,14 @@ impl std::fmt::Display for Place {
 /// The metadata log of a data directory. Owned by one thread.
 #[derive(Debug)]
 pub struct MetadataStore<D: Disk> {
+    disk: D,
     log: EntryLog<D>,
+    options: StoreOptions,
     owner: LogOwner,
     /// As it was written last.
     hard_state: HardState,
     /// A snapshot is written after at least this many bytes of entries.
     snapshot_due_bytes: u64,
-    snapshot_bytes_min: u64,
 }
 
 /// The state that was recovered from a metadata log.
@@ -209,83 +243,35 @@ pub struct RecoveredMetadata {
 }
 
 impl<D: Disk> MetadataStore<D> {
-    /// Opens the log and reads it. A new log gets the owner `owner`.
+    /// Opens the log and reads it. A new log gets the owner `owner`. A doubt is durable on return.
     ///
     /// # Errors
-    /// [`OpenError`] when it is corrupt, was written by a later version, or belongs to another
-    /// broker or cluster.
-    pub fn open(disk: D, owner: LogOwner) -> Result<(Self, RecoveredMetadata), OpenError> {
-        Self::open_with(disk, owner, SNAPSHOT_ENTRY_BYTES_MIN)
-    }
-
-    /// As [`Self::open`], with snapshots after so many bytes of entries at least.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
-    pub fn open_with(
+    /// [`OpenError`] when it was written by a later version, belongs to another broker or cluster,
+    /// or has lost entries that no other broker has.
+    pub fn open(
         disk: D,
         owner: LogOwner,
-        snapshot_bytes_min: u64,
+        options: StoreOptions,
     ) -> Result<(Self, RecoveredMetadata), OpenError> {
-        let (mut log, recovered) = EntryLog::open(disk, METADATA_DIRECTORY)?;
-        let vote = recovered.hard_state.as_ref().map(decode_vote).transpose();
-        let vote = vote.map_err(|reason| OpenError::Entry { place: Place::HardState, reason })?;
-        let hard_state = vote.as_ref().map(|(hard_state, _)| *hard_state);
-        let owner = match vote {
-            Some((_, Some(found))) => check_owner(found, &owner)?,
-            _ => {
-                log.set_hard_state(&encode_vote(&hard_state.unwrap_or_default(), &owner))?;
-                log.sync()?;
-                owner
-            }
+        let now = (options.clock)();
+        if !options.is_alone {
+            renew_dir(&disk, METADATA_DIRECTORY, now).map_err(io_error)?;
+        }
+        let mut found = FoundLog::read(&disk)?;
+        let owner = match found.owner.take() {
+            Some(found) => check_owner(found, &owner)?,
+            None => owner,
         };
-        let (last, committed) = (log.last_index(), hard_state.map_or(0, |state| state.commit));
-        if committed > last {
-            return Err(OpenError::Lost { last, committed });
+        let hard_state = found.choose_hard_state(&owner, options.is_alone)?;
+        let recovered = decode_log(&found.content, hard_state, &owner)?;
+        if options.is_alone {
+            check_alone(&recovered.quorum, owner.broker)?;
         }
-        let bootstrap = Membership { voters: owner.voters.clone(), learners: Vec::new() };
-        let mut image = MetadataImage::default();
-        let mut snapshot_due_bytes = snapshot_bytes_min;
-        let mut snapshot = None;
-        if let Some(stored) = recovered.snapshot {
-            let place = Place::Snapshot(stored.index);
-            let decoded =
-                QuorumSnapshot::decode(stored.index, stored.term, stored.data, &bootstrap);
-            let decoded = decoded.map_err(|reason| OpenError::Entry { place, reason })?;
-            replay(&mut image, &decoded.data, place)?;
-            snapshot_due_bytes = snapshot_due_bytes.max(decoded.data.len() as u64);
-            snapshot = Some(decoded);
-        }
-        let mut cluster_id = Some(image.cluster_id().to_owned()).filter(|id| !id.is_empty());
-        let mut addresses = BTreeMap::new();
-        let mut entries = Vec::new();
-        for Entry { index, term, data } in recovered.entries {
-            let place = Place::Entry(index);
-            let payload =
-                Payload::decode(data).map_err(|reason| OpenError::Entry { place, reason })?;
-            // An entry that cannot be decoded is rejected now, not when it is committed.
-            if let Payload::Data(data) = &payload {
-                let records = decode_batch(data);
-                let records = records.map_err(|reason| OpenError::Decode { place, reason })?;
-                for record in records {
-                    match record {
-                        MetadataRecord::ClusterId(ClusterIdRecord(id)) if index <= committed => {
-                            cluster_id = Some(id);
-                        }
-                        MetadataRecord::RegisterBroker(broker) => {
-                            let address = internal_address(&broker.endpoints);
-                            addresses.extend(address.map(|address| (broker.id, address)));
-                        }
-                        _ => {}
-                    }
-                }
-            }
-            entries.push(LogEntry { index, term, payload });
-        }
-        let quorum = RecoveredQuorum { hard_state, snapshot, entries };
-        let hard_state = hard_state.unwrap_or_default();
-        let store = Self { log, owner, hard_state, snapshot_due_bytes, snapshot_bytes_min };
-        Ok((store, RecoveredMetadata { quorum, image, cluster_id, addresses }))
+        let log = found.into_log(&disk, encode_vote(&hard_state, &owner), now)?;
+        let snapshot = recovered.quorum.snapshot.as_ref();
+        let snapshot_bytes = snapshot.map_or(0, |snapshot| snapshot.data.len() as u64);
+        let snapshot_due_bytes = options.snapshot_bytes_min.max(snapshot_bytes);
+        Ok((Self { disk, log, options, owner, hard_state, snapshot_due_bytes }, recovered))
     }
 
     /// The owner of the log.
@@ -334,11 +320,26 @@ impl<D: Disk> QuorumLog for MetadataStore<D> {
         self.log.sync().map_err(refused)
     }
 
-    fn adopt_voters(&mut self, voters: &[BrokerId]) -> Result<(), AppendError> {
+    fn adopt_voters(&mut self, voters: &[BrokerId], state: &HardState) -> Result<(), AppendError> {
         self.owner.voters = voters.to_vec();
-        let vote = encode_vote(&self.hard_state, &self.owner);
-        self.log.set_hard_state(&vote).map_err(refused)?;
+        self.hard_state = *state;
+        self.log.set_hard_state(&encode_vote(state, &self.owner)).map_err(refused)?;
         self.log.sync().map_err(refused)
+    }
+
+    fn discard(&mut self, state: &HardState) -> Result<(), AppendError> {
+        let (disk, now) = (&self.disk, (self.options.clock)());
+        // The partition logs go first. After a crash, the old metadata shows the divergence again.
+        let item = set_aside_shards(disk, SetAsideReason::Diverged, now).and_then(|()| {
+            SetAside::create(disk, SetAsideReason::Diverged, METADATA_DIRECTORY, now)
+        });
+        let item = item.map_err(io_error).map_err(refused)?;
+        let hard_state = Some(encode_vote(state, &self.owner));
+        let content = RecoveredEntries { hard_state, ..RecoveredEntries::default() };
+        self.log = EntryLog::replace(disk, METADATA_DIRECTORY, content, item).map_err(refused)?;
+        self.hard_state = *state;
+        self.snapshot_due_bytes = self.options.snapshot_bytes_min;
+        Ok(())
     }
 
     fn is_snapshot_due(&self) -> bool {
@@ -348,7 +349,7 @@ impl<D: Disk> QuorumLog for MetadataStore<D> {
     fn compact(&mut self, snapshot: &QuorumSnapshot) -> Result<(), AppendError> {
         match self.install(snapshot) {
             Err(AppendError::Full) => {
-                self.snapshot_due_bytes += self.snapshot_bytes_min;
+                self.snapshot_due_bytes += self.options.snapshot_bytes_min;
                 tracing::warn!("disk full, postponing metadata snapshot");
                 Ok(())
             }
@@ -362,9 +363,196 @@ impl<D: Disk> MetadataStore<D> {
         let data = snapshot.encode_data();
         let installed = self.log.install_snapshot(snapshot.index, snapshot.term, &data);
         installed.map_err(refused)?;
-        self.snapshot_due_bytes = self.snapshot_bytes_min.max(data.len() as u64);
+        self.snapshot_due_bytes = self.options.snapshot_bytes_min.max(data.len() as u64);
         Ok(())
     }
+}
+
+/// What a start finds in the directory of the log.
+struct FoundLog<D: Disk> {
+    /// None if the files have to be replaced.
+    log: Option<EntryLog<D>>,
+    content: RecoveredEntries,
+    hard_state: Option<HardState>,
+    owner: Option<LogOwner>,
+    /// What is wrong with the log.
+    damage: Option<String>,
+    /// Nothing shows that an entry is missing.
+    is_complete: bool,
+    /// An operator has marked the log as restored.
+    is_restored: bool,
+}
+
+impl<D: Disk> FoundLog<D> {
+    fn read(disk: &D) -> Result<Self, OpenError> {
+        let decode = |bytes: Option<&Bytes>| {
+            let vote = bytes.map(decode_vote).transpose();
+            let vote = vote.map_err(|reason| OpenError::Entry { place: Place::HardState, reason });
+            vote.map(|vote| vote.map_or((None, None), |(state, owner)| (Some(state), owner)))
+        };
+        let (log, content, copy, damage, is_complete) =
+            match EntryLog::open(disk.clone(), METADATA_DIRECTORY) {
+                Ok((log, content)) => (Some(log), content, None, None, true),
+                Err(error @ EntryLogError::Corrupt { .. }) => {
+                    let left = EntryLog::salvage(disk, METADATA_DIRECTORY)?;
+                    let damage = Some(error.to_string());
+                    (None, left.recovered, left.synced_hard_state, damage, left.is_complete)
+                }
+                Err(error) => return Err(error.into()),
+            };
+        let (own, own_owner) = decode(content.hard_state.as_ref())?;
+        let (copy, copy_owner) = decode(copy.as_ref())?;
+        // The commit index of the copy may refer to other entries than the remaining ones.
+        let commit = own.map_or(0, |state| state.commit);
+        let newest = own.into_iter().chain(copy).max_by_key(|state| (state.term, state.vote));
+        let names = disk.list(METADATA_DIRECTORY).map_err(io_error)?;
+        let mut found = Self {
+            log,
+            content,
+            hard_state: newest.map(|state| HardState { commit, ..state }),
+            owner: copy_owner.or(own_owner),
+            damage,
+            is_complete,
+            is_restored: names.iter().any(|entry| entry.name == RESTORED_FILE),
+        };
+        let last = found.last();
+        if commit > last {
+            let reason = format!("it ends at entry {last}, but entry {commit} was committed");
+            found.damage.get_or_insert(reason);
+            found.is_complete = false;
+        }
+        Ok(found)
+    }
+
+    fn last(&self) -> u64 {
+        let snapshot = self.content.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
+        self.content.entries.last().map_or(snapshot, |entry| entry.index)
+    }
+
+    fn choose_hard_state(&self, owner: &LogOwner, is_alone: bool) -> Result<HardState, OpenError> {
+        let mut state = self.hard_state.unwrap_or_default();
+        state.commit = state.commit.min(self.last());
+        let is_new = self.hard_state.is_none() && self.last() == 0;
+        if is_alone {
+            if !self.is_complete && !self.is_restored {
+                let reason = self.damage.clone().unwrap_or_default();
+                return Err(OpenError::Lost { reason, readable: self.last() });
+            }
+            state.doubt = None;
+        } else if sabotage::is_on(Sabotage::TrustDamagedMetadata) && !is_new {
+            state.doubt = None;
+        } else if self.is_restored {
+            state.doubt = Some(QuorumDoubt::Restored);
+        } else if self.damage.is_some() || is_new {
+            state.doubt = Some(QuorumDoubt::Lost);
+        }
+        if self.damage.is_some() && owner.voters == [owner.broker] {
+            // Without a term, the only first voter would create a new cluster.
+            state.term = state.term.max(1);
+        }
+        Ok(state)
+    }
+
+    /// Makes the log durable with this vote, and then removes the operator's mark.
+    fn into_log(self, disk: &D, vote: Bytes, now: TimestampMs) -> Result<EntryLog<D>, OpenError> {
+        let last_index = self.last();
+        let log = if let Some(mut log) = self.log {
+            if log.hard_state() != Some(&vote) {
+                log.set_hard_state(&vote)?;
+                log.sync()?;
+            }
+            log
+        } else {
+            let item = SetAside::create(disk, SetAsideReason::Corrupt, METADATA_DIRECTORY, now);
+            let content = RecoveredEntries { hard_state: Some(vote), ..self.content };
+            EntryLog::replace(disk, METADATA_DIRECTORY, content, item.map_err(io_error)?)?
+        };
+        if let Some(reason) = self.damage {
+            tracing::error!(
+                reason,
+                last_index,
+                "found a damaged metadata log, continuing with its readable entries; check the disk"
+            );
+        }
+        if self.is_restored {
+            tracing::warn!(last_index, "found a metadata log that was restored from a backup");
+            let removed = disk.remove(&format!("{METADATA_DIRECTORY}/{RESTORED_FILE}"));
+            removed.and_then(|()| disk.sync_dir(METADATA_DIRECTORY)).map_err(io_error)?;
+        }
+        Ok(log)
+    }
+}
+
+fn io_error(source: std::io::Error) -> EntryLogError {
+    EntryLogError::Io { path: METADATA_DIRECTORY.to_owned(), source }
+}
+
+fn decode_log(
+    content: &RecoveredEntries,
+    hard_state: HardState,
+    owner: &LogOwner,
+) -> Result<RecoveredMetadata, OpenError> {
+    let bootstrap = Membership { voters: owner.voters.clone(), learners: Vec::new() };
+    let mut image = MetadataImage::default();
+    let mut snapshot = None;
+    if let Some(stored) = content.snapshot.clone() {
+        let place = Place::Snapshot(stored.index);
+        let decoded = QuorumSnapshot::decode(stored.index, stored.term, stored.data, &bootstrap);
+        let decoded = decoded.map_err(|reason| OpenError::Entry { place, reason })?;
+        replay(&mut image, &decoded.data, place)?;
+        snapshot = Some(decoded);
+    }
+    let mut cluster_id = Some(image.cluster_id().to_owned()).filter(|id| !id.is_empty());
+    let mut addresses = BTreeMap::new();
+    let mut entries = Vec::new();
+    for Entry { index, term, data } in content.entries.iter().cloned() {
+        let place = Place::Entry(index);
+        let payload = Payload::decode(data).map_err(|reason| OpenError::Entry { place, reason })?;
+        // An entry that cannot be decoded is rejected now, not when it is committed.
+        if let Payload::Data(data) = &payload {
+            let records = decode_batch(data);
+            let records = records.map_err(|reason| OpenError::Decode { place, reason })?;
+            for record in records {
+                match record {
+                    MetadataRecord::ClusterId(ClusterIdRecord(id))
+                        if index <= hard_state.commit =>
+                    {
+                        cluster_id = Some(id);
+                    }
+                    MetadataRecord::RegisterBroker(broker) => {
+                        let address = internal_address(&broker.endpoints);
+                        addresses.extend(address.map(|address| (broker.id, address)));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        entries.push(LogEntry { index, term, payload });
+    }
+    let quorum = RecoveredQuorum { hard_state: Some(hard_state), snapshot, entries };
+    Ok(RecoveredMetadata { quorum, image, cluster_id, addresses })
+}
+
+/// Checks that the log of a broker that is a cluster by itself has no other members.
+fn check_alone(quorum: &RecoveredQuorum, own: BrokerId) -> Result<(), OpenError> {
+    let members = quorum.snapshot.iter().map(|snapshot| &snapshot.membership);
+    let mut others: BTreeSet<BrokerId> = members
+        .flat_map(|members| members.voters.iter().chain(&members.learners))
+        .copied()
+        .collect();
+    for entry in &quorum.entries {
+        if let Payload::Membership(
+            MembershipChange::AddVoter(id) | MembershipChange::AddLearner(id),
+        ) = entry.payload
+        {
+            others.insert(id);
+        }
+    }
+    others.remove(&own);
+    if others.is_empty() {
+        return Ok(());
+    }
+    Err(OpenError::NotAlone { found: others.iter().map(|id| id.0).collect() })
 }
 
 fn replay(image: &mut MetadataImage, data: &[u8], place: Place) -> Result<(), OpenError> {
@@ -373,13 +561,13 @@ fn replay(image: &mut MetadataImage, data: &[u8], place: Place) -> Result<(), Op
     applied.map(drop).map_err(|reason| OpenError::Apply { place, reason })
 }
 
-/// With five voters, the vote has at most 74 bytes.
+/// With five voters, the vote has 66 bytes.
 const VOTE_BYTES_MAX: usize = 256;
 
 /// Encodes the vote and the owner of the log. In older logs, the vote ends after the hard state.
 ///
 /// ```text
-/// hard state, 22 or 30 bytes · broker i32 · directory u128 · number of voters u32 · their ids
+/// hard state, 22 bytes · broker i32 · directory u128 · number of voters u32 · their ids
 /// ```
 fn encode_vote(state: &HardState, owner: &LogOwner) -> Bytes {
     let mut out = BytesMut::from(&state.encode()[..]);

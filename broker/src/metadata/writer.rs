@@ -71,6 +71,10 @@ impl MetadataWriter {
         let mut commands = Vec::with_capacity(BATCH_COMMANDS_MAX);
         let mut ticker = (!self.is_alone).then(|| Ticker::new(QUORUM_TICK));
         while self.step(clock::monotonic_ms()) {
+            if self.node.must_restart() {
+                tracing::error!("exiting to discard the metadata; start the broker again");
+                std::process::exit(1);
+            }
             let queue = &mut self.commands;
             let woken = match &mut ticker {
                 Some(ticker) => ticker.recv_many(queue, &mut commands, BATCH_COMMANDS_MAX),

@@ -167,7 +167,9 @@ impl LocalIdentity {
         let theirs = LogExtent::read(hello.log_last, hello.log_commit, &hello.first_voters);
         check_voters(broker, log, &theirs)?;
         let registered = image.broker(broker).map_or(-1, |known| known.epoch);
-        if (0..registered).contains(&hello.epoch) {
+        // If this broker's metadata has diverged, only a leader's messages can show that.
+        let needs_leader = log.is_leaderless && lane == Lane::Control;
+        if (0..registered).contains(&hello.epoch) && !needs_leader {
             return Err(HelloRefused::StaleEpoch { broker, theirs: hello.epoch, registered });
         }
         Ok(PeerIdentity { broker, incarnation: hello.incarnation.0, epoch: hello.epoch, lane })

@@ -73,6 +73,8 @@ pub struct LogExtent {
     pub commit: u64,
     /// The voters at its first entry.
     pub first_voters: Vec<BrokerId>,
+    /// The broker follows no leader, so the cluster may have other metadata. Not part of a hello.
+    pub is_leaderless: bool,
 }
 
 impl LogExtent {
@@ -81,6 +83,7 @@ impl LogExtent {
             last: u64::try_from(last).unwrap_or(0),
             commit: u64::try_from(commit).unwrap_or(0),
             first_voters: first_voters.iter().map(|id| BrokerId(*id)).collect(),
+            is_leaderless: false,
         }
     }
 

@@ -95,7 +95,7 @@ fn identity(broker: i32) -> LocalIdentity {
 
 /// An empty metadata log of a new cluster with two voters.
 fn new_log() -> LogExtent {
-    LogExtent { last: 0, commit: 0, first_voters: vec![BrokerId(1), BrokerId(2)] }
+    LogExtent { first_voters: vec![BrokerId(1), BrokerId(2)], ..LogExtent::default() }
 }
 
 fn limits() -> ServerLimits {
@@ -295,6 +295,9 @@ fn a_stale_epoch_is_refused() {
     hello.epoch = 4;
     let refused = identity(2).check_hello(&image, &new_log(), &hello).unwrap_err();
     assert!(refused.to_string().contains("the stale broker epoch 4, the current one is 5"));
+    // Without a leader, the epoch in this broker's metadata may be one that the cluster has lost.
+    let leaderless = LogExtent { is_leaderless: true, ..new_log() };
+    assert!(identity(2).check_hello(&image, &leaderless, &hello).is_ok());
 }
 
 /// Writes raw requests. Returns whether the listener answered the last one.

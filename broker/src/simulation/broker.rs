@@ -48,7 +48,7 @@ use crate::metadata::{
     Endpoint, HostReady, MetadataHandle, MetadataImage, MetadataOptions, MetadataWriter,
     OpenedMetadata, QuorumTransport, ReconcileError, Reconciled,
 };
-use crate::metadata::{LogOwner, MetadataStore};
+use crate::metadata::{LogOwner, MetadataStore, StoreOptions};
 use crate::peers::{AddressBook, INTERNAL_LISTENER, LocalIdentity};
 use crate::shard::{CoreSettings, Now};
 use crate::topic_config::StaticConfig;
@@ -161,7 +161,6 @@ impl SimulatedBroker {
         // Ignore an error: the disk has failed, so the start will fail too.
         let _ = disk.space_guard().open(&disk, options.space);
         let voters = options.voter_ids();
-        let registration = registration(&options);
         let quorum = QuorumOptions {
             id: options.id,
             voters: voters.clone(),
@@ -170,8 +169,16 @@ impl SimulatedBroker {
             seed: options.seed,
         };
         let owner = LogOwner { broker: options.id, directory: options.directory, voters };
-        let opened = MetadataStore::open_with(disk.clone(), owner, options.snapshot_bytes);
+        let store_options = StoreOptions {
+            is_alone: false,
+            snapshot_bytes_min: options.snapshot_bytes,
+            clock: Box::new(move || now.wall),
+        };
+        let opened = MetadataStore::open(disk.clone(), owner, store_options);
         let (log, recovered) = opened.map_err(|error| StartError::Metadata(error.to_string()))?;
+        let directory = log.owner().directory;
+        let registration = BrokerRegistration { directory, ..registration(&options) };
+        let quorum = QuorumOptions { voters: log.owner().voters.clone(), ..quorum };
         let durable_log = Arc::new(Mutex::new(DurableLogState::recovered(&recovered.quorum)));
         let log = RecordingLog { log, durable_log: Arc::clone(&durable_log) };
         let mut fixed = StaticConfig::default();
@@ -206,7 +213,7 @@ impl SimulatedBroker {
         let identity = LocalIdentity {
             broker: options.id,
             incarnation: options.incarnation,
-            directory_id: options.directory,
+            directory_id: directory,
             cluster_id: None,
             address: options.address.clone(),
         };

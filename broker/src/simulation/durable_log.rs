@@ -134,8 +134,18 @@ impl<L: QuorumLog> QuorumLog for RecordingLog<L> {
         Ok(())
     }
 
-    fn adopt_voters(&mut self, voters: &[BrokerId]) -> Result<(), AppendError> {
-        self.log.adopt_voters(voters)
+    fn adopt_voters(&mut self, voters: &[BrokerId], state: &HardState) -> Result<(), AppendError> {
+        self.log.adopt_voters(voters, state)
+    }
+
+    fn discard(&mut self, state: &HardState) -> Result<(), AppendError> {
+        self.durable_log.lock().uncertain_from = Some(0);
+        self.log.discard(state)?;
+        let mut durable_log = self.durable_log.lock();
+        let version = durable_log.version + 1;
+        *durable_log =
+            DurableLogState { hard_state: *state, version, ..DurableLogState::default() };
+        Ok(())
     }
 
     fn is_snapshot_due(&self) -> bool {

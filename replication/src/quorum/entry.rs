@@ -58,9 +58,19 @@ pub struct HardState {
     pub vote: Option<BrokerId>,
     /// The last entry that is known to be committed.
     pub commit: u64,
-    /// Set if this broker seems to have lost its log: it takes no part in elections until it has
-    /// all entries up to this one.
-    pub abstains_below: Option<u64>,
+    /// Set until the broker has caught up, if its log may lack what it once confirmed.
+    pub doubt: Option<QuorumDoubt>,
+}
+
+/// Why a log may lack votes or entries that its broker once confirmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QuorumDoubt {
+    /// The log is new, damaged, or shorter than a leader remembers. The quorum stops while a
+    /// majority of the voters is in doubt for this reason.
+    Lost,
+    /// The loss is accepted: an operator has restored the log, or the cluster has replaced its
+    /// entries.
+    Restored,
 }
 
 /// A snapshot that replaces all entries up to `index`.
@@ -82,8 +92,10 @@ pub struct QuorumSnapshot {
 pub struct MalformedBytes(pub &'static str);
 
 const VERSION: u8 = 1;
-/// The hard state of a broker that abstains from elections.
+/// The hard state of a log in doubt, followed by an unused index. Only earlier versions write it.
 const VERSION_ABSTAINING: u8 = 2;
+const VERSION_LOST: u8 = 3;
+const VERSION_RESTORED: u8 = 4;
 /// Payload kinds. Payloads from before the quorum existed have none: they begin with the version of
 /// their batch, which is a much smaller number.
 const KIND_EMPTY: u8 = 0xf0;
@@ -152,15 +164,16 @@ impl HardState {
     /// The bytes of the state.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(Self::ABSTAINING_BYTES);
-        out.put_u8(if self.abstains_below.is_some() { VERSION_ABSTAINING } else { VERSION });
+        let mut out = BytesMut::with_capacity(Self::BYTES);
+        out.put_u8(match self.doubt {
+            None => VERSION,
+            Some(QuorumDoubt::Lost) => VERSION_LOST,
+            Some(QuorumDoubt::Restored) => VERSION_RESTORED,
+        });
         out.put_u64(self.term);
         out.put_u8(u8::from(self.vote.is_some()));
         out.put_i32(self.vote.map_or(0, |vote| vote.0));
         out.put_u64(self.commit);
-        if let Some(below) = self.abstains_below {
-            out.put_u64(below);
-        }
         out.freeze()
     }
 
@@ -169,18 +182,23 @@ impl HardState {
     /// # Errors
     /// [`MalformedBytes`].
     pub fn decode(bytes: &mut &[u8]) -> Result<Self, MalformedBytes> {
-        let version = bytes.first().copied().unwrap_or_default();
-        let len = if version == VERSION_ABSTAINING { Self::ABSTAINING_BYTES } else { Self::BYTES };
-        if ![VERSION, VERSION_ABSTAINING].contains(&version) || bytes.len() < len {
-            return Err(MalformedBytes("unknown vote format"));
+        let (doubt, len) = match bytes.first().copied() {
+            Some(VERSION) => (None, Self::BYTES),
+            Some(VERSION_ABSTAINING) => (Some(QuorumDoubt::Lost), Self::ABSTAINING_BYTES),
+            Some(VERSION_LOST) => (Some(QuorumDoubt::Lost), Self::BYTES),
+            Some(VERSION_RESTORED) => (Some(QuorumDoubt::Restored), Self::BYTES),
+            _ => return Err(MalformedBytes("unknown vote format")),
+        };
+        if bytes.len() < len {
+            return Err(SHORT);
         }
         bytes.advance(1);
         let term = bytes.get_u64();
         let has_vote = bytes.get_u8() == 1;
         let vote = Some(BrokerId(bytes.get_i32())).filter(|_| has_vote);
         let commit = bytes.get_u64();
-        let abstains_below = (version == VERSION_ABSTAINING).then(|| bytes.get_u64());
-        Ok(Self { term, vote, commit, abstains_below })
+        bytes.advance(len - Self::BYTES);
+        Ok(Self { term, vote, commit, doubt })
     }
 }
 

@@ -5,6 +5,8 @@
 use raft::eraftpb::{ConfState, Message, MessageType};
 use raft::{Raft, Storage};
 
+use super::report::Position;
+
 /// # Errors
 /// Returns what is wrong with the message.
 pub(super) fn check_message<S: Storage>(
@@ -12,10 +14,7 @@ pub(super) fn check_message<S: Storage>(
     message: &Message,
 ) -> Result<(), &'static str> {
     match message.msg_type {
-        MessageType::MsgHeartbeat if message.commit > raft.raft_log.last_index() => {
-            Err("the commit index is past the end of this broker's log")
-        }
-        MessageType::MsgAppend => check_entries(raft, message),
+        MessageType::MsgAppend => check_entries(message),
         MessageType::MsgSnapshot => {
             check_members(message.get_snapshot().get_metadata().get_conf_state())
         }
@@ -30,19 +29,49 @@ pub(super) fn check_message<S: Storage>(
     }
 }
 
-/// Messages by which brokers elect a leader.
-pub(super) fn is_for_election(kind: MessageType) -> bool {
-    matches!(
-        kind,
-        MessageType::MsgRequestVote
-            | MessageType::MsgRequestPreVote
-            | MessageType::MsgRequestVoteResponse
-            | MessageType::MsgRequestPreVoteResponse
-            | MessageType::MsgTimeoutNow
-    )
+/// Whether a message of the current leader shows that the leader lacks an entry that this broker
+/// has committed.
+pub(super) fn shows_divergence<S: Storage>(raft: &Raft<S>, message: &Message) -> bool {
+    let contradicts = |term, index| contradicts_committed(raft, Position { term, index });
+    // A former leader may have entries that were never committed.
+    if message.term < raft.term {
+        return false;
+    }
+    match message.msg_type {
+        MessageType::MsgAppend => {
+            contradicts(message.log_term, message.index)
+                || message.entries.iter().any(|entry| contradicts(entry.term, entry.index))
+        }
+        MessageType::MsgHeartbeat => contradicts(message.commit_term, message.commit),
+        MessageType::MsgSnapshot => {
+            let snapshot = message.get_snapshot().get_metadata();
+            contradicts(snapshot.term, snapshot.index)
+        }
+        _ => false,
+    }
 }
 
-fn check_entries<S: Storage>(raft: &Raft<S>, message: &Message) -> Result<(), &'static str> {
+/// Whether no log can have both this entry and the committed entries of this broker.
+pub(super) fn contradicts_committed<S: Storage>(raft: &Raft<S>, entry: Position) -> bool {
+    let committed = position(raft, raft.raft_log.committed);
+    if entry.term == 0 {
+        return false;
+    }
+    if entry.index > committed.index {
+        return entry.term < committed.term;
+    }
+    match position(raft, entry.index).term {
+        0 => entry.term > committed.term,
+        own => own != entry.term,
+    }
+}
+
+/// The position of an entry. The term is 0 if the log does not have the entry.
+pub(super) fn position<S: Storage>(raft: &Raft<S>, index: u64) -> Position {
+    Position { term: raft.raft_log.term(index).unwrap_or(0), index }
+}
+
+fn check_entries(message: &Message) -> Result<(), &'static str> {
     let (mut index, mut term) = (message.index, message.log_term);
     for entry in &message.entries {
         if Some(entry.index) != index.checked_add(1) {
@@ -52,12 +81,6 @@ fn check_entries<S: Storage>(raft: &Raft<S>, message: &Message) -> Result<(), &'
             return Err("the entry terms decrease, or exceed the message's term");
         }
         (index, term) = (entry.index, entry.term);
-        let is_committed = entry.index <= raft.raft_log.committed;
-        // The raft crate returns term 0 for entries that a snapshot has replaced.
-        let own_term = raft.raft_log.term(entry.index).ok().filter(|term| *term != 0);
-        if is_committed && own_term.is_some_and(|own| own != entry.term) {
-            return Err("an entry conflicts with a committed one");
-        }
     }
     Ok(())
 }

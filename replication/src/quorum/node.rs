@@ -1,18 +1,17 @@
 //! The quorum: raft over a log that the owner keeps on its disk. Does no IO.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{INVALID_ID, ProgressState, RawNode, Ready, StateRole};
 use varve_protocol::vocabulary::BrokerId;
 
+use super::catch_up::CatchUp;
 use super::convert::conf_change;
 use super::entry::{MembershipChange, QuorumSnapshot};
-use super::guard::{check_message, is_between_brokers, is_for_election};
+use super::guard::{check_message, is_between_brokers, shows_divergence};
 use super::message;
-use super::participation::Participation;
 use super::raft_ids::raft_id;
+use super::report::{LogMessage, Position};
 use super::store::Store;
 use super::timeouts::ElectionTimeouts;
 use super::vocabulary::{MessageError, ProposeError, Proposed, QuorumOptions};
@@ -35,10 +34,18 @@ pub struct Quorum {
     pub(super) applied_term: u64,
     pub(super) timeouts: ElectionTimeouts,
     pub(super) next_campaign: Option<NextCampaign>,
-    pub(super) participation: Participation,
+    /// None once this broker has caught up.
+    pub(super) catch_up: Option<CatchUp>,
+    /// Identifies the queries of the current catch-up.
+    pub(super) nonce: u64,
+    /// Queries and reports for the next step.
+    pub(super) outbox: Vec<(BrokerId, Bytes)>,
+    /// This broker has a pre-vote from a voter whose log may be an old copy.
+    pub(super) has_old_voter: bool,
+    pub(super) has_diverged: bool,
     /// Membership changes up to this entry were already in effect when the log was loaded.
     pub(super) members_as_of: u64,
-    /// The hard state has to be made durable as soon as there is no other work.
+    /// The hard state has to be made durable with the next step.
     pub(super) has_unsaved_state: bool,
     /// Ticks since unacknowledged snapshots were last checked.
     pub(super) snapshot_ticks: usize,
@@ -47,8 +54,8 @@ pub struct Quorum {
 /// A step that is not complete yet.
 pub(super) enum OpenStep {
     Raft(Box<Ready>),
-    /// It only makes the hard state durable.
-    HardState,
+    /// Raft has no work. The step sends queries and reports, or makes the hard state durable.
+    Own,
 }
 
 /// The next attempt to become leader, after the process of the former one has died.
@@ -67,11 +74,12 @@ impl std::fmt::Debug for Quorum {
 impl Quorum {
     /// The clock has ticked.
     pub fn on_tick(&mut self) {
-        if !self.participation.is_full() {
-            // On a follower, ticks only start elections.
-            return;
+        self.tick_catch_up();
+        if self.node.raft.state == StateRole::Leader || self.may_campaign() {
+            self.node.tick();
+        } else {
+            self.tick_without_campaign();
         }
-        self.node.tick();
         self.draw_timeout();
         self.snapshot_ticks += 1;
         if self.snapshot_ticks >= SNAPSHOT_TICKS_MAX {
@@ -80,6 +88,15 @@ impl Quorum {
         }
         if let Some(next) = self.next_campaign.take() {
             self.continue_campaigns(next);
+        }
+    }
+
+    fn tick_without_campaign(&mut self) {
+        let raft = &mut self.node.raft;
+        raft.election_elapsed += 1;
+        if raft.leader_id != INVALID_ID && raft.election_elapsed >= 2 * raft.election_timeout() {
+            let term = raft.term;
+            raft.become_follower(term, INVALID_ID);
         }
     }
 
@@ -101,7 +118,23 @@ impl Quorum {
     /// # Errors
     /// [`MessageError`]; then nothing has changed.
     pub fn on_message(&mut self, from: BrokerId, bytes: Bytes) -> Result<(), MessageError> {
-        let message = message::decode(bytes)?;
+        if self.has_diverged {
+            return Ok(());
+        }
+        match LogMessage::decode(bytes.clone())? {
+            Some(LogMessage::Query(query)) => self.on_query(from, query),
+            Some(LogMessage::Report(report)) => self.on_report(from, report),
+            None => self.on_raft_message(from, message::decode(bytes)?)?,
+        }
+        self.draw_timeout();
+        Ok(())
+    }
+
+    fn on_raft_message(
+        &mut self,
+        from: BrokerId,
+        mut message: Message,
+    ) -> Result<(), MessageError> {
         if message.to != raft_id(self.id) {
             return Err(MessageError::Misdirected);
         }
@@ -112,59 +145,36 @@ impl Quorum {
             return Err(MessageError::Local);
         }
         check_message(&self.node.raft, &message).map_err(MessageError::Contradiction)?;
-        if !self.participation.is_full() {
-            if is_for_election(message.msg_type) {
-                return Ok(());
-            }
-            // A sender that has not reported its log yet may have a cluster. A leader without
-            // committed entries does not count: if it failed now, there would be nobody to elect
-            // another one.
-            if self.abstains() || message.commit > 0 {
-                self.abstain(message.commit);
-            }
+        if shows_divergence(&self.node.raft, &message) {
+            self.has_diverged = true;
+            return Ok(());
         }
-        // An error here means that the message has no effect, such as one from a former member.
-        let _ = self.node.step(message);
-        self.draw_timeout();
+        // The commit index of a heartbeat is an entry that this broker has acknowledged.
+        if message.msg_type == MessageType::MsgHeartbeat
+            && message.term >= self.node.raft.term
+            && !self
+                .check_acknowledged(Position { term: message.commit_term, index: message.commit })
+        {
+            message.commit = 0;
+        }
+        self.step_restricted(message);
         Ok(())
     }
 
-    /// A broker has connected and reported its log: the last entry, and the last one that it knows
-    /// to be committed.
-    ///
-    /// A leader sends a member again what it has lost. If there is a cluster but this broker has no
-    /// log, it may have lost its log, including votes and entries that others rely on. It then
-    /// abstains from elections until it has caught up. A cluster is new only if all of its voters
-    /// report an empty log. Otherwise two voters that lost their disks could create a second
-    /// cluster beside that of the third.
-    pub fn on_member_log(&mut self, member: BrokerId, last: u64, commit: u64) {
+    /// A connection to or from another broker was opened. Earlier messages may be lost.
+    pub fn on_peer_connected(&mut self, peer: BrokerId) {
         let raft = &mut self.node.raft;
-        if raft.state == StateRole::Leader {
-            if let Some(progress) = raft.mut_prs().get_mut(raft_id(member))
-                && (progress.matched > last || progress.state == ProgressState::Snapshot)
-            {
-                progress.become_probe();
-                progress.matched = progress.matched.min(last);
-                progress.next_idx = progress.matched + 1;
-            }
-            return;
+        if raft.state == StateRole::Leader
+            && let Some(progress) = raft.mut_prs().get_mut(raft_id(peer))
+            && progress.state == ProgressState::Snapshot
+        {
+            progress.snapshot_failure();
+            progress.become_probe();
         }
-        let is_confirmed = self.participation.unconfirmed().is_empty();
-        if raft.raft_log.last_index() > 0 && is_confirmed {
-            return;
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.on_peer_connected(peer);
+            self.send_query(peer);
         }
-        // Entries that appear after all voters have reported an empty log belong to the new
-        // cluster.
-        if commit > 0 || (last > 0 && !is_confirmed) {
-            self.abstain(commit);
-        } else {
-            self.participation.confirm(member);
-        }
-    }
-
-    fn abstain(&mut self, commit: u64) {
-        self.next_campaign = None;
-        self.participation.abstain(commit);
     }
 
     /// Whether a member needs a newer snapshot than the current one, because it is not part of that
@@ -174,28 +184,18 @@ impl Quorum {
         self.node.store().is_snapshot_wanted()
     }
 
-    /// The voters that have to report an empty log before this broker, whose log is empty, may
-    /// create a cluster.
-    #[must_use]
-    pub fn unconfirmed_voters(&self) -> &BTreeSet<BrokerId> {
-        self.participation.unconfirmed()
-    }
-
-    /// Whether this broker abstains from elections, since it may have lost its log.
-    #[must_use]
-    pub fn abstains(&self) -> bool {
-        self.participation.abstains_below().is_some()
-    }
-
     /// The process of a broker has died. If it was the leader, this broker soon campaigns, without
     /// waiting for the election timeout.
     pub fn on_peer_lost(&mut self, broker: BrokerId) {
+        if let Some(catch_up) = &mut self.catch_up {
+            catch_up.on_peer_lost(broker);
+        }
         let raft_id = raft_id(broker);
         if self.node.raft.state == StateRole::Leader {
             self.node.report_unreachable(raft_id);
             return;
         }
-        if self.node.raft.leader_id != raft_id || !self.participation.is_full() {
+        if self.node.raft.leader_id != raft_id {
             return;
         }
         // Forgetting the leader also ends the lease that makes this voter ignore other candidates.
@@ -308,6 +308,9 @@ impl Quorum {
     }
 
     pub(super) fn campaign(&mut self) {
+        if !self.may_campaign() {
+            return;
+        }
         // An error means that this broker is a learner, or already leads.
         let _ = self.node.campaign();
         self.draw_timeout();

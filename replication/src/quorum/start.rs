@@ -1,18 +1,19 @@
 //! Creating a quorum from what was recovered.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use raft::{Config, INVALID_ID, RawNode, eraftpb};
 use varve_protocol::vocabulary::BrokerId;
 
+use super::catch_up::CatchUp;
 use super::convert::raft_entry;
-use super::entry::{HardState, LogEntry, Membership, MembershipChange, Payload};
+use super::entry::{HardState, LogEntry, Membership, MembershipChange, Payload, QuorumDoubt};
 use super::node::Quorum;
-use super::participation::Participation;
 use super::raft_ids::{broker_id, raft_id};
 use super::store::Store;
 use super::timeouts::ElectionTimeouts;
 use super::vocabulary::{QuorumOptions, RecoveredQuorum};
+use crate::sabotage::{self, Sabotage};
 
 /// The maximum bytes of entries in one message. A larger entry is sent alone.
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
@@ -29,16 +30,8 @@ impl Quorum {
     /// If the options are invalid (no voters, no ticks), or there is a gap in the entries.
     #[must_use]
     pub fn new(options: &QuorumOptions, recovered: RecoveredQuorum) -> Self {
-        Self::build(options, recovered, None)
-    }
-
-    fn build(
-        options: &QuorumOptions,
-        recovered: RecoveredQuorum,
-        abstains_below: Option<u64>,
-    ) -> Self {
         assert!(!options.voters.is_empty(), "a quorum has voters");
-        let participation = choose_participation(options, &recovered, abstains_below);
+        let catch_up = begin_catch_up(options, &recovered);
         let RecoveredQuorum { hard_state, snapshot, entries } = recovered;
         let (applied, applied_term) =
             snapshot.as_ref().map_or((0, 0), |snapshot| (snapshot.index, snapshot.term));
@@ -72,12 +65,17 @@ impl Quorum {
             applied_term,
             timeouts: ElectionTimeouts::new(options.seed, options.id),
             next_campaign: None,
-            participation,
+            catch_up,
+            nonce: options.seed,
+            outbox: Vec::new(),
+            has_old_voter: false,
+            has_diverged: false,
             members_as_of: commit,
             has_unsaved_state: false,
             snapshot_ticks: 0,
         };
-        if quorum.membership().voters == [options.id] && !quorum.abstains() {
+        quorum.finish_catch_up();
+        if quorum.membership().voters == [options.id] {
             quorum.campaign();
         }
         quorum.draw_timeout();
@@ -86,35 +84,47 @@ impl Quorum {
 
     /// Adopts the first voters of an existing cluster instead of those in this broker's
     /// configuration file. The log's membership changes are based on them. Call it between steps,
-    /// after the change is durable.
+    /// and make the voters durable together with the returned state.
     ///
     /// # Panics
     /// If there is a log already.
-    pub fn adopt_voters(&mut self, voters: Vec<BrokerId>, commit: u64) {
+    pub fn adopt_voters(&mut self, voters: Vec<BrokerId>) -> HardState {
         assert_eq!(self.node.raft.raft_log.last_index(), 0, "the log has its voters");
-        let state = self.node.raft.hard_state();
-        let (term, vote) = (state.term, broker_id(state.vote));
-        let hard_state = Some(HardState { term, vote, ..HardState::default() });
-        let options = QuorumOptions { voters, ..self.options.clone() };
-        let recovered = RecoveredQuorum { hard_state, ..RecoveredQuorum::default() };
-        *self = Self::build(&options, recovered, Some(commit));
+        let doubt = self.doubt().unwrap_or(QuorumDoubt::Lost);
+        self.restart_empty(voters, doubt)
+    }
+
+    /// Continues with an empty log; see [`Self::has_diverged`]. Call it between steps, and replace
+    /// the durable log by one that has only the returned state.
+    pub fn discard_log(&mut self) -> HardState {
+        let voters = self.options.voters.clone();
+        // The only first voter must not take its empty log for that of the whole cluster.
+        let doubt = if voters == [self.id] { QuorumDoubt::Lost } else { QuorumDoubt::Restored };
+        self.restart_empty(voters, doubt)
+    }
+
+    fn restart_empty(&mut self, voters: Vec<BrokerId>, doubt: QuorumDoubt) -> HardState {
+        let raft = &self.node.raft;
+        // A broker with a term never creates a cluster.
+        let (term, vote) = (raft.term.max(1), broker_id(raft.vote));
+        let state = HardState { term, vote, commit: 0, doubt: Some(doubt) };
+        let seed = self.nonce.wrapping_add(1);
+        let options = QuorumOptions { voters, seed, ..self.options.clone() };
+        let recovered = RecoveredQuorum { hard_state: Some(state), ..RecoveredQuorum::default() };
+        *self = Self::new(&options, recovered);
+        state
     }
 }
 
-fn choose_participation(
-    options: &QuorumOptions,
-    recovered: &RecoveredQuorum,
-    abstains_below: Option<u64>,
-) -> Participation {
-    let known = recovered.hard_state.unwrap_or_default();
-    let is_blank = (known.term, known.vote) == (0, None)
-        && recovered.snapshot.is_none()
-        && recovered.entries.is_empty();
-    let mut unconfirmed = BTreeSet::new();
-    if is_blank && options.voters.contains(&options.id) {
-        unconfirmed.extend(options.voters.iter().filter(|voter| **voter != options.id));
+fn begin_catch_up(options: &QuorumOptions, recovered: &RecoveredQuorum) -> Option<CatchUp> {
+    let is_empty = recovered.snapshot.is_none() && recovered.entries.is_empty();
+    // A new disk may replace one that had votes and entries.
+    let new = HardState { doubt: is_empty.then_some(QuorumDoubt::Lost), ..HardState::default() };
+    let HardState { term, doubt, .. } = recovered.hard_state.unwrap_or(new);
+    if doubt.is_none() && sabotage::is_on(Sabotage::TrustOldMetadata) {
+        return None;
     }
-    Participation::new(abstains_below.max(known.abstains_below), unconfirmed)
+    Some(CatchUp::new(options.id, doubt, is_empty && term == 0, options.election_ticks))
 }
 
 /// The configuration of the raft crate.

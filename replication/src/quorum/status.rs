@@ -60,6 +60,8 @@ impl Quorum {
             membership: self.membership(),
             first_voters: self.options.voters.clone(),
             matched,
+            doubt: self.doubt(),
+            is_catching_up: self.catch_up.is_some(),
         }
     }
 
@@ -83,6 +85,8 @@ impl Quorum {
             && status.applied == self.applied
             && status.last == self.last()
             && status.membership == *self.node.store().membership()
+            && status.doubt == self.doubt()
+            && status.is_catching_up == self.catch_up.is_some()
             && status.first_voters == self.options.voters
     }
 }

@@ -1,14 +1,15 @@
 //! One step of the quorum, in the order that raft requires.
 
 use bytes::Bytes;
+use raft::eraftpb::MessageType;
 use raft::{INVALID_ID, StateRole, eraftpb};
 use varve_protocol::vocabulary::BrokerId;
 
 use super::convert::{conf_change, entry_of, membership_of};
 use super::entry::{HardState, LogEntry, Payload, QuorumSnapshot};
+use super::guard::position;
 use super::message;
 use super::node::{OpenStep, Quorum};
-use super::participation::Participation;
 use super::raft_ids::{broker_id, raft_id};
 use super::vocabulary::{Persist, QuorumDone, QuorumStep};
 
@@ -16,7 +17,7 @@ impl Quorum {
     /// Whether [`Self::poll`] returns a step.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        self.has_unsaved_state || self.node.has_ready()
+        self.has_unsaved_state || !self.outbox.is_empty() || self.node.has_ready()
     }
 
     /// The next step, if there is any work. Call [`Self::on_persisted`] before the next one.
@@ -25,21 +26,25 @@ impl Quorum {
     /// If the last step has not been completed.
     pub fn poll(&mut self) -> Option<QuorumStep> {
         assert!(self.open_step.is_none(), "a step ends with on_persisted");
+        if !self.has_work() {
+            return None;
+        }
+        let is_kept = std::mem::take(&mut self.has_unsaved_state);
         if !self.node.has_ready() {
-            return std::mem::take(&mut self.has_unsaved_state).then(|| self.save_hard_state());
+            self.open_step = Some(OpenStep::Own);
+            let hard_state = Some(self.hard_state());
+            let persist = is_kept.then(|| Persist { hard_state, is_kept, ..Persist::default() });
+            let messages = std::mem::take(&mut self.outbox);
+            return Some(QuorumStep { messages, persist, confirmed: None });
         }
         let mut ready = self.node.ready();
-        let messages = outgoing(ready.take_messages());
+        let mut messages = self.outgoing(ready.take_messages());
+        messages.append(&mut self.outbox);
         let snapshot = (!ready.snapshot().is_empty()).then(|| snapshot_of(ready.snapshot()));
         let entries: Vec<LogEntry> = ready.entries().iter().map(entry_of).collect();
-        let hard_state = ready.hs().map(|state| HardState {
-            term: state.term,
-            vote: broker_id(state.vote),
-            commit: state.commit,
-            abstains_below: self.participation.abstains_below(),
-        });
+        let hard_state = (is_kept || ready.hs().is_some()).then(|| self.hard_state());
         let has_work = snapshot.is_some() || !entries.is_empty() || hard_state.is_some();
-        let persist = has_work.then_some(Persist { snapshot, entries, hard_state, is_kept: false });
+        let persist = has_work.then_some(Persist { snapshot, entries, hard_state, is_kept });
         let rounds = ready.take_read_states().into_iter();
         let rounds = rounds.filter_map(|state| state.request_ctx.try_into().ok());
         let confirmed = rounds.map(u64::from_be_bytes).max();
@@ -54,7 +59,7 @@ impl Quorum {
     pub fn on_persisted(&mut self) -> QuorumDone {
         let mut ready = match self.open_step.take().expect("a step was begun") {
             OpenStep::Raft(ready) => *ready,
-            OpenStep::HardState => return QuorumDone::default(),
+            OpenStep::Own => return QuorumDone::default(),
         };
         let mut done = QuorumDone::default();
         if !ready.snapshot().is_empty() {
@@ -68,13 +73,13 @@ impl Quorum {
             let state = state.clone();
             self.node.mut_store().set_hard_state(state);
         }
-        done.messages = outgoing(ready.take_persisted_messages());
+        done.messages = self.outgoing(ready.take_persisted_messages());
         let mut committed = ready.take_committed_entries();
         let mut light = self.node.advance_append(ready);
         if let Some(commit) = light.commit_index() {
             self.node.mut_store().set_commit(commit);
         }
-        done.messages.extend(outgoing(light.take_messages()));
+        done.messages.extend(self.outgoing(light.take_messages()));
         committed.extend(light.take_committed_entries());
         for entry in &committed {
             assert_eq!(entry.index, self.applied + 1, "entries are applied in order");
@@ -92,30 +97,34 @@ impl Quorum {
         }
         self.node.advance_apply_to(self.applied);
         self.resign_without_vote();
-        let raft = &self.node.raft;
-        if let Some(below) = self.participation.abstains_below()
-            && below <= raft.raft_log.committed
-            && raft.commit_to_current_term()
-        {
-            self.participation = Participation::Full;
-            self.has_unsaved_state = true;
-        }
+        self.finish_catch_up();
         self.draw_timeout();
         done
     }
 
-    /// A step that only makes the hard state durable.
-    fn save_hard_state(&mut self) -> QuorumStep {
-        self.open_step = Some(OpenStep::HardState);
+    fn hard_state(&self) -> HardState {
         let raft = &self.node.raft;
-        let hard_state = HardState {
+        HardState {
             term: raft.term,
             vote: broker_id(raft.vote),
             commit: raft.raft_log.committed,
-            abstains_below: self.participation.abstains_below(),
+            doubt: self.doubt(),
+        }
+    }
+
+    fn outgoing(&self, messages: Vec<eraftpb::Message>) -> Vec<(BrokerId, Bytes)> {
+        let encode = |mut message: eraftpb::Message| {
+            if message.msg_type == MessageType::MsgHeartbeat {
+                // The follower may have lost the entry, and have an older one at its index. It
+                // commits the entry only if it can compare the term.
+                message.commit_term = position(&self.node.raft, message.commit).term;
+                if message.commit_term == 0 {
+                    message.commit = 0;
+                }
+            }
+            broker_id(message.to).map(|broker| (broker, message::encode(&message)))
         };
-        let persist = Persist { hard_state: Some(hard_state), is_kept: true, ..Persist::default() };
-        QuorumStep { persist: Some(persist), ..QuorumStep::default() }
+        messages.into_iter().filter_map(encode).collect()
     }
 
     /// A leader that no longer votes transfers the leadership to the voter that has most of the
@@ -134,13 +143,6 @@ impl Quorum {
         }
         self.node.raft.become_follower(term, INVALID_ID);
     }
-}
-
-fn outgoing(messages: Vec<eraftpb::Message>) -> Vec<(BrokerId, Bytes)> {
-    let encode = |message: &eraftpb::Message| {
-        broker_id(message.to).map(|broker| (broker, message::encode(message)))
-    };
-    messages.iter().filter_map(encode).collect()
 }
 
 fn snapshot_of(snapshot: &eraftpb::Snapshot) -> QuorumSnapshot {

@@ -9,6 +9,7 @@ use varve_protocol::vocabulary::BrokerId;
 use super::*;
 
 mod confirmed;
+mod damaged;
 mod lost;
 mod voters;
 
@@ -73,6 +74,15 @@ struct World {
     longest_state: Vec<u8>,
     /// Crashed brokers lose their votes. The checks must find this deliberate bug.
     forgets_votes: bool,
+    /// Messages of a crashed broker can still arrive.
+    keeps_messages: bool,
+    /// The vote of each broker for another one in each term. There is at most one.
+    votes: BTreeMap<(BrokerId, u64), BrokerId>,
+    /// An old copy may cost committed entries. The broker that has them discards its log.
+    may_diverge: bool,
+    /// The brokers that have discarded their logs.
+    discarded: Vec<BrokerId>,
+    starts: u64,
 }
 
 impl World {
@@ -89,6 +99,11 @@ impl World {
             confirmed: BTreeMap::new(),
             longest_state: Vec::new(),
             forgets_votes: false,
+            keeps_messages: false,
+            votes: BTreeMap::new(),
+            may_diverge: false,
+            discarded: Vec::new(),
+            starts: 0,
         };
         for id in world.voters.clone() {
             world.start(id);
@@ -96,9 +111,9 @@ impl World {
         world
     }
 
-    /// Starts a broker. It connects to all running brokers and reports its log.
+    /// Starts a broker. It connects to all running brokers.
     fn start(&mut self, id: BrokerId) {
-        self.start_unconfirmed(id);
+        self.start_unconnected(id);
         let others: Vec<BrokerId> = self.running.keys().copied().filter(|it| *it != id).collect();
         for other in others {
             self.connect(id, other);
@@ -110,22 +125,23 @@ impl World {
         (status.last, status.commit)
     }
 
-    /// Connects two brokers. Each reports its log to the other.
     fn connect(&mut self, one: BrokerId, other: BrokerId) {
-        let ((last, commit), (others_last, others_commit)) = (self.last(one), self.last(other));
-        let (quorum, _) = self.running.get_mut(&other).unwrap();
-        quorum.on_member_log(one, last, commit);
-        let (quorum, _) = self.running.get_mut(&one).unwrap();
-        quorum.on_member_log(other, others_last, others_commit);
+        for (id, peer) in [(one, other), (other, one)] {
+            if !self.cut.contains(&(peer, id)) {
+                self.running.get_mut(&id).unwrap().0.on_peer_connected(peer);
+                self.drain(id, true);
+            }
+        }
     }
 
-    fn start_unconfirmed(&mut self, id: BrokerId) {
+    fn start_unconnected(&mut self, id: BrokerId) {
+        self.starts += 1;
         let options = QuorumOptions {
             id,
             voters: self.voters.clone(),
             election_ticks: 10,
             heartbeat_ticks: 2,
-            seed: self.seed,
+            seed: self.seed ^ self.starts << 32,
         };
         let disk = self.disks.entry(id).or_default();
         let state = disk.snapshot.as_ref().map(|snapshot| snapshot.data.to_vec());
@@ -136,7 +152,7 @@ impl World {
 
     fn crash(&mut self, id: BrokerId) {
         self.running.remove(&id);
-        self.wire.retain(|(from, to, _)| *from != id && *to != id);
+        self.wire.retain(|(from, to, _)| (*from != id || self.keeps_messages) && *to != id);
         if self.forgets_votes {
             let disk = self.disks.get_mut(&id).unwrap();
             disk.hard_state = None;
@@ -147,6 +163,13 @@ impl World {
     /// has data to persist.
     fn drain(&mut self, id: BrokerId, is_durable: bool) {
         while let Some((quorum, state)) = self.running.get_mut(&id) {
+            if quorum.has_diverged() {
+                assert!(self.may_diverge, "broker {id} has diverged");
+                let hard_state = Some(quorum.discard_log());
+                self.disks.insert(id, Disk { hard_state, ..Disk::default() });
+                self.discarded.push(id);
+                state.clear();
+            }
             let Some(step) = quorum.poll() else { break };
             let mut out = step.messages;
             self.confirmed.extend(step.confirmed.map(|round| (id, round)));
@@ -155,17 +178,20 @@ impl World {
                     self.crash(id);
                     return;
                 }
+                if let Some(HardState { term, vote: Some(vote), .. }) = persist.hard_state
+                    && vote != id
+                {
+                    let first = *self.votes.entry((id, term)).or_insert(vote);
+                    assert_eq!(first, vote, "broker {id} voted twice in term {term}");
+                }
                 self.disks.get_mut(&id).unwrap().write(persist);
             }
             let done = quorum.on_persisted();
             apply(state, &done);
             out.extend(done.messages);
             let shorter = state.len().min(self.longest_state.len());
-            assert_eq!(
-                state[..shorter],
-                self.longest_state[..shorter],
-                "broker {id} applied otherwise"
-            );
+            let is_same = state[..shorter] == self.longest_state[..shorter];
+            assert!(is_same || self.may_diverge, "broker {id} applied otherwise");
             if state.len() > self.longest_state.len() {
                 self.longest_state.clone_from(state);
             }
@@ -184,7 +210,8 @@ impl World {
             return;
         }
         if let Some((quorum, _)) = self.running.get_mut(&to) {
-            quorum.on_message(from, bytes).unwrap();
+            let taken = quorum.on_message(from, bytes);
+            assert!(taken.is_ok() || self.may_diverge, "{taken:?}");
             self.drain(to, true);
         }
     }
@@ -434,16 +461,21 @@ fn foreign_messages_are_refused() {
     assert_eq!(quorum.on_message(from, bytes), Err(MessageError::Misdirected));
 }
 
-/// Runs random crashes, network partitions, delays and snapshots. [`World::drain`] checks the
-/// results.
-fn run_random_steps(world: &mut World, steps: u32) -> u64 {
-    let mut state = world.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    let mut random = move |below: u64| {
+/// Returns a source of numbers below its argument.
+fn random_numbers(seed: u64) -> impl FnMut(u64) -> u64 {
+    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+    move |below| {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
         (state >> 16) % below
-    };
+    }
+}
+
+/// Runs random crashes, network partitions, delays and snapshots. [`World::drain`] checks the
+/// results.
+fn run_random_steps(world: &mut World, steps: u32) -> u64 {
+    let mut random = random_numbers(world.seed);
     let mut trace = 0_u64;
     for step in 0..steps {
         match random(100) {

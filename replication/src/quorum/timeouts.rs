@@ -1,4 +1,4 @@
-//! Election timeouts that depend only on a seed.
+//! The random numbers of elections. They depend only on a seed.
 
 use varve_protocol::vocabulary::BrokerId;
 
@@ -27,6 +27,14 @@ impl ElectionTimeouts {
         let ticks = ticks_min as u64;
         let mixed = splitmix64(self.seed ^ self.draws.rotate_left(16));
         usize::try_from(ticks + mixed % ticks).expect("ticks are few")
+    }
+
+    /// How many terms an election skips to find an unused one after `term`. Clients see terms as
+    /// 31-bit numbers, so it is at most 2^16.
+    pub(super) fn terms_to_skip(&self, term: u64) -> u64 {
+        const MIN: u64 = 1 << 10;
+        const END: u64 = 1 << 16;
+        MIN + splitmix64(self.seed ^ !term) % (END - MIN)
     }
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use thiserror::Error;
 use varve_protocol::vocabulary::BrokerId;
 
-use super::entry::{HardState, LogEntry, MalformedBytes, Membership, QuorumSnapshot};
+use super::entry::{HardState, LogEntry, MalformedBytes, Membership, QuorumDoubt, QuorumSnapshot};
 
 /// The settings of a quorum.
 #[derive(Clone, Debug)]
@@ -54,7 +54,7 @@ pub struct Persist {
     /// The hard state.
     pub hard_state: Option<HardState>,
     /// Whether the hard state needs a sync of its own: a newly committed entry has changed the
-    /// members, who decide elections, or an abstention has ended. Otherwise the commit index need
+    /// members, who decide elections, or the doubt has changed. Otherwise the commit index need
     /// not be durable.
     pub is_kept: bool,
 }
@@ -98,6 +98,10 @@ pub struct QuorumStatus {
     pub first_voters: Vec<BrokerId>,
     /// On the leader: the last entry that each member is known to have.
     pub matched: Vec<(BrokerId, u64)>,
+    /// Why the log may lack what this broker once confirmed.
+    pub doubt: Option<QuorumDoubt>,
+    /// Whether this broker still has to catch up after its start, or after it lost entries.
+    pub is_catching_up: bool,
 }
 
 /// An accepted proposal. Once an entry with this index is committed, the proposal has succeeded if

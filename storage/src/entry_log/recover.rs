@@ -1,146 +1,279 @@
-//! Opens an entry log. It is either complete, or the error says what is wrong.
+//! Opens an entry log. It is either complete, or the error says what is wrong. Also reads and
+//! replaces a damaged log.
 
 use std::collections::VecDeque;
+use std::io;
 
 use bytes::Bytes;
 
+use super::synced::{self, SYNCED_FILE, SyncedEnd};
 use super::{
-    ALIGNMENT, Entry, EntryLog, EntryLogError, EntrySnapshot, LOG_START, RECORD_HEADER_BYTES,
-    RECORD_MAGIC, RecordKind, RecoveredEntries, SNAPSHOT_MAGIC, VERSION, create, file_header,
-    log_path, scratch_path, snapshot_path,
+    ALIGNMENT, Entry, EntryLog, EntryLogError, EntrySnapshot, HARD_STATE_BYTES_MAX, LOG_START,
+    LOG_VERSION, LOG_VERSION_FIRST, RECORD_HEADER_BYTES, RECORD_MAGIC, RecordKind,
+    RecoveredEntries, SNAPSHOT_MAGIC, SNAPSHOT_VERSION, create, file_header, log_path,
+    scratch_path, snapshot_path,
 };
 use crate::fields::{FieldReader, open_envelope};
-use crate::file::{Disk, DiskFile, OpenMode, SECTOR_BYTES};
-use crate::small_file::read_file;
+use crate::file::{Disk, DiskFile, OpenMode, SECTOR_BYTES, is_unreadable};
+use crate::set_aside::SetAside;
+use crate::small_file::read_lossy;
 
 const FILE_BYTES_MAX: u64 = 8 << 30;
 
-struct Context<'a> {
-    path: &'a str,
-    dir: &'a str,
-}
-
-impl Context<'_> {
-    fn io(&self, source: std::io::Error) -> EntryLogError {
-        EntryLogError::Io { path: self.path.to_owned(), source }
-    }
-
-    fn corrupt(&self, reason: impl Into<String>) -> EntryLogError {
-        EntryLogError::Corrupt {
-            path: self.path.to_owned(),
-            dir: self.dir.to_owned(),
-            reason: reason.into(),
-        }
-    }
+/// What is left of a damaged log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SalvagedEntries {
+    /// An earlier state of the log: the snapshot and the records before the first damaged one.
+    pub recovered: RecoveredEntries,
+    /// The second copy of the last synced hard state.
+    pub synced_hard_state: Option<Bytes>,
+    /// Whether nothing shows that a synced entry is missing.
+    pub is_complete: bool,
 }
 
 impl<D: Disk> EntryLog<D> {
     /// Opens the log in `dir`, or creates an empty one.
     ///
     /// # Errors
-    /// [`EntryLogError::Corrupt`] says what is corrupt and what to do; [`EntryLogError::Io`],
-    /// [`EntryLogError::DirectoryFailed`].
+    /// [`EntryLogError::Corrupt`] if synced data may be lost; nothing was changed then.
+    /// [`EntryLogError::Version`], [`EntryLogError::Io`], [`EntryLogError::DirectoryFailed`].
     pub fn open(disk: D, dir: &str) -> Result<(Self, RecoveredEntries), EntryLogError> {
-        let context = Context { path: dir, dir };
-        disk.create_dir(dir).map_err(|error| context.io(error))?;
-        disk.sync_dir(crate::layout::parent(dir)).map_err(|error| context.io(error))?;
-        let names = disk.list(dir).map_err(|error| context.io(error))?;
-        let newest = names.iter().filter_map(|entry| number_of(&entry.name, "entries-")).max();
-        let Some(number) = newest else {
-            if names.iter().any(|entry| number_of(&entry.name, "snapshot-").is_some()) {
-                return Err(context.corrupt("the entries file is missing, but a snapshot exists"));
-            }
-            return begin(disk, dir);
-        };
-        let path = log_path(dir, number);
-        let opened = open_file(disk.clone(), dir, number, &path)?;
-        for entry in names {
-            if !is_current(&entry.name, number) {
-                // Leftovers of an older or unfinished snapshot.
-                let _ = disk.remove(&format!("{dir}/{}", entry.name));
+        let created = disk.create_dir(dir);
+        created.and_then(|()| disk.sync_dir(crate::layout::parent(dir))).map_err(io_error(dir))?;
+        let is_new = |name: &String| name.ends_with(".new") || !is_own(name);
+        if names(&disk, dir)?.iter().all(is_new) {
+            begin(&disk, dir).map_err(io_error(dir))?;
+        }
+        let scan = Scan::read(&disk, dir)?.check()?;
+        let (path, recovered) = (log_path(dir, scan.number), scan.recovered());
+        let log = scan.into_log(disk, dir).map_err(io_error(&path))?;
+        log.remove_leftovers()?;
+        Ok((log, recovered))
+    }
+
+    /// Reads what is left of a log that does not open. Changes nothing.
+    ///
+    /// # Errors
+    /// [`EntryLogError::Version`], [`EntryLogError::Io`].
+    pub fn salvage(disk: &D, dir: &str) -> Result<SalvagedEntries, EntryLogError> {
+        let scan = Scan::read(disk, dir)?;
+        Ok(SalvagedEntries {
+            recovered: scan.recovered(),
+            is_complete: scan.is_complete(),
+            synced_hard_state: scan.synced.last().and_then(|end| end.hard_state.clone()),
+        })
+    }
+
+    /// Sets the files in `dir` aside, and replaces them by a log with this content. Durable on
+    /// return. After a power failure, the directory has either the old or the new content.
+    ///
+    /// # Errors
+    /// [`EntryLogError::Io`], [`EntryLogError::DiskFull`], [`EntryLogError::DirectoryFailed`].
+    pub fn replace(
+        disk: &D,
+        dir: &str,
+        content: RecoveredEntries,
+        mut item: SetAside<D>,
+    ) -> Result<Self, EntryLogError> {
+        let names = names(disk, dir)?;
+        for path in names.iter().filter(|name| is_own(name)).map(|name| format!("{dir}/{name}")) {
+            match item.link(&path) {
+                // The file is lost already.
+                Err(error) if is_unreadable(&error) => {}
+                linked => linked.map_err(io_error(&path))?,
             }
         }
-        Ok(opened)
+        item.finish().map_err(io_error(dir))?;
+        let synced = SyncedEnd::read(disk, dir).map_err(io_error(dir))?;
+        let numbers = names.iter().filter_map(|name| file_number(name));
+        let number = numbers.chain(synced.last().map(|end| end.record.0)).max().unwrap_or(0) + 1;
+        let path = synced::path(dir);
+        if !names.iter().any(|name| name == SYNCED_FILE) {
+            // An empty file is as invalid as a missing one.
+            disk.open(&path, OpenMode::CreateNew).map_err(io_error(&path))?;
+        }
+        let mut log = Self::write_new(disk, dir, number, content)?;
+        let end = log.end();
+        let created = end.create(disk, dir).and_then(|()| disk.open(&path, OpenMode::Write));
+        log.synced_file = created.map_err(io_error(&path))?;
+        log.synced_record = end.record;
+        log.remove_leftovers()?;
+        Ok(log)
+    }
+
+    /// Removes the files of older logs and of unfinished snapshots.
+    fn remove_leftovers(&self) -> Result<(), EntryLogError> {
+        for path in leftovers(&self.disk, &self.dir, self.number)? {
+            // If this fails, the next start tries again.
+            let _ = self.disk.remove(&path);
+        }
+        Ok(())
     }
 }
 
-fn begin<D: Disk>(disk: D, dir: &str) -> Result<(EntryLog<D>, RecoveredEntries), EntryLogError> {
-    let context = Context { path: dir, dir };
-    let log = create(&disk, dir, 1, (0, 0)).map_err(|error| context.io(error))?;
-    let placed = log
-        .file
-        .sync()
-        .and_then(|()| disk.rename(&scratch_path(dir, 1), &log_path(dir, 1)))
-        .and_then(|()| disk.sync_dir(dir));
-    placed.map_err(|error| context.io(error))?;
-    Ok((log, RecoveredEntries::default()))
+/// Creates the first log file. Its version shows that the file `synced` may still be missing.
+fn begin<D: Disk>(disk: &D, dir: &str) -> io::Result<()> {
+    let scratch = scratch_path(dir, 1);
+    create(disk, &scratch, &file_header(LOG_VERSION_FIRST, 1, (0, 0)))?.sync()?;
+    disk.rename(&scratch, &log_path(dir, 1))?;
+    disk.sync_dir(dir)
 }
 
-fn open_file<D: Disk>(
-    disk: D,
-    dir: &str,
+/// The content of a log's directory.
+#[derive(Default)]
+struct Scan {
+    /// The number of the newest log file.
     number: u64,
-    path: &str,
-) -> Result<(EntryLog<D>, RecoveredEntries), EntryLogError> {
-    let context = Context { path, dir };
-    let ScannedFile { content, snapshot, loaded, replay, end } = examine(&disk, dir, number, path)?;
-    let file = disk.open(path, OpenMode::Write).map_err(|error| context.io(error))?;
-    let allocated = content.len() as u64;
-    if is_torn(&content, end) {
-        file.erase(end, allocated, false).map_err(|error| context.io(error))?;
-    }
-    // The data may have been read from the page cache and may not be on the disk yet.
-    file.sync().map_err(|error| context.io(error))?;
-    let recovered = RecoveredEntries {
-        hard_state: replay.hard_state.clone(),
-        snapshot: loaded,
-        entries: replay.entries.iter().cloned().collect(),
-    };
-    let log = EntryLog {
-        disk,
-        dir: dir.to_owned(),
-        file,
-        number,
-        position: end,
-        synced_position: end,
-        allocated,
-        sequence: replay.sequence,
-        hard_state: replay.hard_state,
-        snapshot,
-        entries: replay.entries,
-    };
-    Ok((log, recovered))
-}
-
-/// The content of a log file.
-struct ScannedFile {
     content: Bytes,
-    /// Index and term of the snapshot before the entries.
-    snapshot: (u64, u64),
-    loaded: Option<EntrySnapshot>,
+    /// The version in the file's header, if the header is valid.
+    version: Option<u32>,
+    snapshot: Option<EntrySnapshot>,
     replay: Replay,
-    end: u64,
+    /// The valid copies of the synced end, the newest one last.
+    synced: Vec<SyncedEnd>,
+    /// The path of the first damaged file, and what is wrong with it.
+    damage: Option<(String, String)>,
+    /// The snapshot or a record is damaged.
+    has_invalid_data: bool,
 }
 
-fn examine<D: Disk>(
-    disk: &D,
-    dir: &str,
-    number: u64,
-    path: &str,
-) -> Result<ScannedFile, EntryLogError> {
-    let context = Context { path, dir };
-    let content: Bytes =
-        read_file(disk, path, FILE_BYTES_MAX).map_err(|error| context.io(error))?.into();
-    let snapshot = check_header(&context, &content, number)?;
-    let loaded = load_snapshot(disk, dir, number, snapshot)?;
-    let mut replay = Replay {
-        first_index: snapshot.0 + 1,
-        entries: VecDeque::new(),
-        hard_state: None,
-        sequence: 0,
-    };
-    let end = replay.run(&context, &content, number)?;
-    Ok(ScannedFile { content, snapshot, loaded, replay, end })
+impl Scan {
+    fn read<D: Disk>(disk: &D, dir: &str) -> Result<Self, EntryLogError> {
+        let synced = SyncedEnd::read(disk, dir).map_err(io_error(dir))?;
+        let names = names(disk, dir)?;
+        let newest = |prefix| names.iter().filter_map(|name| number_of(name, prefix)).max();
+        let number = newest("entries-").or_else(|| newest("snapshot-")).unwrap_or(1);
+        let mut scan = Self { number, synced, ..Self::default() };
+        scan.read_files(disk, dir)?;
+        let path = log_path(dir, number);
+        match scan.synced.last() {
+            Some(end) if end.record > (number, scan.replay.sequence) => {
+                let (last, synced) = (scan.last().0, end.last.0);
+                let reason = format!(
+                    "its end is lost: it ends at entry {last}, and was synced at entry {synced}"
+                );
+                scan.note(&path, reason);
+            }
+            None if scan.version != Some(LOG_VERSION_FIRST) => {
+                scan.note(&synced::path(dir), "both copies of the synced end are lost");
+            }
+            _ => {}
+        }
+        Ok(scan)
+    }
+
+    fn read_files<D: Disk>(&mut self, disk: &D, dir: &str) -> Result<(), EntryLogError> {
+        let path = log_path(dir, self.number);
+        let (content, is_readable) = read_file(disk, &path)?;
+        self.content = content;
+        let header = read_file_header(&self.content, self.number);
+        self.version = header.map(|(version, _)| version);
+        if let Some(version) = self.version.filter(|version| *version > LOG_VERSION) {
+            return Err(EntryLogError::Version { path, version });
+        }
+        if !is_readable {
+            self.note(&path, "the file is missing, or a part of it is unreadable");
+            self.has_invalid_data = true;
+        } else if header.is_none() {
+            self.note(&path, "invalid header");
+        }
+        let snapshot_path = snapshot_path(dir, self.number);
+        self.snapshot = decode_snapshot(&read_file(disk, &snapshot_path)?.0);
+        let found = self.snapshot.as_ref().map_or((0, 0), |found| (found.index, found.term));
+        let expected = header.map_or(found, |(_, snapshot)| snapshot);
+        self.replay.first_index = expected.0 + 1;
+        if let Err(reason) = self.replay.run(&self.content, self.number) {
+            self.note(&path, reason);
+            self.has_invalid_data = true;
+        }
+        if expected.0 == 0 {
+            self.snapshot = None;
+        } else if found != expected {
+            self.note(&snapshot_path, "the snapshot is missing or invalid");
+            self.has_invalid_data = true;
+            // The entries are of no use without it.
+            self.snapshot = None;
+            self.replay.entries.clear();
+        }
+        Ok(())
+    }
+
+    fn note(&mut self, path: &str, reason: impl Into<String>) {
+        self.damage.get_or_insert_with(|| (path.to_owned(), reason.into()));
+    }
+
+    fn check(mut self) -> Result<Self, EntryLogError> {
+        match self.damage.take() {
+            Some((path, reason)) => Err(EntryLogError::Corrupt { path, reason }),
+            None => Ok(self),
+        }
+    }
+
+    /// Index and term of the last entry.
+    fn last(&self) -> (u64, u64) {
+        let entry = self.replay.entries.back().map(|entry| (entry.index, entry.term));
+        entry.unwrap_or_else(|| self.snapshot_end())
+    }
+
+    fn snapshot_end(&self) -> (u64, u64) {
+        self.snapshot.as_ref().map_or((0, 0), |snapshot| (snapshot.index, snapshot.term))
+    }
+
+    fn is_complete(&self) -> bool {
+        let is_valid = self.version.is_some() && !self.has_invalid_data;
+        self.synced.last().map_or(is_valid, |end| {
+            end.last == self.last()
+                || (is_valid && end.record <= (self.number, self.replay.sequence))
+        })
+    }
+
+    fn recovered(&self) -> RecoveredEntries {
+        RecoveredEntries {
+            hard_state: self.replay.hard_state.clone(),
+            snapshot: self.snapshot.clone(),
+            entries: self.replay.entries.iter().cloned().collect(),
+        }
+    }
+
+    /// Removes a torn tail, and makes the log and its synced end durable.
+    fn into_log<D: Disk>(self, disk: D, dir: &str) -> io::Result<EntryLog<D>> {
+        let (number, snapshot, position) = (self.number, self.snapshot_end(), self.replay.end);
+        let file = disk.open(&log_path(dir, number), OpenMode::Write)?;
+        let allocated = self.content.len() as u64;
+        if is_torn(&self.content, position) {
+            file.erase(position, allocated, false)?;
+        }
+        // The data may have been read from the page cache and may not be on the disk yet.
+        file.sync()?;
+        let (record, last) = ((number, self.replay.sequence), self.last());
+        let end = SyncedEnd { record, last, hard_state: self.replay.hard_state };
+        if self.synced.len() < 2 || self.synced.iter().any(|copy| *copy != end) {
+            end.create(&disk, dir)?;
+        }
+        let synced_file = disk.open(&synced::path(dir), OpenMode::Write)?;
+        // As above, and an earlier process may have renamed a file without a sync.
+        synced_file.sync()?;
+        disk.sync_dir(dir)?;
+        if self.version != Some(LOG_VERSION) {
+            file.write_at(0, &[&file_header(LOG_VERSION, number, snapshot)])?;
+            file.sync()?;
+        }
+        Ok(EntryLog {
+            disk,
+            dir: dir.to_owned(),
+            file,
+            synced_file,
+            synced_record: record,
+            number,
+            position,
+            synced_position: position,
+            allocated,
+            sequence: self.replay.sequence,
+            hard_state: end.hard_state,
+            snapshot,
+            entries: self.replay.entries,
+        })
+    }
 }
 
 /// Whether there is any data after the last record.
@@ -163,93 +296,95 @@ pub(crate) struct InspectedEntries {
     pub(crate) end: u64,
     /// Whether the next start erases data after the last record.
     pub(crate) is_torn: bool,
+    /// The path of the file `synced`, if one of its copies is invalid. The next start replaces it.
+    pub(crate) invalid_copy: Option<String>,
     /// Files that the next start removes.
     pub(crate) remains: Vec<String>,
 }
 
 /// Reads an entry log in the same way as a start, without any changes.
 pub(crate) fn inspect<D: Disk>(disk: &D, dir: &str) -> Result<InspectedEntries, EntryLogError> {
-    let context = Context { path: dir, dir };
-    let names = disk.list(dir).map_err(|error| context.io(error))?;
-    let newest = names.iter().filter_map(|entry| number_of(&entry.name, "entries-")).max();
-    let Some(number) = newest else { return Err(context.corrupt("the entries file is missing")) };
-    let path = log_path(dir, number);
-    let ScannedFile { content, loaded, replay, end, .. } = examine(disk, dir, number, &path)?;
-    let remains = names.iter().filter(|entry| !is_current(&entry.name, number));
+    let scan = Scan::read(disk, dir)?.check()?;
     Ok(InspectedEntries {
-        recovered: RecoveredEntries {
-            hard_state: replay.hard_state,
-            snapshot: loaded,
-            entries: replay.entries.into(),
-        },
-        end,
-        is_torn: is_torn(&content, end),
-        remains: remains.map(|entry| format!("{dir}/{}", entry.name)).collect(),
-        path,
+        path: log_path(dir, scan.number),
+        recovered: scan.recovered(),
+        end: scan.replay.end,
+        is_torn: is_torn(&scan.content, scan.replay.end),
+        invalid_copy: (scan.synced.len() == 1).then(|| synced::path(dir)),
+        remains: leftovers(disk, dir, scan.number)?,
     })
+}
+
+/// Whether a file with this name belongs to an entry log. Its directory may have other files.
+pub(crate) fn is_own(name: &str) -> bool {
+    ["entries-", "snapshot-", SYNCED_FILE].iter().any(|prefix| name.starts_with(prefix))
+}
+
+fn names<D: Disk>(disk: &D, dir: &str) -> Result<Vec<String>, EntryLogError> {
+    Ok(disk.list(dir).map_err(io_error(dir))?.into_iter().map(|entry| entry.name).collect())
+}
+
+/// The paths of the files that do not belong to the log with this number.
+fn leftovers<D: Disk>(disk: &D, dir: &str, number: u64) -> Result<Vec<String>, EntryLogError> {
+    let is_leftover =
+        |name: &&String| is_own(name) && *name != SYNCED_FILE && file_number(name) != Some(number);
+    Ok(names(disk, dir)?.iter().filter(is_leftover).map(|name| format!("{dir}/{name}")).collect())
+}
+
+fn file_number(name: &str) -> Option<u64> {
+    number_of(name, "entries-").or_else(|| number_of(name, "snapshot-"))
 }
 
 fn number_of(name: &str, prefix: &str) -> Option<u64> {
     name.strip_prefix(prefix).filter(|digits| digits.len() == 20)?.parse().ok()
 }
 
-fn is_current(name: &str, number: u64) -> bool {
-    [number_of(name, "entries-"), number_of(name, "snapshot-")].contains(&Some(number))
+fn io_error(path: &str) -> impl FnOnce(io::Error) -> EntryLogError {
+    move |source| EntryLogError::Io { path: path.to_owned(), source }
 }
 
-fn check_header(
-    context: &Context<'_>,
-    content: &[u8],
-    number: u64,
-) -> Result<(u64, u64), EntryLogError> {
-    let corrupt = || context.corrupt("invalid header");
-    if (content.len() as u64) < LOG_START {
-        return Err(corrupt());
-    }
-    let mut reader = FieldReader::new(&content[8 + 4 + 8..]);
-    let mut counter = || reader.counter().map_err(|_| corrupt());
-    let snapshot = (counter()?, counter()?);
-    let expected = file_header(number, snapshot);
-    if content[..expected.len()] != expected {
-        return Err(corrupt());
-    }
-    Ok(snapshot)
-}
-
-fn load_snapshot<D: Disk>(
-    disk: &D,
-    dir: &str,
-    number: u64,
-    (index, term): (u64, u64),
-) -> Result<Option<EntrySnapshot>, EntryLogError> {
-    if index == 0 {
-        return Ok(None);
-    }
-    let path = snapshot_path(dir, number);
-    let context = Context { path: &path, dir };
-    let file = match read_file(disk, &path, FILE_BYTES_MAX) {
-        Ok(file) => Bytes::from(file),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            return Err(context.corrupt("the snapshot is missing"));
+/// Reads a file from the disk, not from the page cache. Unreadable sectors become zeros, and a
+/// missing file is empty. Also returns whether the whole file was readable.
+fn read_file<D: Disk>(disk: &D, path: &str) -> Result<(Bytes, bool), EntryLogError> {
+    let read = disk.open(path, OpenMode::Read).and_then(|file| {
+        let len = file.len()?.min(FILE_BYTES_MAX);
+        file.uncache(0, len)?;
+        let mut content = vec![0; usize::try_from(len).expect("a 64-bit target")];
+        let is_readable = read_lossy(&file, 0, &mut content)?;
+        Ok((content.into(), is_readable))
+    });
+    match read {
+        Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => {
+            Ok((Bytes::new(), false))
         }
-        Err(error) => return Err(context.io(error)),
-    };
-    let body = open_envelope(SNAPSHOT_MAGIC, VERSION, &file)
-        .map_err(|error| context.corrupt(error.to_string()))?;
-    let mut reader = FieldReader::new(body);
-    let is_it = reader.u64() == Ok(index) && reader.u64() == Ok(term);
-    if !is_it {
-        return Err(context.corrupt("the snapshot does not match the entries"));
+        read => read.map_err(io_error(path)),
     }
-    let data = file.slice_ref(&body[reader.position()..]);
-    Ok(Some(EntrySnapshot { index, term, data }))
 }
 
+/// The version, and index and term of the snapshot, if the header of a log file is valid.
+fn read_file_header(content: &[u8], number: u64) -> Option<(u32, (u64, u64))> {
+    let mut reader = FieldReader::new(content.get(8..usize::try_from(LOG_START).ok()?)?);
+    let version = reader.u32().ok()?;
+    let _number = reader.u64().ok()?;
+    let snapshot = (reader.counter().ok()?, reader.counter().ok()?);
+    content.starts_with(&file_header(version, number, snapshot)).then_some((version, snapshot))
+}
+
+fn decode_snapshot(file: &Bytes) -> Option<EntrySnapshot> {
+    let body = open_envelope(SNAPSHOT_MAGIC, SNAPSHOT_VERSION, file).ok()?;
+    let mut reader = FieldReader::new(body);
+    let (index, term) = (reader.counter().ok()?, reader.counter().ok()?);
+    Some(EntrySnapshot { index, term, data: file.slice_ref(&body[reader.position()..]) })
+}
+
+#[derive(Default)]
 struct Replay {
     first_index: u64,
     entries: VecDeque<Entry>,
     hard_state: Option<Bytes>,
     sequence: u64,
+    /// The end of the last record that was applied.
+    end: u64,
 }
 
 struct FoundRecord {
@@ -264,29 +399,27 @@ struct FoundRecord {
 }
 
 impl Replay {
-    /// Applies all records. Returns the end of the last one.
-    fn run(
-        &mut self,
-        context: &Context<'_>,
-        content: &Bytes,
-        number: u64,
-    ) -> Result<u64, EntryLogError> {
-        let mut position = LOG_START;
-        while let Some(found) = read_record(content, position) {
+    /// Applies all records up to the first invalid one. Returns what is wrong, unless that is a
+    /// torn tail.
+    fn run(&mut self, content: &Bytes, number: u64) -> Result<(), String> {
+        self.end = LOG_START;
+        while let Some(found) = read_record(content, self.end) {
             if found.number != number || found.sequence != self.sequence + 1 {
                 break;
             }
-            self.sequence = found.sequence;
-            position = found.end;
-            self.apply(context, found)?;
+            let (sequence, end) = (found.sequence, found.end);
+            self.apply(found)?;
+            (self.sequence, self.end) = (sequence, end);
         }
-        self.judge_end(context, content, position, number)?;
-        Ok(position)
+        self.judge_end(content, number)
     }
 
-    fn apply(&mut self, context: &Context<'_>, found: FoundRecord) -> Result<(), EntryLogError> {
+    fn apply(&mut self, found: FoundRecord) -> Result<(), String> {
         let next = self.first_index + self.entries.len() as u64;
         match found.kind {
+            RecordKind::HardState if found.payload.len() > HARD_STATE_BYTES_MAX => {
+                return Err(format!("a hard state has {} bytes", found.payload.len()));
+            }
             RecordKind::HardState => self.hard_state = Some(found.payload),
             RecordKind::Entry if found.index == next => self.entries.push_back(Entry {
                 index: found.index,
@@ -299,27 +432,23 @@ impl Replay {
             }
             RecordKind::Entry | RecordKind::Truncate => {
                 let index = found.index;
-                return Err(context.corrupt(format!("found entry {index}, expected {next}")));
+                return Err(format!("found entry {index}, expected {next}"));
             }
         }
         Ok(())
     }
 
-    /// Decides whether the log ends at `position`, or has a torn tail or corrupt data there.
-    fn judge_end(
-        &self,
-        context: &Context<'_>,
-        content: &Bytes,
-        position: u64,
-        number: u64,
-    ) -> Result<(), EntryLogError> {
+    /// Decides whether the log ends after the last applied record, or has a torn tail or corrupt
+    /// data there. This does not depend on the file `synced`, which may have lost a write. The log
+    /// is only appended to, over zeros, so a power failure leaves whole sectors of zeros.
+    fn judge_end(&self, content: &Bytes, number: u64) -> Result<(), String> {
+        let position = self.end;
         let start = usize::try_from(position).expect("within the file");
         let Some(last) = behind(content, position).iter().rposition(|byte| *byte != 0) else {
             return Ok(());
         };
         let data_end = start + last + 1;
-        let corrupt =
-            || context.corrupt(format!("invalid record at byte {position}, which had been synced"));
+        let corrupt = || format!("invalid record at byte {position}, which had been synced");
         let mut later = position + ALIGNMENT;
         while usize::try_from(later).is_ok_and(|later| later < data_end) {
             if let Some(found) = read_record(content, later)

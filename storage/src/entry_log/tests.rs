@@ -1,5 +1,8 @@
+use varve_protocol::vocabulary::TimestampMs;
+
 use super::*;
 use crate::mem::SimDisk;
+use crate::set_aside::{SetAside, SetAsideReason, list_set_aside};
 
 fn entry(index: u64, term: u64, size: usize) -> Entry {
     let byte = u8::try_from(index % 250).unwrap() + 1;
@@ -147,7 +150,6 @@ fn continues_after_a_full_disk_and_stops_after_a_failed_sync() {
 /// length.
 #[test]
 fn opens_a_file_that_ends_before_its_padding() {
-    use crate::file::{Disk, DiskFile, OpenMode};
     let disk = SimDisk::new(1);
     let (mut log, _) = reopen(&disk);
     log.append(&[entry(1, 1, 5)]).unwrap();
@@ -164,4 +166,88 @@ fn opens_a_file_that_ends_before_its_padding() {
     log.append(&[entry(2, 1, 5)]).unwrap();
     log.sync().unwrap();
     assert_eq!(reopen(&disk).1.entries, [entry(1, 1, 5), entry(2, 1, 5)]);
+}
+
+fn overwrite(disk: &SimDisk, path: &str, position: u64, bytes: &[u8]) {
+    let file = disk.open(path, OpenMode::Write).unwrap();
+    file.write_at(position, &[bytes]).unwrap();
+    file.sync().unwrap();
+}
+
+/// A log with a snapshot of entry 1, and the entries 2 and 3. The last sync has written entry 3 and
+/// a second vote, from the returned position on.
+fn synced_twice() -> (SimDisk, u64) {
+    let disk = SimDisk::new(5);
+    let (mut log, _) = reopen(&disk);
+    log.set_hard_state(&Bytes::from_static(b"first vote")).unwrap();
+    log.append(&[entry(1, 1, 40), entry(2, 1, 700)]).unwrap();
+    log.install_snapshot(1, 1, &Bytes::from_static(b"state")).unwrap();
+    let position = log.position;
+    log.append(&[entry(3, 2, 40)]).unwrap();
+    log.set_hard_state(&Bytes::from_static(b"second vote")).unwrap();
+    log.sync().unwrap();
+    (disk.after_kill(), position)
+}
+
+/// Damages a log, and checks the last entry that is left, and whether that is known to be all.
+#[track_caller]
+fn check_salvage(damage: impl Fn(&SimDisk, u64), last: u64, is_complete: bool) -> SalvagedEntries {
+    let (disk, position) = synced_twice();
+    damage(&disk, position);
+    let opened = EntryLog::open(disk.clone(), "metadata");
+    assert!(matches!(opened, Err(EntryLogError::Corrupt { .. })), "{opened:?}");
+    let left = EntryLog::salvage(&disk, "metadata").unwrap();
+    assert_eq!(left.is_complete, is_complete);
+    let item = SetAside::create(&disk, SetAsideReason::Corrupt, "metadata", TimestampMs(1));
+    EntryLog::replace(&disk, "metadata", left.recovered.clone(), item.unwrap()).unwrap();
+    let disk = disk.after_power_cut(1);
+    let (log, recovered) = reopen(&disk);
+    assert_eq!((log.last_index(), &recovered), (last, &left.recovered));
+    assert!(list_set_aside(&disk).unwrap()[0].files.len() >= 2);
+    left
+}
+
+/// Regression: zeros in place of the last synced records counted as a torn write.
+#[test]
+fn detects_a_lost_end_and_keeps_the_vote() {
+    let path = log_path("metadata", 2);
+    let left = check_salvage(|disk, at| overwrite(disk, &path, at, &[0; 512]), 2, false);
+    assert_eq!(left.recovered.hard_state.as_deref(), Some(&b"first vote"[..]));
+    assert_eq!(left.synced_hard_state.as_deref(), Some(&b"second vote"[..]));
+}
+
+#[test]
+fn salvages_what_a_damaged_file_leaves() {
+    let (entries, snapshot) = (log_path("metadata", 2), snapshot_path("metadata", 2));
+    check_salvage(|disk, _| disk.remove(&entries).unwrap(), 1, false);
+    check_salvage(|disk, _| drop(disk.open(&entries, OpenMode::Replace)), 1, false);
+    check_salvage(|disk, _| disk.flip_bit(&entries, LOG_START + 300, 0), 1, false);
+    check_salvage(|disk, _| disk.flip_bit(&entries, 22, 0), 3, true);
+    check_salvage(|disk, at| disk.flip_bit(&entries, at + 170, 0), 3, true);
+    check_salvage(|disk, _| disk.remove(&snapshot).unwrap(), 0, false);
+    check_salvage(|disk, _| disk.flip_bit(&snapshot, 20, 0), 0, false);
+    check_salvage(|disk, _| disk.remove("metadata/synced").unwrap(), 3, true);
+    check_salvage(|disk, _| overwrite(disk, "metadata/synced", 0, &[7; 8192]), 3, true);
+}
+
+#[test]
+fn one_copy_of_the_synced_end_is_enough_and_repairs_the_other() {
+    let (disk, _) = synced_twice();
+    for position in [20, 4096 + 20, 30] {
+        disk.flip_bit("metadata/synced", position, 0);
+        assert_eq!(reopen(&disk).0.last_index(), 3);
+    }
+}
+
+#[test]
+fn a_log_of_the_first_version_gets_a_synced_end() {
+    let (disk, _) = synced_twice();
+    let path = log_path("metadata", 2);
+    disk.remove("metadata/synced").unwrap();
+    overwrite(&disk, &path, 0, &file_header(LOG_VERSION_FIRST, 2, (1, 1)));
+    assert_eq!(reopen(&disk).0.last_index(), 3);
+    disk.remove("metadata/synced").unwrap();
+    assert!(matches!(EntryLog::open(disk.clone(), "metadata"), Err(EntryLogError::Corrupt { .. })));
+    overwrite(&disk, &path, 0, &file_header(LOG_VERSION + 1, 2, (1, 1)));
+    assert!(matches!(EntryLog::open(disk, "metadata"), Err(EntryLogError::Version { .. })));
 }

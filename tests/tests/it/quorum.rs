@@ -13,6 +13,7 @@ use varve_protocol::vocabulary::TimestampMs;
 use varve_tests::clock::{wait_for, wall_ms};
 use varve_tests::cluster::{Cluster, PATIENCE};
 use varve_tests::connection::Connection;
+use varve_tests::process::BrokerProcess;
 
 const TOPIC: &str = "everywhere";
 const CLUSTER: &str = "AAAAAAAAAAAAAAAAAAAAAQ";
@@ -94,6 +95,55 @@ fn a_broker_that_lost_its_disk_is_restored() {
         cluster.wait_for_isr(TOPIC, 0, 3);
     }
     produce(&cluster, None, "after");
+}
+
+/// Regression: the controller refused the broker, because it had not fenced its previous process.
+#[test]
+fn a_broker_with_a_new_disk_starts_together_with_the_others() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    cluster.brokers().iter().for_each(BrokerProcess::pause);
+    cluster.kill_all();
+    std::fs::remove_dir_all(cluster.broker(3).folder().join("data")).unwrap();
+    cluster.restart_all();
+    wait_for("three brokers", PATIENCE, || (describe(&cluster).brokers.len() == 3).then_some(()));
+}
+
+/// An old copy and a voter that is behind elect a leader without the third voter. That one has
+/// committed entries that the cluster has lost, and could never join again.
+#[test]
+fn a_broker_joins_after_the_cluster_has_replaced_its_metadata() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let create = |cluster: &Cluster, excluded, topic| {
+        wait_for("a new topic", PATIENCE, || {
+            cluster.connect_except(Some(excluded)).create_replicated_topic(topic, 1, 2, &[]).ok()
+        });
+    };
+    let (data, backup) = (cluster.broker(2).folder().join("data"), folder.path().join("backup"));
+    cluster.kill_all();
+    copy(&data, &backup);
+    let start = |ids: [i32; 2], cluster: &mut Cluster| {
+        for (id, starting) in ids.map(|id| (id, cluster.broker(id).begin_restart())) {
+            *cluster.broker(id) = starting.wait();
+        }
+    };
+    start([1, 2], &mut cluster);
+    create(&cluster, 3, "lost");
+    cluster.broker(1).kill();
+    cluster.broker(2).kill();
+    std::fs::remove_dir_all(&data).unwrap();
+    copy(&backup, &data);
+    start([2, 3], &mut cluster);
+    create(&cluster, 1, "kept");
+
+    cluster.broker(1).restart();
+    let mut connection = cluster.broker(1).connect();
+    assert!(connection.topic_id("kept").is_ok());
+    let items = std::fs::read_dir(cluster.broker(1).folder().join("data/set-aside")).unwrap();
+    let names: Vec<_> = items.map(|item| item.unwrap().file_name()).collect();
+    let has = |part| names.iter().any(|name| name.to_string_lossy().contains(part));
+    assert!(has(".diverged.metadata.") && has(".diverged.p."), "{names:?}");
 }
 
 #[test]

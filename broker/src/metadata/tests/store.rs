@@ -1,11 +1,11 @@
 //! The metadata log over a simulated disk: power cuts and failures at every sync, full disks,
 //! corruption.
 
-use varve_protocol::vocabulary::{BrokerId, TopicId};
+use varve_protocol::vocabulary::{BrokerId, TimestampMs, TopicId};
 use varve_replication::quorum::{
-    HardState, LogEntry, Membership, Payload, Persist, QuorumSnapshot,
+    HardState, LogEntry, Membership, Payload, Persist, QuorumDoubt, QuorumSnapshot,
 };
-use varve_storage::{DirEntry, Disk, SimDisk};
+use varve_storage::{DirEntry, Disk, DiskFile, OpenMode, SimDisk, list_set_aside, mark_restored};
 
 use super::registration;
 use crate::controller::plan::{
@@ -14,7 +14,7 @@ use crate::controller::plan::{
 };
 use crate::controller::{ConfigChange, ConfigEdits, ConfigResource, NewTopic, TopicSelector};
 use crate::metadata::record::{ClusterIdRecord, MetadataRecord};
-use crate::metadata::store::{MetadataStore, QuorumLog};
+use crate::metadata::store::{MetadataStore, QuorumLog, RecoveredMetadata, StoreOptions};
 use crate::metadata::{
     AppendError, LogOwner, METADATA_DIRECTORY, MetadataImage, OpenError, decode_batch, encode_batch,
 };
@@ -69,6 +69,15 @@ fn owner() -> LogOwner {
     LogOwner { broker: BrokerId(1), directory: 7, voters: vec![BrokerId(1)] }
 }
 
+fn open(
+    disk: &SimDisk,
+    owner: LogOwner,
+    snapshot_bytes_min: u64,
+) -> Result<(MetadataStore<SimDisk>, RecoveredMetadata), OpenError> {
+    let (is_alone, clock) = (owner.voters.len() == 1, Box::new(|| TimestampMs(1)));
+    MetadataStore::open(disk.clone(), owner, StoreOptions { is_alone, snapshot_bytes_min, clock })
+}
+
 /// The log under test, as the quorum of one broker uses it: a step is an entry with its term and
 /// commit.
 struct Store {
@@ -78,8 +87,8 @@ struct Store {
 }
 
 impl Store {
-    fn open_with(disk: SimDisk, snapshot_bytes: u64) -> Result<(Self, MetadataImage), OpenError> {
-        let (inner, recovered) = MetadataStore::open_with(disk, owner(), snapshot_bytes)?;
+    fn open_with(disk: &SimDisk, snapshot_bytes: u64) -> Result<(Self, MetadataImage), OpenError> {
+        let (inner, recovered) = open(disk, owner(), snapshot_bytes)?;
         let mut image = recovered.image;
         let mut last = recovered.quorum.snapshot.map_or(0, |snapshot| snapshot.index);
         for entry in recovered.quorum.entries {
@@ -126,7 +135,7 @@ impl Store {
 /// Continues the workload from the state on the disk, until `end` or until the disk fails. Returns
 /// the number of acknowledged steps.
 fn live(disk: &SimDisk, end: u128, done: u128, images: &[MetadataImage]) -> u128 {
-    let Ok((mut store, _)) = Store::open_with(disk.clone(), SNAPSHOT_BYTES) else {
+    let Ok((mut store, _)) = Store::open_with(disk, SNAPSHOT_BYTES) else {
         return done;
     };
     for step in done..end {
@@ -145,7 +154,7 @@ fn live(disk: &SimDisk, end: u128, done: u128, images: &[MetadataImage]) -> u128
 /// The number of steps that the disk holds, which must be `acknowledged` or one more.
 #[track_caller]
 fn check_recovered(disk: &SimDisk, acknowledged: u128, images: &[MetadataImage]) -> u128 {
-    let (_, image) = Store::open_with(disk.clone(), SNAPSHOT_BYTES).unwrap();
+    let (_, image) = Store::open_with(disk, SNAPSHOT_BYTES).unwrap();
     let acknowledged_image = &images[usize::try_from(acknowledged).unwrap()];
     if image.hash() == acknowledged_image.hash() {
         assert_eq!(&image, acknowledged_image);
@@ -216,7 +225,7 @@ fn a_full_disk_refuses_changes_until_there_is_room() {
     let images = expected_images(STEPS);
     let disk = SimDisk::new(4);
     let acknowledged = {
-        let (mut store, _) = Store::open_with(disk.clone(), u64::MAX).unwrap();
+        let (mut store, _) = Store::open_with(&disk, u64::MAX).unwrap();
         disk.set_capacity(Some(disk.bytes_used()));
         let refused = (0..STEPS).find_map(|step| {
             let image = &images[usize::try_from(step).unwrap()];
@@ -233,7 +242,7 @@ fn a_full_disk_refuses_changes_until_there_is_room() {
 }
 
 #[test]
-fn a_corrupt_log_is_refused_and_not_touched() {
+fn a_single_broker_refuses_a_log_that_lacks_entries() {
     let images = expected_images(STEPS);
     let disk = SimDisk::new(5);
     live(&disk, STEPS, 0, &images);
@@ -244,17 +253,26 @@ fn a_corrupt_log_is_refused_and_not_touched() {
         for position in [20, 4_096 + 40, 4_096 + 200] {
             let disk = disk.after_kill();
             let len = {
-                let file = disk.open(&path, varve_storage::OpenMode::Read).unwrap();
-                varve_storage::DiskFile::len(&file).unwrap()
+                let file = disk.open(&path, OpenMode::Read).unwrap();
+                file.len().unwrap()
             };
             if position >= len {
                 continue;
             }
             disk.flip_bit(&path, position, 3);
-            match Store::open_with(disk.clone(), u64::MAX) {
-                Err(OpenError::Log(_)) => refused += 1,
+            match Store::open_with(&disk, u64::MAX) {
+                Err(OpenError::Lost { readable, .. }) => {
+                    assert_eq!(list_set_aside(&disk).unwrap(), []);
+                    // The advice of the error.
+                    mark_restored(&disk, 1, METADATA_DIRECTORY).unwrap();
+                    for _ in 0..2 {
+                        let (_, image) = Store::open_with(&disk, u64::MAX).unwrap();
+                        assert_eq!(image, images[usize::try_from(readable).unwrap()]);
+                    }
+                    refused += 1;
+                }
                 Err(other) => panic!("{path} at {position}: {other}"),
-                // A flipped bit in the padding between records has no effect.
+                // The bit was in padding, or in data that has a second copy.
                 Ok((_, image)) => assert_eq!(image.hash(), images.last().unwrap().hash()),
             }
         }
@@ -273,7 +291,7 @@ fn a_log_of_a_later_version_says_who_wrote_it() {
         log.append(&[varve_storage::Entry { index: 1, term: 1, data: data.into() }]).unwrap();
         log.sync().unwrap();
     }
-    let error = Store::open_with(disk, u64::MAX).err().unwrap().to_string();
+    let error = Store::open_with(&disk, u64::MAX).err().unwrap().to_string();
     assert!(error.contains("entry 1") && error.contains("written by varve 9.1.0"), "{error}");
 }
 
@@ -300,7 +318,7 @@ fn a_log_from_before_the_quorum_opens() {
             log.sync().unwrap();
         }
         for _ in 0..2 {
-            let (_, image) = Store::open_with(disk.clone(), u64::MAX).unwrap();
+            let (_, image) = Store::open_with(&disk, u64::MAX).unwrap();
             assert_eq!(&image, images.last().unwrap());
         }
     }
@@ -311,25 +329,114 @@ fn a_directory_of_another_broker_or_cluster_is_refused() {
     let disk = SimDisk::new(9);
     let voters = vec![BrokerId(1), BrokerId(2), BrokerId(3)];
     let first = LogOwner { broker: BrokerId(1), directory: 5, voters };
-    drop(MetadataStore::open(disk.clone(), first.clone()).unwrap());
+    drop(open(&disk, first.clone(), u64::MAX).unwrap());
     let again = LogOwner { directory: 6, voters: vec![BrokerId(1), BrokerId(9)], ..first.clone() };
-    let (store, _) = MetadataStore::open(disk.clone(), again).unwrap();
+    let (store, _) = open(&disk, again, u64::MAX).unwrap();
     assert_eq!(store.owner(), &first, "the directory keeps its id and its first voters");
     let other = LogOwner { broker: BrokerId(2), ..first.clone() };
-    let refused = MetadataStore::open(disk.clone(), other).unwrap_err().to_string();
+    let refused = open(&disk, other, u64::MAX).unwrap_err().to_string();
     assert!(refused.contains("belongs to broker 1, but node.id is 2"), "{refused}");
     let alone = LogOwner { voters: vec![BrokerId(1)], ..first };
-    let refused = MetadataStore::open(disk, alone).unwrap_err().to_string();
+    let refused = open(&disk, alone, u64::MAX).unwrap_err().to_string();
     assert!(refused.contains("brokers [1, 2, 3]"), "{refused}");
 }
 
 #[test]
 fn a_log_that_lost_committed_entries_is_refused() {
     let disk = SimDisk::new(10);
-    let (mut store, _) = MetadataStore::open(disk.clone(), owner()).unwrap();
+    let (mut store, _) = open(&disk, owner(), u64::MAX).unwrap();
     let hard_state = Some(HardState { term: 3, commit: 9, ..HardState::default() });
     store.persist(&Persist { hard_state, ..Persist::default() }).unwrap();
     drop(store);
-    let refused = MetadataStore::open(disk, owner()).unwrap_err().to_string();
+    let refused = open(&disk, owner(), u64::MAX).unwrap_err().to_string();
     assert!(refused.contains("ends at entry 0, but entry 9 was committed"), "{refused}");
+}
+
+fn voter(directory: u128) -> LogOwner {
+    LogOwner { directory, voters: [1, 2, 3].map(BrokerId).to_vec(), ..owner() }
+}
+
+/// The disk of a voter without doubt. It has voted in term 3, and has a snapshot and 3 entries.
+fn disk_of_a_voter() -> SimDisk {
+    let disk = SimDisk::new(11);
+    let (mut store, recovered) = open(&disk, voter(7), u64::MAX).unwrap();
+    assert_eq!(recovered.quorum.hard_state.unwrap().doubt, Some(QuorumDoubt::Lost));
+    for index in 1..=3 {
+        let entries = vec![LogEntry { index, term: index, payload: Payload::Empty }];
+        let vote = Some(BrokerId(2));
+        let hard_state = Some(HardState { term: index, vote, commit: index, doubt: None });
+        store.persist(&Persist { entries, hard_state, ..Persist::default() }).unwrap();
+        if index == 1 {
+            let membership = Membership { voters: voter(7).voters, learners: Vec::new() };
+            let data = encode_batch(&[]).into();
+            store.compact(&QuorumSnapshot { index, term: 1, membership, data }).unwrap();
+        }
+    }
+    disk.after_kill()
+}
+
+/// Invariant: after damage to any one file, a voter starts with its vote and its identity. It has
+/// all its entries, or it is in doubt. A power failure during that start changes nothing of this.
+#[test]
+fn a_damaged_voter_starts_in_doubt_and_keeps_its_vote() {
+    let intact = disk_of_a_voter();
+    let mut doubts = 0;
+    for file in intact.list(METADATA_DIRECTORY).unwrap() {
+        let path = format!("{METADATA_DIRECTORY}/{}", file.name);
+        for (kind, nth) in (0..4).flat_map(|kind| (0..24).map(move |nth| (kind, nth))) {
+            let disk = intact.after_kill();
+            let file = disk.open(&path, OpenMode::Write).unwrap();
+            let len = file.len().unwrap();
+            match kind {
+                0 => disk.remove(&path).unwrap(),
+                1 => disk.open(&path, OpenMode::Replace).unwrap().sync().unwrap(),
+                2 => disk.flip_bit(&path, (4_096 + nth * 23) % len, 1),
+                _ => file.erase((4_096 + nth * 23) % len, len, false).unwrap(),
+            }
+            file.sync().unwrap();
+            disk.sync_dir(METADATA_DIRECTORY).unwrap();
+            disk.power_cut_at_sync(nth);
+            let _ = open(&disk, voter(8), u64::MAX);
+            let disk = disk.after_power_cut(nth);
+            let (store, recovered) = open(&disk, voter(9), u64::MAX).unwrap();
+            let state = recovered.quorum.hard_state.unwrap();
+            let case = format!("{path}, damage {kind}, sync {nth}");
+            assert_eq!(store.owner(), &voter(7), "{case}");
+            assert_eq!((state.term, state.vote), (3, Some(BrokerId(2))), "{case}");
+            let is_set_aside = !list_set_aside(&disk).unwrap().is_empty();
+            assert_eq!(state.doubt.is_some(), is_set_aside, "{case}");
+            assert!(state.doubt.is_some() || recovered.quorum.entries.len() == 2, "{case}");
+            doubts += usize::from(state.doubt.is_some());
+        }
+    }
+    assert!(doubts > 200, "{doubts}");
+}
+
+#[test]
+fn a_torn_write_leaves_no_doubt() {
+    for (nth, seed) in (0..2).flat_map(|nth| (0..50).map(move |seed| (nth, seed))) {
+        let disk = disk_of_a_voter();
+        let (mut store, _) = open(&disk, voter(7), u64::MAX).unwrap();
+        let entry = |index| LogEntry { index, term: 3, payload: Payload::Empty };
+        let entries = (4..40).map(entry).collect();
+        disk.power_cut_at_sync(nth);
+        store.persist(&Persist { entries, ..Persist::default() }).unwrap_err();
+        let (_, recovered) = open(&disk.after_power_cut(seed), voter(7), u64::MAX).unwrap();
+        assert_eq!(recovered.quorum.hard_state.unwrap().doubt, None);
+    }
+}
+
+#[test]
+fn the_mark_of_a_restored_log_becomes_a_durable_doubt() {
+    let disk = disk_of_a_voter();
+    mark_restored(&disk, 1, METADATA_DIRECTORY).unwrap();
+    open(&disk, voter(7), u64::MAX).unwrap();
+    let disk = disk.after_power_cut(1);
+    let (mut store, recovered) = open(&disk, voter(7), u64::MAX).unwrap();
+    let state = recovered.quorum.hard_state.unwrap();
+    assert_eq!(state.doubt, Some(QuorumDoubt::Restored));
+    let hard_state = Some(HardState { doubt: None, ..state });
+    store.persist(&Persist { hard_state, is_kept: true, ..Persist::default() }).unwrap();
+    let (_, recovered) = open(&disk, voter(7), u64::MAX).unwrap();
+    assert_eq!(recovered.quorum.hard_state, hard_state);
 }

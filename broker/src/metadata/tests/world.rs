@@ -72,8 +72,12 @@ impl QuorumLog for MemoryLog {
         Ok(())
     }
 
-    fn adopt_voters(&mut self, _: &[BrokerId]) -> Result<(), AppendError> {
+    fn adopt_voters(&mut self, _: &[BrokerId], _: &HardState) -> Result<(), AppendError> {
         Ok(())
+    }
+
+    fn discard(&mut self, _: &HardState) -> Result<(), AppendError> {
+        unreachable!("a single broker does not diverge")
     }
 
     fn is_snapshot_due(&self) -> bool {

@@ -38,7 +38,7 @@ impl World {
 
     /// Three brokers, one of which was down when the last entry was written. Returns all of them,
     /// the leader, the follower with the whole log, and the follower that is behind.
-    fn with_one_behind(seed: u64) -> (Self, BrokerId, BrokerId, BrokerId) {
+    pub(super) fn with_one_behind(seed: u64) -> (Self, BrokerId, BrokerId, BrokerId) {
         let mut world = Self::new(&[1, 2, 3], seed);
         let leader = world.tick_until_led();
         world.propose(leader, "a").unwrap();
@@ -51,7 +51,7 @@ impl World {
         (world, leader, whole, behind)
     }
 
-    fn turn(&mut self, ticks: usize) {
+    pub(super) fn turn(&mut self, ticks: usize) {
         for _ in 0..ticks {
             self.tick();
             self.deliver_all();
@@ -72,7 +72,7 @@ fn a_voter_that_lost_its_disk_elects_no_shorter_log() {
     world.start(behind);
     world.start(lost);
     world.connect(behind, lost);
-    assert!(world.running[&lost].0.abstains());
+    assert!(world.running[&lost].0.doubt().is_some());
     world.turn(100);
     assert_eq!(world.leader(), None);
     world.start(leader);
@@ -80,7 +80,7 @@ fn a_voter_that_lost_its_disk_elects_no_shorter_log() {
     world.tick_until_led();
     world.turn(5);
     assert!(world.voters.clone().into_iter().all(|id| world.state(id) == "ab"));
-    assert!(!world.running[&lost].0.abstains());
+    assert_eq!(world.running[&lost].0.doubt(), None);
 }
 
 /// Regression: a follower lost its disk while the leader kept running. The leader assumed that the
@@ -95,19 +95,10 @@ fn a_follower_that_lost_its_disk_is_restored() {
     let lost = world.voters.iter().copied().find(|id| *id != leader).unwrap();
     world.crash(lost);
     world.disks.insert(lost, Disk::default());
-    world.start_unconfirmed(lost);
-    // This heartbeat was sent before they connected.
-    world.tick();
-    world.tick();
-    let (quorum, _) = world.running.get_mut(&lost).unwrap();
-    let heartbeat = world.wire.iter().find(|(_, to, _)| *to == lost).unwrap().2.clone();
-    let taken = quorum.on_message(leader, heartbeat);
-    assert!(matches!(taken, Err(MessageError::Contradiction(_))), "{taken:?}");
-    world.wire.retain(|(_, to, _)| *to != lost);
-    world.connect(leader, lost);
+    world.start_unconnected(lost);
     world.turn(10);
     assert_eq!(world.state(lost), "a");
-    assert!(!world.running[&lost].0.abstains());
+    assert_eq!(world.running[&lost].0.doubt(), None);
 }
 
 /// The rule for lost logs does not block a new cluster.
@@ -124,20 +115,16 @@ fn brokers_that_never_had_anything_elect_each_other() {
 }
 
 /// The first leader of a new cluster fails before any of its entries is durable. One voter has
-/// received an entry, but not the confirmations of all voters, so it abstains. The others must
-/// still be able to elect a leader.
+/// received an entry, but not the reports of all voters, so it is in doubt. The voters must still be
+/// able to elect a leader.
 #[test]
 fn a_new_cluster_outlives_its_first_leader() {
     let mut world = World::new(&[1, 2, 3], 14);
     let voters = world.voters.clone();
-    voters.iter().for_each(|id| world.crash(*id));
-    world.disks.clear();
-    voters.iter().for_each(|id| world.start_unconfirmed(*id));
     let late = BrokerId(1);
-    world.connect(late, BrokerId(2));
-    world.connect(BrokerId(2), BrokerId(3));
-    world.running.get_mut(&BrokerId(3)).unwrap().0.on_member_log(late, 0, 0);
     while world.leader().is_none() {
+        // The reports for the late voter are lost.
+        world.wire.retain(|(_, to, bytes)| *to != late || bytes[0] != 3);
         if world.wire.is_empty() {
             world.tick();
         } else {
@@ -146,14 +133,15 @@ fn a_new_cluster_outlives_its_first_leader() {
     }
     let leader = world.leader().unwrap();
     assert_ne!(leader, late);
-    world.wire.retain(|(from, to, _)| *from == leader && *to == late);
+    world.wire.retain(|(from, to, bytes)| *from == leader && *to == late && bytes[0] == 1);
     world.deliver_all();
     assert_eq!(world.last(late), (1, 1));
+    assert!(world.running[&late].0.doubt().is_some());
     world.crash(leader);
-    world.disks.get_mut(&leader).unwrap().entries.clear();
+    let disk = world.disks.get_mut(&leader).unwrap();
+    disk.entries.clear();
+    disk.hard_state.as_mut().unwrap().commit = 0;
     world.start(leader);
-    world.connect(BrokerId(2), BrokerId(3));
-    world.connect(late, voters.iter().copied().find(|id| *id != late && *id != leader).unwrap());
     world.turn(60);
     let leader = world.leader().expect("another leader");
     world.propose(leader, "a").unwrap();
@@ -196,12 +184,10 @@ fn a_new_member_adopts_the_first_voters() {
     let newcomer = BrokerId(9);
     world.disks.insert(newcomer, Disk::default());
     let voters = std::mem::replace(&mut world.voters, vec![BrokerId(1), BrokerId(9)]);
-    world.start_unconfirmed(newcomer);
+    world.start_unconnected(newcomer);
     world.voters = voters.clone();
-    let commit = world.last(leader).1;
     let (quorum, _) = world.running.get_mut(&newcomer).unwrap();
-    quorum.adopt_voters(voters.clone(), commit);
-    assert!(quorum.abstains());
+    assert_eq!(quorum.adopt_voters(voters.clone()).doubt, Some(QuorumDoubt::Lost));
     let (quorum, _) = world.running.get_mut(&leader).unwrap();
     quorum.propose_membership(MembershipChange::AddLearner(newcomer)).unwrap();
     world.drain(leader, true);
@@ -228,12 +214,20 @@ fn voters_that_lost_their_disks_form_no_second_cluster() {
     }
     world.turn(200);
     assert_eq!(world.leader(), None);
-    assert_eq!(world.running[&lost[0]].0.unconfirmed_voters().iter().collect::<Vec<_>>(), [&kept]);
     // The third broker still has the committed entries. The two others must not overrule it either.
     world.start(kept);
     world.turn(200);
-    assert!(lost.iter().all(|id| world.running[id].0.abstains()));
+    assert!(lost.iter().all(|id| world.running[id].0.doubt().is_some()));
     assert_eq!(world.leader(), None);
+    // An operator accepts the loss.
+    for id in &lost {
+        world.crash(*id);
+        world.mark_restored(*id);
+        world.start(*id);
+    }
+    assert_eq!(world.tick_until_led(), kept);
+    world.turn(10);
+    assert!(lost.iter().all(|id| world.state(*id) == "a"));
 }
 
 /// Regression: a voter lost its disk, and was stopped when only a part of its log was restored. It
@@ -249,7 +243,7 @@ fn a_partly_restored_voter_still_abstains() {
     world.crash(leader);
     world.crash(lost);
     world.start(lost);
-    assert!(world.running[&lost].0.abstains());
+    assert!(world.running[&lost].0.doubt().is_some());
     world.start(behind);
     world.turn(200);
     assert_eq!(world.leader(), None);

@@ -3,7 +3,7 @@
 use super::*;
 
 impl World {
-    fn change(&mut self, change: MembershipChange) {
+    pub(super) fn change(&mut self, change: MembershipChange) {
         let leader = self.tick_until_led();
         let (quorum, _) = self.running.get_mut(&leader).unwrap();
         quorum.propose_membership(change).unwrap();
@@ -14,7 +14,7 @@ impl World {
         }
     }
 
-    fn join(&mut self, id: BrokerId) {
+    pub(super) fn join(&mut self, id: BrokerId) {
         self.disks.insert(id, Disk::default());
         self.start(id);
         self.change(MembershipChange::AddLearner(id));

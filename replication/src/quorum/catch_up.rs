@@ -1,0 +1,221 @@
+//! Decides when a broker that has started may vote, and when its acknowledgements count.
+//!
+//! Raft assumes that a disk keeps every vote and every acknowledged entry. A broker cannot always
+//! tell whether its disk did, because an old copy looks intact. So after every start it asks the
+//! others for their terms and logs. The reports give a [`Bound`] for what it may have forgotten.
+//!
+//! ```text
+//! start ─► no bound: follows a leader, but does not vote or count
+//!            │ without doubt: the other voters have reported, or do not answer
+//!            │ in doubt: all other voters have reported
+//!            ▼
+//!          bound: counts; votes only in later terms, and for logs that reach the bound
+//!            │ its own log reaches the bound, and has a committed entry of the current leader
+//!            ▼
+//!          caught up: plain Raft
+//! ```
+//!
+//! The bound covers every forgotten vote, because a candidate stores its term before it asks. It
+//! covers every committed entry, because each majority includes a voter that is not in doubt.
+//!
+//! Only a broker without doubt uses a timer. It cannot distinguish a dead voter from one that knows
+//! better, and two intact voters must be able to elect a leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use varve_protocol::vocabulary::BrokerId;
+
+use super::entry::{Membership, QuorumDoubt};
+use super::report::{Position, Report};
+
+/// The wait for a voter that has connected, in election timeouts. Its report arrives on its own
+/// connection, which it may open later.
+const CONNECTED_TIMEOUTS: usize = 4;
+
+/// The state of a broker that has not caught up since its start, or since it lost entries.
+#[derive(Debug)]
+pub(super) struct CatchUp {
+    id: BrokerId,
+    doubt: Option<QuorumDoubt>,
+    /// The broker started without a term and without entries.
+    is_blank: bool,
+    election_ticks: usize,
+    ticks: usize,
+    /// Brokers that have connected, and the tick at which the wait for each one ends.
+    connected: BTreeMap<BrokerId, usize>,
+    reports: BTreeMap<BrokerId, Received>,
+}
+
+#[derive(Debug)]
+struct Received {
+    /// The term of the first report. Later terms began after this broker's start.
+    first_term: u64,
+    latest: Report,
+    /// The sender counts as running before this tick.
+    expiry: usize,
+}
+
+/// The state of this broker's log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OwnLog<'a> {
+    pub(super) committed: u64,
+    pub(super) applied: u64,
+    pub(super) membership: &'a Membership,
+}
+
+/// What a broker may have confirmed before its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Bound {
+    /// It may have voted in the terms up to this one.
+    pub(super) term: u64,
+    /// It may have acknowledged the entries up to this one.
+    pub(super) log: Position,
+    /// All voters have reported, and none has ever had a term.
+    pub(super) is_new_cluster: bool,
+}
+
+impl CatchUp {
+    pub(super) fn new(
+        id: BrokerId,
+        doubt: Option<QuorumDoubt>,
+        is_blank: bool,
+        election_ticks: usize,
+    ) -> Self {
+        let (connected, reports) = (BTreeMap::new(), BTreeMap::new());
+        Self { id, doubt, is_blank, election_ticks, ticks: 0, connected, reports }
+    }
+
+    pub(super) fn doubt(&self) -> Option<QuorumDoubt> {
+        self.doubt
+    }
+
+    /// The log lacks an entry that this broker has acknowledged.
+    pub(super) fn on_entries_lost(&mut self) {
+        self.doubt.get_or_insert(QuorumDoubt::Lost);
+    }
+
+    /// Returns the number of ticks so far.
+    pub(super) fn on_tick(&mut self) -> usize {
+        self.ticks += 1;
+        self.ticks
+    }
+
+    pub(super) fn on_peer_connected(&mut self, peer: BrokerId) {
+        let end = self.ticks + CONNECTED_TIMEOUTS * self.election_ticks;
+        self.connected.entry(peer).or_insert(end);
+    }
+
+    pub(super) fn on_peer_lost(&mut self, peer: BrokerId) {
+        self.connected.remove(&peer);
+        if let Some(received) = self.reports.get_mut(&peer) {
+            received.expiry = 0;
+        }
+    }
+
+    pub(super) fn on_report(&mut self, from: BrokerId, latest: Report) {
+        let first_term = self.reports.get(&from).map_or(latest.term, |known| known.first_term);
+        let expiry = self.ticks + self.election_ticks;
+        self.reports.insert(from, Received { first_term, latest, expiry });
+    }
+
+    pub(super) fn has_report(&self, from: BrokerId) -> bool {
+        self.reports.contains_key(&from)
+    }
+
+    /// The brokers to ask. The own membership may be out of date.
+    pub(super) fn peers(&self, own: OwnLog<'_>) -> BTreeSet<BrokerId> {
+        let Membership { voters, learners } = self.membership(own);
+        let all = voters.iter().chain(learners).chain(self.connected.keys());
+        all.copied().filter(|peer| *peer != self.id).collect()
+    }
+
+    /// Whether a majority of the voters has committed other entries than this broker.
+    pub(super) fn has_diverged(&self, own: OwnLog<'_>) -> bool {
+        let voters = &own.membership.voters;
+        self.reports_of(voters).filter(|report| report.has_diverged).count() > voters.len() / 2
+    }
+
+    /// Whether this broker's log may be an old copy, as far as the reports show.
+    pub(super) fn may_be_old(&self, own: OwnLog<'_>) -> bool {
+        self.doubt.is_some() || self.missing_voters(own).next().is_some()
+    }
+
+    /// Returns `None` while reports are missing.
+    pub(super) fn bound(&self, own: OwnLog<'_>) -> Option<Bound> {
+        let voters = &self.membership(own).voters;
+        let is_complete = self.missing_voters(own).next().is_none();
+        let term = self.reports.values().map(|received| received.first_term).max().unwrap_or(0);
+        // A learner has only entries that it received from a voter.
+        let log = self
+            .reports
+            .iter()
+            .filter(|(from, _)| !is_complete || voters.contains(from))
+            .map(|(from, received)| self.required_by(*from, received, voters))
+            .max()
+            .unwrap_or_default();
+        let is_new_cluster = is_complete && self.is_blank && term == 0;
+        let is_known = if self.doubt.is_none() {
+            self.missing_voters(own).all(|voter| self.ticks >= self.wait_end(voter))
+        } else if voters.contains(&self.id) {
+            is_new_cluster || (is_complete && self.is_doubt_covered(voters))
+        } else {
+            // It does not vote, and a majority shows that no later entry changes that.
+            let intact = self.reports_of(voters).filter(|report| report.doubt.is_none());
+            is_new_cluster || (intact.count() > voters.len() / 2 && own.applied >= log.index)
+        };
+        is_known.then_some(Bound { term, log, is_new_cluster })
+    }
+
+    /// The position that a log must reach because of one report.
+    ///
+    /// Every valid leader has the committed entries, so they never block an election. Later entries
+    /// may be committed too. A broker without doubt requires them only while their voter runs and
+    /// can be elected instead.
+    fn required_by(&self, from: BrokerId, received: &Received, voters: &[BrokerId]) -> Position {
+        let report = &received.latest;
+        let is_electable = self.ticks < received.expiry
+            && report.doubt.is_none()
+            && report.membership.voters.contains(&from);
+        if report.has_diverged {
+            Position::default()
+        } else if voters.contains(&from) && (self.doubt.is_some() || is_electable) {
+            report.last
+        } else {
+            report.committed
+        }
+    }
+
+    /// Whether every majority includes a voter without doubt. If not, committed entries may be
+    /// lost, and only an operator can accept that.
+    fn is_doubt_covered(&self, voters: &[BrokerId]) -> bool {
+        // A sole voter may have a copy from before the cluster grew. The others get time to connect.
+        if voters.len() == 1 && self.ticks < CONNECTED_TIMEOUTS * self.election_ticks {
+            return false;
+        }
+        let others = self.reports_of(voters).filter_map(|report| report.doubt);
+        let doubts: Vec<QuorumDoubt> = others.chain(self.doubt).collect();
+        doubts.len() <= voters.len() / 2 || !doubts.contains(&QuorumDoubt::Lost)
+    }
+
+    fn wait_end(&self, voter: BrokerId) -> usize {
+        self.connected.get(&voter).copied().unwrap_or(self.election_ticks)
+    }
+
+    fn missing_voters<'a>(&'a self, own: OwnLog<'a>) -> impl Iterator<Item = BrokerId> {
+        let voters = self.membership(own).voters.iter().copied();
+        voters.filter(|voter| *voter != self.id && !self.has_report(*voter))
+    }
+
+    fn reports_of<'a>(&'a self, voters: &'a [BrokerId]) -> impl Iterator<Item = &'a Report> {
+        voters.iter().filter_map(|voter| Some(&self.reports.get(voter)?.latest))
+    }
+
+    /// The newest membership that this broker or a report has.
+    fn membership<'a>(&'a self, own: OwnLog<'a>) -> &'a Membership {
+        let reports = self.reports.values().map(|received| &received.latest);
+        reports
+            .filter(|report| !report.has_diverged && report.committed.index > own.committed)
+            .max_by_key(|report| report.committed.index)
+            .map_or(own.membership, |report| &report.membership)
+    }
+}

@@ -1,0 +1,250 @@
+//! How a quorum exchanges reports and restricts Raft while it catches up. [`CatchUp`] has the
+//! rules.
+
+use bytes::Bytes;
+use raft::eraftpb::{Message, MessageType};
+use raft::{INVALID_ID, StateRole};
+use varve_protocol::vocabulary::BrokerId;
+
+use super::catch_up::{Bound, CatchUp, OwnLog};
+use super::entry::QuorumDoubt;
+use super::guard::{contradicts_committed, position};
+use super::node::Quorum;
+use super::raft_ids::{broker_id, raft_id};
+use super::report::{LogMessage, Position, Query, Report};
+use crate::sabotage::{self, Sabotage};
+
+/// The context of a pre-vote from a voter whose log may be an old copy.
+const MAY_BE_OLD: &[u8] = b"old";
+
+impl Quorum {
+    /// Why this broker's log may lack votes or entries that it once confirmed.
+    #[must_use]
+    pub fn doubt(&self) -> Option<QuorumDoubt> {
+        self.catch_up.as_ref().and_then(CatchUp::doubt)
+    }
+
+    /// Whether this broker has committed entries that the cluster has replaced. That happens if an
+    /// old copy of a voter's disk took part in an election. The quorum then ignores all messages
+    /// until [`Self::discard_log`].
+    #[must_use]
+    pub fn has_diverged(&self) -> bool {
+        self.has_diverged
+    }
+
+    pub(super) fn on_query(&mut self, from: BrokerId, query: Query) {
+        let acknowledged = self.check_progress(from, query.last);
+        let raft = &self.node.raft;
+        let report = Report {
+            nonce: query.nonce,
+            term: raft.term,
+            last: position(raft, raft.raft_log.last_index()),
+            committed: position(raft, raft.raft_log.committed),
+            acknowledged,
+            doubt: self.doubt(),
+            has_diverged: contradicts_committed(raft, query.committed),
+            membership: self.membership(),
+        };
+        self.outbox.push((from, LogMessage::Report(report).encode()));
+        if self.catch_up.as_ref().is_some_and(|catch_up| !catch_up.has_report(from)) {
+            self.send_query(from);
+        }
+    }
+
+    /// On the leader: returns the last entry that a member has acknowledged. If the member's log
+    /// may lack it, the leader looks for their last common entry again.
+    fn check_progress(&mut self, member: BrokerId, last: Position) -> Position {
+        let raft = &mut self.node.raft;
+        let progress = raft.prs().get(raft_id(member)).filter(|_| raft.state == StateRole::Leader);
+        let matched = progress.map_or(0, |progress| progress.matched);
+        let own_last = raft.raft_log.last_index();
+        let is_kept = (matched..=own_last).contains(&last.index)
+            && [0, last.term].contains(&position(raft, last.index).term);
+        if matched > 0
+            && !is_kept
+            && let Some(progress) = raft.mut_prs().get_mut(raft_id(member))
+        {
+            progress.become_probe();
+            progress.matched = 0;
+            progress.next_idx = last.index.min(own_last) + 1;
+        }
+        position(raft, matched)
+    }
+
+    pub(super) fn on_report(&mut self, from: BrokerId, mut report: Report) {
+        let Some(catch_up) = self.catch_up.as_mut().filter(|_| report.nonce == self.nonce) else {
+            return;
+        };
+        report.has_diverged |= contradicts_committed(&self.node.raft, report.committed);
+        let (term, acknowledged) = (report.term, report.acknowledged);
+        catch_up.on_report(from, report);
+        if term > self.node.raft.term {
+            self.node.raft.become_follower(term, INVALID_ID);
+        }
+        if term == self.node.raft.term {
+            self.check_acknowledged(acknowledged);
+        }
+        self.has_diverged =
+            self.catch_up.as_ref().is_some_and(|catch_up| catch_up.has_diverged(self.own_log()));
+        self.finish_catch_up();
+    }
+
+    /// The current leader reports that this broker has acknowledged an entry. Returns whether the
+    /// log still has it. If not, the log is in doubt.
+    pub(super) fn check_acknowledged(&mut self, entry: Position) -> bool {
+        let log = &self.node.raft.raft_log;
+        // The term is 0 if the leader's snapshot covers the entry.
+        let is_kept = entry.index <= log.committed
+            || (entry.index <= log.last_index()
+                && (entry.term == 0 || log.match_term(entry.index, entry.term)));
+        if is_kept || self.doubt().is_some() {
+            return is_kept;
+        }
+        if self.catch_up.is_none() {
+            self.nonce = self.nonce.wrapping_add(1);
+        }
+        let (id, ticks) = (self.id, self.options.election_ticks);
+        self.catch_up.get_or_insert_with(|| CatchUp::new(id, None, false, ticks)).on_entries_lost();
+        self.has_unsaved_state = true;
+        false
+    }
+
+    /// Repeats the queries as often as a leader sends heartbeats.
+    pub(super) fn tick_catch_up(&mut self) {
+        let Some(ticks) = self.catch_up.as_mut().map(CatchUp::on_tick) else { return };
+        self.finish_catch_up();
+        let Some(catch_up) = &self.catch_up else { return };
+        if !ticks.is_multiple_of(self.options.heartbeat_ticks) {
+            return;
+        }
+        let mut peers = catch_up.peers(self.own_log());
+        peers.extend(broker_id(self.node.raft.leader_id).filter(|leader| *leader != self.id));
+        for peer in peers {
+            self.send_query(peer);
+        }
+        // Voters that have started later ignored the last pre-vote.
+        if self.node.raft.state == StateRole::PreCandidate {
+            self.campaign();
+        }
+    }
+
+    pub(super) fn send_query(&mut self, to: BrokerId) {
+        let raft = &self.node.raft;
+        let query = Query {
+            nonce: self.nonce,
+            last: position(raft, raft.raft_log.last_index()),
+            committed: position(raft, raft.raft_log.committed),
+        };
+        self.outbox.push((to, LogMessage::Query(query).encode()));
+    }
+
+    /// Returns to plain Raft once the durable log reaches the bound.
+    pub(super) fn finish_catch_up(&mut self) {
+        let Some(bound) = self.bound() else { return };
+        let (raft, store) = (&self.node.raft, self.node.store());
+        let index = store.last();
+        let durable = Position { term: store.term_at(index).unwrap_or(0), index };
+        let is_current = raft.leader_id != INVALID_ID
+            && raft.commit_to_current_term()
+            && durable.term == raft.term;
+        if durable >= bound.log && (is_current || bound.is_new_cluster) {
+            self.has_unsaved_state |= self.doubt().is_some();
+            self.catch_up = None;
+        }
+    }
+
+    pub(super) fn may_campaign(&self) -> bool {
+        let raft = &self.node.raft;
+        self.may_vote_for(position(raft, raft.raft_log.last_index()), raft.term + 1)
+    }
+
+    fn may_vote_for(&self, last: Position, term: u64) -> bool {
+        self.catch_up.is_none()
+            || sabotage::is_on(Sabotage::VoteBeforeCatchingUp)
+            || self.bound().is_some_and(|bound| last >= bound.log && term > bound.term)
+    }
+
+    /// Passes a message to Raft, as far as this broker may take part.
+    pub(super) fn step_restricted(&mut self, message: Message) {
+        let last = Position { term: message.log_term, index: message.index };
+        let is_allowed = match message.msg_type {
+            // A pre-vote binds nobody, and its response tells the sender the current term.
+            MessageType::MsgRequestPreVote => self.may_vote_for(last, u64::MAX),
+            MessageType::MsgRequestVote => self.may_vote_for(last, message.term),
+            MessageType::MsgRequestPreVoteResponse
+            | MessageType::MsgRequestVoteResponse
+            | MessageType::MsgTimeoutNow => self.may_campaign(),
+            _ => true,
+        };
+        if !is_allowed {
+            return;
+        }
+        let was_pre_candidate = self.node.raft.state == StateRole::PreCandidate;
+        self.has_old_voter |= was_pre_candidate
+            && message.msg_type == MessageType::MsgRequestPreVoteResponse
+            && message.context == MAY_BE_OLD;
+        // An error here means that the message has no effect, such as one from a former member.
+        let _ = self.node.step(message);
+        let may_be_old =
+            self.catch_up.as_ref().is_some_and(|catch_up| catch_up.may_be_old(self.own_log()));
+        if was_pre_candidate
+            && self.node.raft.state == StateRole::Candidate
+            && (std::mem::take(&mut self.has_old_voter) || may_be_old)
+        {
+            self.skip_terms();
+        }
+        if may_be_old {
+            self.restrict_responses();
+        }
+    }
+
+    /// Keeps a leader from counting this broker before the bound is known. It acknowledges only
+    /// entries that are committed without it, and confirms no leadership.
+    fn restrict_responses(&mut self) {
+        let counts = self.bound().is_some() || sabotage::is_on(Sabotage::CountBeforeCatchingUp);
+        let committed = self.node.raft.raft_log.committed;
+        for response in self.node.raft.msgs.iter_mut().filter(|response| !response.reject) {
+            match response.msg_type {
+                MessageType::MsgRequestPreVoteResponse => {
+                    response.context = Bytes::from_static(MAY_BE_OLD);
+                }
+                MessageType::MsgAppendResponse if !counts => {
+                    response.index = response.index.min(committed);
+                }
+                MessageType::MsgHeartbeatResponse if !counts => response.context.clear(),
+                _ => {}
+            }
+        }
+    }
+
+    /// Moves the election that has just begun to a much later, random term.
+    ///
+    /// If a voter's log is an old copy, the next terms may have had leaders already. Raft compares
+    /// entries by index and term, so nobody could detect two histories with the same terms.
+    fn skip_terms(&mut self) {
+        if sabotage::is_on(Sabotage::ReuseTerms) {
+            return;
+        }
+        let raft = &mut self.node.raft;
+        let skipped = raft.term;
+        let term = skipped + self.timeouts.terms_to_skip(skipped);
+        raft.term = term;
+        for request in &mut raft.msgs {
+            if request.msg_type == MessageType::MsgRequestVote && request.term == skipped {
+                request.term = term;
+            }
+        }
+    }
+
+    fn bound(&self) -> Option<Bound> {
+        self.catch_up.as_ref()?.bound(self.own_log())
+    }
+
+    fn own_log(&self) -> OwnLog<'_> {
+        OwnLog {
+            committed: self.node.raft.raft_log.committed,
+            applied: self.applied,
+            membership: self.node.store().membership(),
+        }
+    }
+}
