@@ -4,6 +4,7 @@
 //! in each line. The command line and the other brokers request them in this way.
 
 use super::Broker;
+use crate::clock;
 
 impl Broker {
     /// One sentence for each condition, without its subject.
@@ -17,6 +18,13 @@ impl Broker {
             warnings.push(format!(
                 "has set aside {items} {noun} of {bytes} bytes; see `varve storage set-aside {dir}`"
             ));
+        }
+        if self.metadata.clock().is_wrong(clock::wall(), clock::monotonic_ms()) {
+            warnings.push(
+                "has paused compaction and expiry, because its clock does not agree with a \
+                 majority of the brokers; synchronize the clocks"
+                    .to_owned(),
+            );
         }
         warnings
     }

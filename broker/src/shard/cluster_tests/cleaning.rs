@@ -2,6 +2,7 @@
 
 use varve_protocol::records::{Batches, DecompressLimits};
 use varve_storage::config::CleanupPolicy;
+use varve_storage::list_set_aside;
 
 use super::*;
 
@@ -124,6 +125,7 @@ fn an_old_copy_of_a_log_is_replaced() {
     assert_eq!(person(&mut world, 3), [""; 0]);
     assert_eq!(world.node(3).log(), world.node(2).log());
     assert_eq!(world.grant(), "1,2,3");
+    assert_eq!(list_set_aside(&world.node(3).disk).unwrap().len(), 1);
 }
 
 /// A slow copy must not start again whenever the leader compacts or changes.

@@ -12,7 +12,7 @@
 //! detects this from the leader's response, and copies the log again.
 
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
-use varve_storage::{Disk, Log, TruncateError};
+use varve_storage::{Disk, Log, SetAsideReason, TruncateError};
 
 use super::{Now, ShardCore};
 use crate::partition::Partition;
@@ -56,10 +56,11 @@ pub(super) fn follow_cleaned_end<D: Disk>(
     // One of the two logs may have records whose tombstones the other has removed. This log lacks
     // committed records, so it is not in sync.
     if log_start < log_end {
+        log.set_aside_from(log_start, SetAsideReason::Doubt, now.wall)?;
         tracing::warn!(
             partition = %log.partition(), %log_end, cleaned_end = %own_end,
             leader_cleaned_end = %leader_end,
-            "discarding log that may have missed tombstones, copying it again from the leader"
+            "set aside log that may have missed tombstones, copying it again from the leader"
         );
     }
     log.reset_to(log_start, now.wall)?;
