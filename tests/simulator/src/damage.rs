@@ -17,7 +17,7 @@ mod repair;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU32;
 
-use varve_storage::SimDisk;
+use varve_storage::{SimDisk, mark_restored};
 
 use self::last_copies::LastCopies;
 use self::loss::Aftermath;
@@ -144,7 +144,7 @@ impl World {
         machine.was_damaged = true;
         damage.run = machine.run;
         damage.cached_until_us = self.now_us + self.random.skewed(500_000);
-        self.invariants.on_damaged(machine.id);
+        self.invariants.on_damaged(machine.id, damage.may_hide_records);
         self.damages.disks.insert(index, damage);
         if is_first {
             self.schedule_repair_check(index);
@@ -212,7 +212,7 @@ impl World {
         let (disk, run) = (backup.disk.copy(), backup.run);
         let is_marked = self.random.one_in(2);
         if is_marked {
-            //MARK
+            mark_restored(&disk, 1, "metadata").expect("a backup has no faults");
         }
         self.coverage.hit(if is_marked { Branch::MarkedCopy } else { Branch::UnmarkedCopy });
         self.restore(index, &disk);

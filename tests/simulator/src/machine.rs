@@ -149,7 +149,7 @@ impl Machine {
             voters: self.voters.clone(),
             rack: Some(format!("rack-{id}")),
             incarnation: name(number << 32 | self.run),
-            directory: name(number << 48),
+            directory: name(number << 48 | self.run),
             seed: seed ^ number << 56 ^ self.run << 40,
             snapshot_bytes: 4_096,
             lag_ms_max: profile.lag_ms_max,

@@ -89,6 +89,8 @@ pub struct Profile {
     pub scrub_ms: i64,
     /// The number of disks that may be damaged at the same time.
     pub damaged_disks_max: usize,
+    /// `leader.election.wait.ms`.
+    pub election_wait_ms: i64,
     /// The possible faults with their weights.
     pub weights: Vec<(Fault, u64)>,
 }
@@ -238,6 +240,7 @@ impl Profile {
             changes_addresses: pick(&[0, 0, 1]) == 1,
             fills_disks: pick(&[0, 0, 0, 0, 1]) == 1,
             transactions: false,
+            election_wait_ms: pick(&[300, 2_000, 10_000, u64::MAX]).try_into().unwrap_or(-1),
             damaged_disks_max: usize::try_from(pick(&[1, 1, 1, 1, 2])).expect("it is small"),
             timestamps: match pick(&[0, 1, 2, 3]) {
                 0 => Timestamps::Present,
@@ -273,6 +276,13 @@ impl Profile {
     #[must_use]
     pub fn loses_records(&self) -> bool {
         self.deletes || self.retains
+    }
+
+    /// Whether one disk at a time is damaged often, and the topics must survive that.
+    #[must_use]
+    pub fn tests_one_disk(&self) -> bool {
+        let is_frequent = |(fault, weight): &(_, u64)| *fault == Fault::DiskDamage && *weight > 1;
+        self.weights.iter().any(is_frequent) && self.damaged_disks_max == 1 && self.min_insync > 1
     }
 
     /// Whether this fault can occur.

@@ -47,6 +47,11 @@ const fn in_transactions(name: &'static str, sabotage: Sabotage, seeds_max: u64)
     core(name, sabotage, seeds_max).only_if(|run| run.transactions)
 }
 
+/// For bugs that only a damaged disk reveals, in runs that excuse no loss because of their topics.
+const fn with_damage(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
+    core(name, sabotage, seeds_max).only_if(Profile::tests_one_disk)
+}
+
 const fn storage(name: &'static str, sabotage: StorageSabotage, seeds_max: u64) -> Bug {
     bug(name, Place::Storage(sabotage), seeds_max)
 }
@@ -139,6 +144,12 @@ impl Bug {
             .only_if(|run| run.retains),
         storage("trust the own clock", StorageSabotage::TrustOwnClock, 200)
             .only_if(|run| run.retains && run.has(Fault::ClockJump)),
+        with_damage("elect the first report", Sabotage::ElectFirstReport, 200),
+        with_damage("trust any directory", Sabotage::TrustAnyDirectory, 200),
+        with_damage("trust damaged metadata", Sabotage::TrustDamagedMetadata, 500),
+        with_damage("trust old metadata", Sabotage::TrustOldMetadata, 500),
+        with_damage("vote before catching up", Sabotage::VoteBeforeCatchingUp, 500),
+        with_damage("count before catching up", Sabotage::CountBeforeCatchingUp, 500),
         core("try one address of a broker", Sabotage::TryOneAddress, 100)
             .only_if(|run| run.changes_addresses),
         in_transactions("keep the epoch when a transaction ends", Sabotage::KeepEpochAtEnd, 50),

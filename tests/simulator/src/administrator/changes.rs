@@ -149,6 +149,7 @@ impl World {
             replication_factor: Some(REPLICAS),
             configs: vec![
                 config("min.insync.replicas", self.profile.min_insync.to_string()),
+                config("leader.election.wait.ms", self.profile.election_wait_ms.to_string()),
                 config("internal.segment.bytes", "16384".to_owned()),
                 // Wall clocks jump, so any timestamp is allowed.
                 config("message.timestamp.after.max.ms", i64::MAX.to_string()),

@@ -54,8 +54,9 @@ impl World {
         let Some(broker) = broker.filter(|broker| broker.is_serving()) else {
             return Some("the broker does not serve".to_owned());
         };
-        if broker.metadata_version() < self.invariants.newest.index {
-            return Some("its metadata is behind".to_owned());
+        let metadata = broker.metadata();
+        if metadata.shown < self.invariants.newest.index || metadata.status.is_catching_up {
+            return Some(format!("its metadata is behind: {:?}", metadata.status));
         }
         let tps = self.clients.all_tips();
         tps.iter().find_map(|tp| self.why_incomplete((machine.id, broker), tp))
@@ -73,7 +74,7 @@ impl World {
         let Some(view) = broker.replica(tp).filter(|_| partition.isr.contains(&id)) else {
             return Some(format!("{tp} is not in sync: {partition:?}, {:?}", broker.replica(tp)));
         };
-        let is_readable = broker.records(tp, view.log.0).is_some();
-        (!is_readable).then(|| format!("{tp} cannot be read: {view:?}"))
+        let is_whole = view.doubt.is_none() && broker.records(tp, view.log.0).is_some();
+        (!is_whole).then(|| format!("{tp} is in doubt or cannot be read: {view:?}"))
     }
 }

@@ -274,9 +274,10 @@ impl Invariants {
         self.committed.on_view(seen, tp, view, &mut self.replicas)
     }
 
-    /// The disk of a broker is damaged. Until it is repaired, its own logs may lose data.
-    pub fn on_damaged(&mut self, id: BrokerId) {
-        self.replicas.on_damaged(id);
+    /// The disk of a broker is damaged. Until it is repaired, its own logs may lose data. The broker
+    /// must notice that, unless the damage `may_be_hidden`.
+    pub fn on_damaged(&mut self, id: BrokerId, may_be_hidden: bool) {
+        self.replicas.on_damaged(id, may_be_hidden);
         self.caching.damaged.insert(id);
     }
 

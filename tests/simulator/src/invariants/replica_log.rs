@@ -6,7 +6,7 @@
 
 mod update;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use varve_protocol::records::BatchHeader;
@@ -61,6 +61,8 @@ pub struct ReplicaLog {
     pub has_derived: bool,
     /// Whether the log is longer than `batches`. It has a batch that no replica could read yet.
     pub has_unknown_end: bool,
+    /// Whether the replica reports that it may lack records.
+    has_doubt: bool,
     /// The size at the last read. A change of the size alone means compaction.
     size_bytes: u64,
     /// Whether all batches must be read again.
@@ -92,8 +94,9 @@ pub struct Replicas {
     /// The last contents of logs that were deleted with their replica.
     given_up: BTreeMap<(TopicIdPartition, BrokerId), ReplicaLog>,
     written: BTreeMap<TopicIdPartition, Written>,
-    /// The brokers whose disk is damaged and not repaired yet.
-    damaged: BTreeSet<BrokerId>,
+    /// The brokers whose disk is damaged and not repaired yet, and whether the damage may have
+    /// left no trace.
+    damaged: BTreeMap<BrokerId, bool>,
 }
 
 /// The changes to the log of one replica.
@@ -137,11 +140,21 @@ impl Replicas {
     /// Whether the disk of a broker is damaged and not repaired yet.
     #[must_use]
     pub fn is_damaged(&self, id: BrokerId) -> bool {
-        self.damaged.contains(&id)
+        self.damaged.contains_key(&id)
     }
 
-    pub(super) fn on_damaged(&mut self, id: BrokerId) {
-        self.damaged.insert(id);
+    /// Whether a replica on a damaged disk is in doubt, or cannot know that it should be.
+    pub(super) fn is_in_doubt(&self, tp: TopicIdPartition, id: BrokerId) -> bool {
+        let has_doubt = self.get(tp, id).is_none_or(|log| log.has_doubt);
+        self.damaged.get(&id).is_some_and(|may_be_hidden| *may_be_hidden || has_doubt)
+    }
+
+    pub(super) fn on_damaged(&mut self, id: BrokerId, may_be_hidden: bool) {
+        // The invariants see the old logs until the broker opens them again.
+        for ((_, owner), log) in &mut self.logs {
+            log.has_doubt |= *owner == id && self.damaged.get(&id) == Some(&true);
+        }
+        self.damaged.insert(id, may_be_hidden);
     }
 
     /// The logs of a broker are compared with the committed records again, because a repair may

@@ -1,6 +1,6 @@
 //! R1, R2 (StrongIsr and WeakIsr in the TLA+ model): every committed record is durable on every
 //! member of the last committed ISR, because any of them may be elected. The same holds for eligible
-//! replicas (KIP-966), unless their disk is damaged.
+//! replicas (KIP-966), unless their disk is damaged and they are in doubt.
 
 use varve_protocol::vocabulary::TopicIdPartition;
 
@@ -21,7 +21,7 @@ pub(super) fn check(
             if !is_changed(tp) {
                 continue;
             }
-            let eligible = partition.elr.iter().filter(|id| !replicas.is_damaged(**id));
+            let eligible = partition.elr.iter().filter(|id| !replicas.is_in_doubt(tp, **id));
             for id in partition.isr.iter().chain(eligible) {
                 let log = replicas.get(tp, *id);
                 if has_all(log, committed, tp) || log.is_some_and(|log| log.has_unknown_end) {

@@ -25,7 +25,7 @@ impl Replicas {
         }
         log.created_version = view.created_version;
         let (start, durable, end) = view.log;
-        let (id, is_damaged) = (seen.id, self.damaged.contains(&seen.id));
+        let (id, is_damaged) = (seen.id, self.damaged.contains_key(&seen.id));
         let written = self.written.entry(tp).or_default();
         let is_compacted = compaction.is_compacted(tp);
         let (had_derived, mut has_derived) = (log.has_derived, false);
@@ -85,6 +85,7 @@ impl Replicas {
         if log.end() < end.0 {
             log.batches.extend(from(log.end())?);
         }
+        log.has_doubt = view.doubt.is_some();
         log.has_derived |= has_derived;
         log.has_unknown_end = has_derived && log.end() < end.0;
         log.is_stale = log.has_unknown_end;
