@@ -83,7 +83,7 @@ pub enum Remedy {
     None,
     /// The next start repairs it.
     NextStart,
-    /// One log returns only records before the corruption, and accepts no appends.
+    /// One log has an unreadable range, or loses its end.
     RestoreLog,
     /// Any log of the shard may lack its last records.
     RestoreShard,
@@ -99,8 +99,9 @@ impl fmt::Display for Remedy {
             Self::None => "no action needed",
             Self::NextStart => "the broker repairs this at its next start",
             Self::RestoreLog => {
-                "start the broker: it copies corrupt records from the other replicas; if none of \
-                 them has the records, restore the file from a backup"
+                "start the broker and remove nothing: it copies these records from any other \
+                 replica, and serves the rest; if no replica has them, restore the file from a \
+                 backup before the start"
             }
             Self::RestoreShard => {
                 "start the broker and remove nothing: it keeps every intact record, and copies \

@@ -127,7 +127,7 @@ pub(crate) fn priority<D: Disk>(log: &Log<D>, config: &LogConfig, now_ms: i64) -
 /// The oldest segments, up to the first one that must not be rewritten.
 fn eligible<D: Disk>(log: &Log<D>, config: &LogConfig, now_ms: i64) -> Vec<Arc<Segment<D>>> {
     let Some((generation, active_base)) = log.checkpointed else { return Vec::new() };
-    if generation != log.generation() || log.corrupt_from().is_some() {
+    if generation != log.generation() || log.has_unreadable_range() {
         return Vec::new();
     }
     let limit = log.compaction_limit();

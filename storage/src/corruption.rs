@@ -27,6 +27,10 @@ pub struct Corruption {
 /// See [`Corruption`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CorruptionKind {
+    /// The file is missing, or the disk returns an error.
+    Unreadable,
+    /// The outcome of transactions is unknown, because batches from here on are unreadable.
+    Transactions,
     /// There is no batch header.
     Header,
     /// The CRC-32C of the batch differs from the one in its header.
@@ -59,6 +63,10 @@ impl fmt::Display for Corruption {
         let Self { file, position, offset, .. } = self;
         write!(f, "{file}, byte {position}: corrupt batch at offset {offset}: ")?;
         match self.kind {
+            CorruptionKind::Unreadable => write!(f, "the file is missing or cannot be read"),
+            CorruptionKind::Transactions => {
+                write!(f, "unreadable batches hide the outcome of transactions")
+            }
             CorruptionKind::Header => write!(f, "invalid batch header"),
             CorruptionKind::Crc { stored } => {
                 write!(f, "CRC-32C mismatch, the header has {stored:#010x}")

@@ -24,9 +24,6 @@ pub const RESTORED_FILE: &str = "restored";
 /// The names of the two copies of a shard's checkpoint.
 pub(crate) const CHECKPOINT_FILES: [&str; 2] = ["checkpoint", "checkpoint-copy"];
 
-/// The suffix of files with saved corrupt batches.
-pub(crate) const CORRUPT_SUFFIX: &str = ".corrupt";
-
 pub(crate) fn shard_dir(shard: ShardId) -> String {
     format!("shard-{shard}")
 }

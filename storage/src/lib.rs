@@ -75,9 +75,7 @@ pub use entry_log::{
 pub use epochs::EpochStart;
 pub use file::{DirEntry, DirectoryFailed, Disk, DiskFile, FailureLatch, OpenMode, SECTOR_BYTES};
 pub use layout::{RESTORED_FILE, SET_ASIDE_DIR};
-pub use log::{
-    AppendBatchesError, AppendError, Appended, AppendedBatches, Log, Replacement, TruncateError,
-};
+pub use log::{AppendBatchesError, AppendError, Appended, AppendedBatches, Log, TruncateError};
 pub use mem::{DiskFault, SimCounts, SimDisk, SimFile};
 pub use mmap::{RealDisk, RealFile};
 pub use producer_state::{BATCHES_RETAINED, ProducerSummary};

@@ -10,6 +10,7 @@ mod append_error;
 mod appended_range;
 mod cleaned_end;
 mod commit;
+mod damage;
 mod parts;
 mod prepared;
 mod producers;
@@ -22,6 +23,7 @@ mod start;
 mod truncate;
 mod truncation_guard;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -35,14 +37,13 @@ pub use append_error::AppendError;
 pub(crate) use appended_range::AppendedRange;
 pub(crate) use parts::LogParts;
 pub(crate) use prepared::{PreparationStep, PreparedSegment};
-pub(crate) use producers::{newest_snapshot, producers_at};
-pub use repair::Replacement;
+pub(crate) use producers::{Replay, newest_snapshot, producers_at};
+pub(crate) use repair::RepairJob;
 pub use replicate::{AppendBatchesError, AppendedBatches};
 pub(crate) use segments::InstalledSegment;
 pub use truncate::TruncateError;
 pub(crate) use truncation_guard::TruncationGuard;
 
-use crate::checkpoint::LogRecord;
 use crate::config::LogConfig;
 use crate::doubt::Doubt;
 use crate::epochs::EpochStart;
@@ -115,8 +116,8 @@ impl<D: Disk> PendingBatches<D> {
 pub(crate) struct RolledSegment<D: Disk> {
     pub(crate) segment: Arc<Segment<D>>,
     pub(crate) seal: Seal,
-    /// The producers at its end, as a snapshot file.
-    pub(crate) snapshot: Vec<u8>,
+    /// The producers at its end, as a snapshot file. `None` if they are not completely known.
+    pub(crate) snapshot: Option<Vec<u8>>,
     /// The segment was truncated. Readers may still use what is behind its end, so it must not be
     /// erased.
     pub(crate) is_truncated: bool,
@@ -170,8 +171,11 @@ pub struct Log<D: Disk> {
     /// The high watermark that the caller set last.
     high_watermark: Option<i64>,
     recovered_high_watermark: Offset,
-    /// The checkpoint's record of this log, while it is corrupt.
-    corrupt_record: Option<Box<LogRecord>>,
+    /// The segments with unreadable ranges, by base offset.
+    damaged: BTreeMap<i64, damage::DamagedSegment<D>>,
+    is_repair_running: bool,
+    /// The durable end before the start cut a damaged end. See [`Self::skip_lost_offsets`].
+    lost_end: Option<i64>,
     /// The generation and the active segment's base in the last durable checkpoint.
     pub(crate) checkpointed: Option<(u32, i64)>,
     /// After a failed compaction, the next attempt starts no earlier than this, on the shard's
@@ -231,16 +235,10 @@ impl<D: Disk> Log<D> {
         Offset(self.shared.log_end.load(Ordering::Relaxed))
     }
 
-    /// The first corrupt offset, if there is one. Such a log must not lead.
-    #[must_use]
-    pub fn corrupt_from(&self) -> Option<Offset> {
-        self.shared.corrupt_range.start().map(Offset)
-    }
-
     /// Whether the log may lack records that it once confirmed, and why.
     #[must_use]
     pub fn doubt(&self) -> Option<Doubt> {
-        self.doubt
+        self.doubt.max(self.has_unreadable_range().then_some(Doubt::Damaged))
     }
 
     /// Bytes of batches in all segments.

@@ -9,15 +9,15 @@
 //! 3. A slice is formed only over published bytes: the caller of [`DiskFile::map`] guarantees
 //!    that they are never written again while the slice lives. Segments guarantee this because they
 //!    are append-only below their published end, and because a truncation begins a new segment
-//!    file instead of writing over the old one. The only exception is the repair of bytes that the
-//!    disk has changed: it writes the published bytes again (`log/repair.rs`).
+//!    file instead of writing over the old one. Compaction and repairs write new files too.
 //! 4. No file is ever shortened. [`DiskFile::erase`] keeps the length and is used only where no
 //!    slice can be: past the published end of a segment, while a log opens or after a failed append.
 //! 5. The data directory is locked against a second process (`data_dir.rs`).
 //! 6. One failed write or sync closes the latch; nothing is retried.
 //! 7. Write-back that was started early (`sync_file_range`) is never taken for a sync.
 //! 8. Maps serve the recently written tail, which is in the page cache. Cold reads go through
-//!    `pread` or `sendfile`, where a bad sector is an error code and not a signal.
+//!    `pread` or `sendfile`, where a bad sector is an error code and not a signal. The kernel may
+//!    have dropped recent pages too, so [`DiskFile::map`] loads them first (`MADV_POPULATE_READ`).
 //!
 //! These techniques are not used, because measurements on ext4 (kernel 6.18) showed no benefit:
 //! - Filling segments with zeros in advance. Large appends are limited by the disk's bandwidth, and
@@ -451,6 +451,13 @@ impl DiskFile for RealFile {
         let end = position + len as u64;
         let map = self.mapping(end)?;
         let start = usize::try_from(position).map_err(io::Error::other)?;
+        match map.advise_range(memmap2::Advice::PopulateRead, start, len) {
+            // An access would raise SIGBUS. Kernels before 5.14 return another error.
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::FAULT) => {
+                return Err(Errno::IO.into());
+            }
+            _ => {}
+        }
         Ok(Bytes::from_owner(MappedSlice { map, start, len }))
     }
 

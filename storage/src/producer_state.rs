@@ -17,6 +17,7 @@
 mod encoding;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use varve_protocol::records::{BatchHeader, EndTransactionMarker};
 use varve_protocol::vocabulary::{Offset, ProducerEpoch, ProducerId};
@@ -27,7 +28,7 @@ use crate::scan::{ScanError, ScannedBatch};
 use crate::segment_header::HEADER_PAGE_BYTES;
 use crate::transactions::{
     ABORTED_IN_SEGMENT_MAX, AbortedTransaction, SegmentTransactions, TransactionCheck,
-    UnstableTransactions, read_marker,
+    UnknownTransactions, UnstableTransactions, read_marker,
 };
 pub(crate) use encoding::ProducersFormat;
 
@@ -149,6 +150,8 @@ pub(crate) struct ProducerStates {
     /// The aborted transactions whose markers are in the last segment with a batch, in the order of
     /// the markers.
     aborted: Vec<AbortedTransaction>,
+    /// Some batches could not be applied. Such states are never stored.
+    unknown: Option<UnknownTransactions>,
 }
 
 impl ProducerStates {
@@ -253,6 +256,52 @@ impl ProducerStates {
             return Err(TransactionError::OldMarker { current, found });
         }
         Ok(())
+    }
+
+    /// Whether a stored batch only continues what its producer was doing. A corrupt header of such a
+    /// batch cannot begin or end a transaction.
+    pub(crate) fn is_expected(&self, header: &BatchHeader) -> bool {
+        let (attributes, entry) = (header.attributes, self.producers.get(&header.producer_id.0));
+        let is_same_kind = |entry: &ProducerEntry| match attributes.is_transactional() {
+            true => entry.open_transaction >= 0,
+            false => entry.open_transaction < 0 && entry.last_marker.is_none(),
+        };
+        let is_plain = !header.has_producer() && !attributes.is_transactional();
+        !attributes.is_control()
+            && (is_plain || (entry.is_some_and(is_same_kind) && self.continues(header)))
+    }
+
+    /// The batches in `gap` could not be applied. `first_open` is [`Self::first_open`] at its start.
+    pub(crate) fn note_gap(&mut self, gap: Range<i64>, first_open: Option<i64>, log_start: i64) {
+        if gap.end <= log_start {
+            // Like a replica that has copied the log from its start.
+            *self = Self::default();
+            return;
+        }
+        let (gap_start, gap_end) = (gap.start, gap.end);
+        let first_offset = first_open.map_or(gap_start, |first| first.min(gap_start));
+        let new = UnknownTransactions { first_offset, gap_start, gap_end, end_offset: gap_end };
+        let known = self.unknown.unwrap_or(new);
+        let first = if known.gap_start < gap_start { known } else { new };
+        self.unknown = Some(UnknownTransactions {
+            first_offset: known.first_offset.min(first_offset),
+            end_offset: known.end_offset.max(gap_end),
+            ..first
+        });
+    }
+
+    pub(crate) fn unknown(&self) -> Option<UnknownTransactions> {
+        self.unknown
+    }
+
+    /// The first offset of the oldest open transaction.
+    pub(crate) fn first_open(&self) -> Option<i64> {
+        self.unstable.first_open()
+    }
+
+    /// The snapshot file for these states. `None` if they are not complete.
+    pub(crate) fn snapshot(&self, offset: i64, generation: u32) -> Option<Vec<u8>> {
+        self.unknown.is_none().then(|| self.encode_snapshot(offset, generation))
     }
 
     /// Updates the state with a batch of a segment file. `base_offset` is that of the segment.
@@ -403,7 +452,10 @@ impl ProducerStates {
 
     /// The transactions of the last segment with a batch, at its end.
     pub(crate) fn segment_transactions(&self) -> SegmentTransactions {
-        SegmentTransactions::new(self.aborted.iter().copied(), self.unstable.first_open())
+        let mut transactions =
+            SegmentTransactions::new(self.aborted.iter().copied(), self.unstable.first_open());
+        transactions.unknown = self.unknown;
+        transactions
     }
 
     /// The aborted transactions whose markers are in the last segment with a batch.

@@ -22,15 +22,15 @@ use bytes::Bytes;
 use varve_protocol::records::BatchError;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartition};
 
-use crate::corruption::Corruption;
+use crate::corruption::{Corruption, CorruptionKind};
 use crate::epochs::EpochStart;
 use crate::file::{Disk, DiskFile};
-use crate::scan::{ScanError, ScannedBatch};
+use crate::scan::{ScanError, ScannedBatch, is_damage};
 use crate::segment::Segment;
 use crate::slice::FileSlice;
 use behind::{release_behind, release_segment};
 use checked::{CheckedRange, RangeLimits, check_range, find_corruption};
-pub(crate) use shared::{CorruptRange, LogShared};
+pub(crate) use shared::LogShared;
 
 /// Maximum number of segments in one read. Each can keep a file open until the records are sent.
 const SLICES_MAX: usize = 64;
@@ -75,15 +75,8 @@ pub enum ReadError {
         /// Where it ends.
         log_end: Offset,
     },
-    /// The log is corrupt from an offset on. The data is kept but not served.
-    #[error("the log of {partition} is corrupt from offset {corrupt_from} on")]
-    CorruptLog {
-        /// Whose log.
-        partition: TopicIdPartition,
-        /// The first offset that cannot be served.
-        corrupt_from: Offset,
-    },
-    /// A batch is corrupt, which this read has detected. Nothing was changed.
+    /// A batch is corrupt, missing or unreadable. Pass its offset to
+    /// [`Log::confirm_corruption`](crate::Log::confirm_corruption).
     #[error("{0}")]
     Corrupt(Box<Corruption>),
     /// The records of a batch could not be decoded.
@@ -140,23 +133,18 @@ impl<D: Disk> LogReader<D> {
         Offset(self.shared.log_end.load(Ordering::Acquire))
     }
 
-    /// The first corrupt offset, if there is one.
-    #[must_use]
-    pub fn corrupt_from(&self) -> Option<Offset> {
-        self.shared.corrupt_range.start().map(Offset)
-    }
-
-    /// Whether the log is corrupt up to its end. Then it may have lost records after its end, and
-    /// leader epochs after [`Self::corrupt_from`].
-    #[must_use]
-    pub fn is_end_corrupt(&self) -> bool {
-        self.corrupt_from().is_some() && self.shared.corrupt_range.end().is_none()
-    }
-
     /// Bytes of batches in all segments.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.shared.size_bytes()
+    }
+
+    /// The end of the segment that contains an offset.
+    #[must_use]
+    pub fn segment_end(&self, offset: Offset) -> Offset {
+        let segments = self.shared.segments();
+        let mut ends = segments.iter().map(|segment| Offset(segment.next_offset()));
+        ends.find(|end| *end > offset).unwrap_or(self.log_end())
     }
 
     /// How many segments the log has.
@@ -174,7 +162,7 @@ impl<D: Disk> LogReader<D> {
     /// unless [`Self::is_hot`].
     ///
     /// # Errors
-    /// [`ReadError::OutOfRange`] below the log's start and above its end, [`ReadError::CorruptLog`],
+    /// [`ReadError::OutOfRange`] below the log's start and above its end,
     /// [`ReadError::Corrupt`], [`ReadError::Io`].
     pub fn read(
         &self,
@@ -189,8 +177,7 @@ impl<D: Disk> LogReader<D> {
     }
 
     /// Like [`Self::read`], for a follower, which checks what it appends. Batches that this process
-    /// has just checked and appended are not checked again. They are still in the page cache. Also
-    /// returns the records after missing segments.
+    /// has just checked and appended are not checked again. They are still in the page cache.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -265,7 +252,7 @@ impl<D: Disk> LogReader<D> {
         let ReadRequest { max_bytes, upper, at_least_one, .. } = ask;
         let log_end = self.log_end();
         self.check_range(from, log_end)?;
-        let upper = self.clip_to_corruption(from, upper.0.min(log_end.0), ask)?;
+        let upper = upper.0.min(log_end.0);
         let mut read =
             ReadSlices { slices: Vec::new(), first_batch: None, next_offset: from, len: 0 };
         let segments = self.shared.segments();
@@ -276,6 +263,10 @@ impl<D: Disk> LogReader<D> {
             let segment = &segments[number];
             if segment.base_offset >= upper {
                 break;
+            }
+            if segment.next_offset() <= read.next_offset.0 {
+                number += 1;
+                continue;
             }
             let room = max_bytes.saturating_sub(read.len);
             if read.slices.len() >= SLICES_MAX {
@@ -304,7 +295,7 @@ impl<D: Disk> LogReader<D> {
                 Ok(SegmentRead::Nothing { is_segment_end: false }) => break,
                 Err(_) if segment.is_retired() => return Err(ReadAttempt::Retired),
                 // Return the batches before it first.
-                Err(SegmentFault::Corrupt(_)) if !is_first => break,
+                Err(_) if !is_first => break,
                 Err(SegmentFault::Corrupt(corruption)) => {
                     return Err(ReadError::Corrupt(corruption).into());
                 }
@@ -380,38 +371,27 @@ impl<D: Disk> LogReader<D> {
         Ok(())
     }
 
-    fn clip_to_corruption(
-        &self,
-        from: Offset,
-        upper: i64,
-        ask: ReadRequest,
-    ) -> Result<i64, ReadError> {
-        let Some(corrupt_from) = self.shared.corrupt_range.start() else { return Ok(upper) };
-        // Consumers must not read on, because the missing records may contain transaction markers.
-        if ask.is_for_replica && self.shared.corrupt_range.end().is_some_and(|end| from.0 >= end) {
-            return Ok(upper);
-        }
-        if from.0 >= corrupt_from && from.0 < upper {
-            return Err(self.corrupt(corrupt_from));
-        }
-        Ok(upper.min(corrupt_from))
-    }
-
-    fn corrupt(&self, from: i64) -> ReadError {
-        ReadError::CorruptLog { partition: self.shared.tp, corrupt_from: Offset(from) }
-    }
-
+    /// `from` is the offset at which the read has started.
     fn explain(&self, segment: &Arc<Segment<D>>, from: Offset, error: ScanError) -> ReadError {
-        match error {
+        let first = from.0.max(segment.base_offset);
+        let corruption = match error {
             // Retention or deletion removed the segment during this read.
-            _ if segment.is_retired() => ReadError::OutOfRange {
-                offset: from,
-                log_start: self.log_start().max(Offset(from.0.saturating_add(1))),
-                log_end: self.log_end(),
-            },
-            ScanError::Corrupt { .. } => self.corrupt(from.0),
-            ScanError::Io(source) => ReadError::Io { partition: self.shared.tp, source },
-        }
+            _ if segment.is_retired() => {
+                let log_start = self.log_start().max(Offset(from.0.saturating_add(1)));
+                return ReadError::OutOfRange { offset: from, log_start, log_end: self.log_end() };
+            }
+            ScanError::Corrupt { position } => {
+                let marks = segment.marks(position, position).unwrap_or_default();
+                let relative = marks.first().and_then(|mark| mark.relative_offset).unwrap_or(0);
+                let offset = first.max(segment.base_offset + i64::from(relative));
+                segment.corruption(position, offset, CorruptionKind::Header)
+            }
+            ScanError::Io(error) if is_damage(&error) => {
+                segment.corruption(0, first, CorruptionKind::Unreadable)
+            }
+            ScanError::Io(source) => return ReadError::Io { partition: self.shared.tp, source },
+        };
+        ReadError::Corrupt(Box::new(corruption))
     }
 
     /// Whether a read from this offset touches only recent data, which is in the page cache and

@@ -5,7 +5,8 @@
 //! 3. Each log is scanned from the checkpointed position on. Every byte is checked: whole batches,
 //!    CRC, consecutive offsets, epochs that never decrease. The scan ends at the first bytes that
 //!    fail. Above the known durable end these are a torn tail, which is truncated. Below it they
-//!    are corrupt: they are kept but not served, and the log accepts no more appends.
+//!    are a damaged end, which is set aside and truncated. Missing segments before the checkpoint
+//!    become unreadable ranges.
 //! 4. Data that was read but may not be on the disk is synced, and a new checkpoint is written.
 //!
 //! Damage to the shard's files never prevents the start. It raises the [`Doubt`] of the logs that
@@ -80,12 +81,12 @@ pub enum OpenError {
     DirectoryFailed(#[from] DirectoryFailed),
 }
 
-/// A log that is corrupt below its durable end.
+/// A log that has lost durable records. It has an unreadable range, or its end was cut.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CorruptLog {
     /// Whose log.
     pub partition: TopicIdPartition,
-    /// The first offset that cannot be served.
+    /// The first lost offset.
     pub corrupt_from: Offset,
     /// The file, the position, and what was found.
     pub reason: String,
@@ -104,7 +105,7 @@ pub struct RecoveryReport {
     pub replayed_bytes: u64,
     /// Logs whose torn tail was truncated.
     pub torn_tails: usize,
-    /// Logs that are corrupt below their durable end.
+    /// Logs that have lost durable records.
     pub corrupt: Vec<CorruptLog>,
     /// The segment files whose corrupt header was replaced.
     pub rebuilt: Vec<String>,
@@ -126,8 +127,8 @@ pub(crate) fn parse_deleted_dir(name: &str) -> Option<(TopicIdPartition, u32)> {
 impl<D: Disk> LogShard<D> {
     /// Opens the shard and recovers all of its logs.
     ///
-    /// Everything that was durable is there. `durable_end` equals `log_end` for every log that is
-    /// not corrupt. The logs have no settings yet: see [`Log::set_config`].
+    /// Everything that was durable is there. `durable_end` equals `log_end` for every log.
+    /// The logs have no settings yet: see [`Log::set_config`].
     ///
     /// # Errors
     /// [`OpenError`]. A corrupt log is no error: see [`RecoveryReport::corrupt`].
@@ -398,11 +399,11 @@ fn note<D: Disk>(report: &mut RecoveryReport, log: &RecoveredLog<D>) {
     report.replayed_bytes += log.replayed_bytes;
     report.torn_tails += usize::from(log.is_torn);
     report.rebuilt.extend_from_slice(&log.rebuilt);
-    if let Some(range) = &log.parts.corrupt_range {
+    if let Some((offset, reason)) = &log.corruption {
         report.corrupt.push(CorruptLog {
             partition: log.parts.tp,
-            corrupt_from: Offset(range.start),
-            reason: log.corruption.clone().unwrap_or_default(),
+            corrupt_from: Offset(*offset),
+            reason: reason.clone(),
         });
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 
 use varve_protocol::records::{BatchHeader, HEADER_BYTES};
 
-use crate::file::DiskFile;
+use crate::file::{DiskFile, is_unreadable};
 
 /// The position in a batch at which the data covered by its CRC starts.
 pub(crate) const CRC_START: usize = 21;
@@ -30,6 +30,11 @@ pub(crate) enum ScanError {
     Corrupt { position: u64 },
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+/// Whether an error of a segment file means that its batches are lost, like a wrong checksum.
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::NotFound || is_unreadable(error)
 }
 
 /// Reads only the headers of published batches.
@@ -57,7 +62,10 @@ impl<'a, F: DiskFile> HeaderScan<'a, F> {
         if self.end - position < HEADER_BYTES as u64 {
             return Err(corrupt);
         }
-        let bytes = self.header_bytes()?;
+        let bytes = match self.header_bytes() {
+            Err(error) if is_damage(&error) => return Err(corrupt),
+            bytes => bytes?,
+        };
         let Ok(header) = BatchHeader::parse(bytes) else { return Err(corrupt) };
         if header.size() as u64 > self.end - position || header.last_offset_delta < 0 {
             return Err(corrupt);
@@ -83,8 +91,13 @@ impl<'a, F: DiskFile> HeaderScan<'a, F> {
                 // `resize` is slow without optimisations.
                 self.buffer = vec![0; len];
             }
-            self.file.fill(self.position, &mut self.buffer)?;
             self.buffer_start = self.position;
+            if self.file.fill(self.position, &mut self.buffer).is_err() {
+                // The error may concern only later bytes.
+                self.buffer.truncate(HEADER_BYTES);
+                let filled = self.file.fill(self.position, &mut self.buffer);
+                filled.inspect_err(|_| self.buffer.clear())?;
+            }
         }
         let start = usize::try_from(self.position - self.buffer_start).expect("within the buffer");
         Ok(&self.buffer[start..start + HEADER_BYTES])
@@ -128,6 +141,8 @@ pub(crate) struct CheckedScan<'a, F: ScanSource> {
     buffered: std::ops::Range<u64>,
     /// The size of the next read.
     chunk: u64,
+    /// The disk could not read the next batch.
+    has_read_error: bool,
 }
 
 const CHUNK: u64 = 256 << 10;
@@ -143,7 +158,7 @@ impl<'a, F: ScanSource> CheckedScan<'a, F> {
             chunk += PAGE;
         }
         let (buffer, buffered) = (Vec::new(), position..position);
-        Self { file, position, end, ahead_end: end, buffer, buffered, chunk }
+        Self { file, position, end, ahead_end: end, buffer, buffered, chunk, has_read_error: false }
     }
 
     /// Like [`Self::new`], if only the batches up to about `ahead_end` are needed. Uses the
@@ -155,7 +170,16 @@ impl<'a, F: ScanSource> CheckedScan<'a, F> {
         buffer: Vec<u8>,
     ) -> Self {
         let buffered = position..position;
-        Self { file, position, end, ahead_end, buffer, buffered, chunk: CHUNK }
+        Self {
+            file,
+            position,
+            end,
+            ahead_end,
+            buffer,
+            buffered,
+            chunk: CHUNK,
+            has_read_error: false,
+        }
     }
 
     pub(crate) fn into_buffer(self) -> Vec<u8> {
@@ -165,6 +189,11 @@ impl<'a, F: ScanSource> CheckedScan<'a, F> {
     /// The position of the next batch.
     pub(crate) fn position(&self) -> u64 {
         self.position
+    }
+
+    /// Whether the scan has stopped at bytes that the disk cannot read.
+    pub(crate) fn has_read_error(&self) -> bool {
+        self.has_read_error
     }
 
     /// The maximum end of the scan.
@@ -186,7 +215,8 @@ impl<'a, F: ScanSource> CheckedScan<'a, F> {
         if position >= self.end || self.end - position < HEADER_BYTES as u64 {
             return Ok(None);
         }
-        let Ok(header) = BatchHeader::parse(self.bytes_at(position, HEADER_BYTES)?) else {
+        let Some(Ok(header)) = self.bytes_at(position, HEADER_BYTES)?.map(BatchHeader::parse)
+        else {
             return Ok(None);
         };
         let is_intact = header.size() as u64 <= self.end - position;
@@ -197,14 +227,15 @@ impl<'a, F: ScanSource> CheckedScan<'a, F> {
     pub(crate) fn take(&mut self, header: &BatchHeader) -> io::Result<bool> {
         let position = self.position;
         let end = position + header.size() as u64;
-        let head = self.bytes_at(position, HEADER_BYTES)?;
+        let Some(head) = self.bytes_at(position, HEADER_BYTES)? else { return Ok(false) };
         let mut crc = crc32c::crc32c(&head[CRC_START..]);
         let mut at = position + HEADER_BYTES as u64;
         while at < end {
             let is_buffered = self.buffered.contains(&at);
             let count = if is_buffered { self.buffered.end - at } else { CHUNK };
             let count = usize::try_from(count.min(end - at)).expect("at most a chunk");
-            crc = crc32c::crc32c_append(crc, self.bytes_at(at, count)?);
+            let Some(bytes) = self.bytes_at(at, count)? else { return Ok(false) };
+            crc = crc32c::crc32c_append(crc, bytes);
             at += count as u64;
         }
         let is_intact = crc == header.crc;
@@ -214,7 +245,8 @@ impl<'a, F: ScanSource> CheckedScan<'a, F> {
         Ok(is_intact)
     }
 
-    fn bytes_at(&mut self, at: u64, count: usize) -> io::Result<&[u8]> {
+    /// `None` if the disk cannot read the bytes.
+    fn bytes_at(&mut self, at: u64, count: usize) -> io::Result<Option<&[u8]>> {
         let is_buffered = at >= self.buffered.start && at + count as u64 <= self.buffered.end;
         if !is_buffered {
             let ahead = self.ahead_end.saturating_sub(at).min(self.chunk).max(count as u64);
@@ -224,11 +256,20 @@ impl<'a, F: ScanSource> CheckedScan<'a, F> {
             if self.buffer.len() < len_bytes {
                 self.buffer.resize(len_bytes, 0);
             }
-            self.file.fill(at, &mut self.buffer[..len_bytes])?;
+            if let Err(error) = self.file.fill(at, &mut self.buffer[..len_bytes]) {
+                self.buffered = at..at;
+                if len_bytes > count {
+                    // The error may concern only later bytes.
+                    self.ahead_end = at;
+                    return self.bytes_at(at, count);
+                }
+                self.has_read_error = true;
+                return if is_damage(&error) { Ok(None) } else { Err(error) };
+            }
             self.buffered = at..at + len;
         }
         let start = usize::try_from(at - self.buffered.start).expect("within the buffer");
-        Ok(&self.buffer[start..start + count])
+        Ok(Some(&self.buffer[start..start + count]))
     }
 }
 

@@ -15,11 +15,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use varve_protocol::vocabulary::TopicIdPartition;
+use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 
+use crate::corruption::{Corruption, CorruptionKind};
 use crate::fields::{decode_optional, encode_optional};
 use crate::file::{Disk, DiskFile, OpenMode};
 use crate::index::{IndexedBatch, SegmentIndex};
+use crate::layout::{parent, segment_name};
 use crate::max_timestamp::MaxTimestamp;
 use crate::open_files::OpenFiles;
 use crate::published::PublishedEnd;
@@ -42,6 +44,8 @@ pub(crate) struct Segment<D: Disk> {
     pub(crate) rewrite: u32,
     /// See [`crate::segment_header::SegmentHeader::dirty_from`].
     pub(crate) dirty_from: Option<i64>,
+    /// The segment has no file. It stands for lost records until they are repaired or deleted.
+    pub(crate) is_missing: bool,
     files: Arc<OpenFiles<D>>,
     /// Guards the open file. Empty while the file is closed.
     slot: Mutex<Option<Arc<D::File>>>,
@@ -127,6 +131,16 @@ impl SegmentStart {
             newest_ms: None,
         }
     }
+
+    /// See [`Segment::missing`]. Retention takes `newest_ms` for the time of the lost records.
+    pub(crate) fn missing(
+        tp: TopicIdPartition,
+        offsets: Range<i64>,
+        generation: u32,
+        newest_ms: Option<i64>,
+    ) -> Self {
+        Self { next_offset: offsets.end, newest_ms, ..Self::empty(tp, offsets.start, generation) }
+    }
 }
 
 impl<D: Disk> Segment<D> {
@@ -137,7 +151,7 @@ impl<D: Disk> Segment<D> {
         path: String,
         start: SegmentStart,
     ) -> Arc<Self> {
-        Self::make(files, path, start, false)
+        Arc::new(Self::make(files, path, start, false))
     }
 
     /// A closed segment that is completely durable.
@@ -149,23 +163,53 @@ impl<D: Disk> Segment<D> {
         let segment = Self::make(files, path, start, true);
         segment.note_synced(start.end_position);
         segment.note_name_synced();
-        segment
+        Arc::new(segment)
     }
 
-    fn make(
-        files: &Arc<OpenFiles<D>>,
-        path: String,
-        start: SegmentStart,
-        is_sealed: bool,
-    ) -> Arc<Self> {
+    /// A segment for the lost records of `start`, from its base offset to its next offset.
+    pub(crate) fn missing(files: &Arc<OpenFiles<D>>, dir: &str, start: SegmentStart) -> Arc<Self> {
+        let path = format!("{dir}/{}", segment_name(start.base_offset));
+        // A search for any timestamp must fail here instead of skipping the records.
+        let start = SegmentStart { max_timestamp: MaxTimestamp::from_stored(i64::MAX), ..start };
+        Arc::new(Self { is_missing: true, ..Self::make(files, path, start, true) })
+    }
+
+    /// The parts of a missing segment before and after an offset.
+    pub(crate) fn split_missing(&self, offset: i64) -> [Arc<Self>; 2] {
+        [self.base_offset..offset, offset..self.next_offset()].map(|offsets| {
+            let start = SegmentStart::missing(self.tp, offsets, self.generation, self.newest_ms());
+            Self::missing(&self.files, parent(&self.path), start)
+        })
+    }
+
+    /// Describes an unreadable batch of this segment.
+    pub(crate) fn corruption(
+        &self,
+        position: u64,
+        offset: i64,
+        kind: CorruptionKind,
+    ) -> Corruption {
+        Corruption {
+            partition: self.tp,
+            file: self.path.to_string(),
+            segment: Offset(self.base_offset),
+            position,
+            offset: Offset(offset),
+            next_offset: self.is_missing.then(|| Offset(self.next_offset())),
+            kind,
+        }
+    }
+
+    fn make(files: &Arc<OpenFiles<D>>, path: String, start: SegmentStart, is_sealed: bool) -> Self {
         let index = IndexState::empty((start.end_position, start.headers_crc));
-        Arc::new(Self {
+        Self {
             tp: start.tp,
             path: path.into(),
             base_offset: start.base_offset,
             generation: start.generation,
             rewrite: start.rewrite,
             dirty_from: start.dirty_from,
+            is_missing: false,
             files: Arc::clone(files),
             slot: Mutex::new(None),
             is_touched: AtomicBool::new(false),
@@ -186,7 +230,7 @@ impl<D: Disk> Segment<D> {
             is_name_synced: AtomicBool::new(false),
             index: RwLock::new(index),
             transactions: RwLock::new(None),
-        })
+        }
     }
 
     pub(crate) fn is_retired(&self) -> bool {

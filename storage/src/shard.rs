@@ -15,6 +15,7 @@ mod doubts;
 mod job;
 mod maintain;
 mod removals;
+mod repairs;
 mod visits;
 mod write_backs;
 
@@ -32,6 +33,7 @@ use self::compactions::Compactions;
 use self::job::RetainJob;
 pub use self::job::{MaintenanceDone, MaintenanceJob, MaintenanceTally};
 use self::removals::{DeletedLog, Removals};
+use self::repairs::Repairs;
 use self::visits::Visits;
 use self::write_backs::WriteBacks;
 
@@ -109,6 +111,7 @@ pub struct LogShard<D: Disk> {
     /// The markers on the disk, and the first checkpoint that contains their doubt.
     markers: BTreeMap<DoubtMarker, u64>,
     compactions: Compactions<D>,
+    repairs: Repairs<D>,
     write_backs: WriteBacks,
     cache_window: CacheWindow<D>,
     /// A job syncs what logs acknowledged from the page cache.
@@ -148,6 +151,7 @@ impl<D: Disk> LogShard<D> {
             doubt,
             markers: BTreeMap::new(),
             compactions: Compactions::new(),
+            repairs: Repairs::new(now),
             write_backs: WriteBacks::default(),
             is_sync_in_flight: false,
             removals: Removals::new(),

@@ -46,6 +46,18 @@ pub struct AbortedTransaction {
     pub last_offset: Offset,
 }
 
+/// The part of a log in which unreadable batches may hide the start or the end of a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct UnknownTransactions {
+    /// The start of the first gap, or of the oldest transaction that was open there.
+    pub(crate) first_offset: i64,
+    /// The first gap in the batches that were applied.
+    pub(crate) gap_start: i64,
+    pub(crate) gap_end: i64,
+    /// The end of the last gap. Later records belong to transactions with a later marker.
+    pub(crate) end_offset: i64,
+}
+
 /// The transactions that limit the last stable offset.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct UnstableTransactions {
@@ -128,6 +140,7 @@ pub(crate) struct SegmentTransactions {
     /// The first offset of the oldest transaction that was open at the end of the segment. Only
     /// valid once the segment is closed.
     pub(crate) first_open: Option<i64>,
+    pub(crate) unknown: Option<UnknownTransactions>,
 }
 
 impl SegmentTransactions {
@@ -149,7 +162,7 @@ impl SegmentTransactions {
 
     /// Adds transactions whose markers come before all others.
     pub(crate) fn with_earlier(self, earlier: impl Iterator<Item = AbortedTransaction>) -> Self {
-        Self::new(earlier.chain(self.aborted), self.first_open)
+        Self { unknown: self.unknown, ..Self::new(earlier.chain(self.aborted), self.first_open) }
     }
 
     /// The aborted transactions that overlap `range` and whose marker is within `segment`.

@@ -43,16 +43,10 @@ pub(super) async fn scrub(broker: Arc<Broker>, mut stopped: watch::Receiver<bool
 /// The minimum pause between two passes over all partitions, even if the interval is shorter.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
-/// How long and how often the scrubber waits for repairs of one log.
-const REPAIR_WAIT: Duration = Duration::from_secs(1);
-const REPAIR_WAITS_MAX: u32 = 10;
-
-/// Reads the current content of one log. If the batch after a corrupt one cannot be located, it
-/// waits for the repair.
+/// Reads the current content of one log. A repair reads the rest of a damaged segment itself.
 async fn scrub_one(partition: &PartitionHandle, rate: u64) {
     let mut from = partition.log_start();
     let end = partition.log_end();
-    let mut waits = 0;
     while from < end {
         let reader = partition.reader().clone();
         let len = match spawn::blocking(move || reader.scrub(from, PIECE_BYTES)).await {
@@ -64,14 +58,7 @@ async fn scrub_one(partition: &PartitionHandle, rate: u64) {
             Err(error) => {
                 partition.report(&error);
                 let ReadError::Corrupt(corruption) = error else { return };
-                match corruption.next_offset.filter(|next| *next > from) {
-                    Some(next) => from = next,
-                    None if waits == REPAIR_WAITS_MAX => return,
-                    None => {
-                        waits += 1;
-                        tokio::time::sleep(REPAIR_WAIT).await;
-                    }
-                }
+                from = partition.reader().segment_end(from.max(corruption.segment)).max(from + 1);
                 PIECE_BYTES
             }
         };

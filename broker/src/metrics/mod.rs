@@ -112,7 +112,7 @@ pub struct StorageMetrics {
     /// The number of partitions that each group commit made durable, added up.
     pub committed_partitions: Counter,
     crc_failures: [Counter; CrcSource::ALL.len()],
-    /// Corrupt ranges that were overwritten, or truncated to be replicated again.
+    /// Logs whose unreadable ranges have all ended.
     pub logs_repaired: Counter,
     /// Log directories that failed and accept no writes until a restart.
     pub failed_directories: Gauge,
@@ -367,7 +367,7 @@ impl Metrics {
             ),
             (
                 "varve_logs_repaired_total",
-                "Corrupt ranges of logs that were repaired from another replica.",
+                "Logs whose unreadable ranges were repaired from another replica, or removed.",
                 storage.logs_repaired.value(),
             ),
             (

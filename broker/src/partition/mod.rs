@@ -6,8 +6,8 @@
 //! watermark → response.
 
 mod candidacy;
-mod corruption;
 mod refusals;
+mod repair;
 mod waiting;
 
 use varve_protocol::vocabulary::{BrokerId, Offset};
@@ -20,8 +20,8 @@ use varve_storage::config::LogConfig;
 use crate::shard::{PartitionRole, ReplicaRole, RoleView};
 
 pub(crate) use candidacy::{Candidacy, StoredLog};
-pub(crate) use corruption::{CorruptionRecord, RepairStep, Truncation};
 pub(crate) use refusals::{Refusals, is_retriable};
+pub(crate) use repair::{CopyRequest, Repair};
 pub(crate) use waiting::{Waiting, WaitingAppend};
 
 /// A partition that has a replica on this broker.
@@ -31,8 +31,8 @@ pub(crate) struct Partition {
     pub(crate) waiting: Waiting,
     pub(crate) refusals: Refusals,
     pub(crate) candidacy: Candidacy,
-    /// Corruption that was found in the log since it was opened.
-    pub(crate) corruption: Option<CorruptionRecord>,
+    /// Present while the log has an unreadable range.
+    pub(crate) repair: Option<Repair>,
     /// The leader in the latest metadata.
     leader: Option<BrokerId>,
     /// The ISR in the latest metadata or in the controller's latest response.
@@ -83,7 +83,7 @@ impl Partition {
             waiting: Waiting::default(),
             refusals: Refusals::default(),
             candidacy: Candidacy::new(broker),
-            corruption: None,
+            repair: None,
             leader: None,
             isr: Vec::new(),
             replicas: Vec::new(),
@@ -210,17 +210,17 @@ impl Partition {
             }
             Role::Offline(_) => !self.candidacy.is_election_due(),
         };
-        is_replica_settled && self.corruption.is_none()
+        is_replica_settled && self.repair.is_none()
     }
 
     /// What this replica fetches instead of its log end, during a repair.
-    pub(crate) fn repair_step(&self) -> Option<&RepairStep> {
-        self.corruption.as_ref()?.step.as_ref()
+    pub(crate) fn copy_request(&self) -> Option<CopyRequest> {
+        self.repair.as_ref()?.request()
     }
 
     /// Whether this replica may fetch from another one.
     pub(crate) fn is_fetching(&self) -> bool {
-        self.follower().is_some() || self.repair_step().is_some()
+        self.follower().is_some() || self.copy_request().is_some()
     }
 
     /// Returns the next action that the replica requests.

@@ -65,8 +65,8 @@ impl PlannedFetch {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FetchPlan {
     planned: BTreeMap<TopicIdPartition, PlannedFetch>,
-    /// Partitions that the leader's session still has, but that are no longer followed or were
-    /// repaired. The leader forgets them before it reads the positions of the same request.
+    /// Partitions that the leader's session still has, but that are no longer followed or have a new
+    /// start. The leader forgets them before it reads the positions of the same request.
     forgotten: BTreeSet<TopicIdPartition>,
     /// Invariant: the partitions in stage `Unsent`.
     unsent: BTreeSet<TopicIdPartition>,
@@ -87,22 +87,16 @@ impl FetchPlan {
     /// The shard follows a partition from this position.
     pub(crate) fn on_follow(&mut self, position: FetchPosition) {
         let tp = position.partition;
-        let known = self.planned.get(&tp).filter(|planned| planned.is_known);
-        if known.is_some_and(|known| known.position.leader_epoch == position.leader_epoch) {
-            // A repair has ended. The leader confirms only once that the logs match, unless it has
-            // forgotten the partition.
-            self.forgotten.insert(tp);
-        }
-        let is_known = known.is_some() || self.forgotten.remove(&tp);
+        // The leader confirms only once that the logs match, unless it has forgotten the partition.
+        self.on_unfollow(&tp);
         let planned = PlannedFetch {
             position,
             stage: Stage::Unsent,
-            is_known,
+            is_known: false,
             failures: 0,
             high_watermark: Offset(-1),
             progress: None,
         };
-        self.unpause(&tp);
         self.planned.insert(tp, planned);
         self.unsent.insert(tp);
     }
@@ -402,7 +396,7 @@ mod tests {
         plan.on_follow(at(0, 5));
         request(&mut plan, 1);
         plan.on_follow(at(0, 4));
-        assert_eq!(request(&mut plan, 2), "0@4|0", "the same epoch: the session starts again");
+        assert_eq!(request(&mut plan, 2), "0@4|0", "the session starts again");
         assert_eq!(plan.on_answer(1, records(0), 0), None);
         assert!(plan.on_answer(2, records(0), 0).is_some());
         plan.on_follow(at(0, 3));

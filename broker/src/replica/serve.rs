@@ -17,8 +17,7 @@ use varve_storage::{Disk, LogReader, ReadError};
 
 use super::outbox::SessionOutbox;
 use super::session::{
-    FetchSession, FollowerPosition, LeaderPositions, LeaderView, PositionCheck,
-    check_at_corrupt_end, check_position,
+    FetchSession, FollowerPosition, LeaderPositions, LeaderView, PositionCheck, check_position,
 };
 use super::throttle::FetchLimits;
 use crate::clock;
@@ -343,7 +342,7 @@ fn read_target(target: &Target, bytes_max: usize, is_first: bool) -> ReadOutcome
         leader_positions: positions(handle),
     };
     read_partition(&leader_partition, *position, *has_positions, |log_end| {
-        read(handle, *position, log_end, bytes_max, is_first)
+        read(target, log_end, bytes_max, is_first)
     })
 }
 
@@ -371,13 +370,7 @@ pub(crate) fn read_partition<D: Disk>(
         log_end: reader.log_end(),
     };
     let refused = |code| ReadOutcome::Response(refusal(tp, code, role.leader_epoch.0));
-    let mut check = check_position(view, position, |epoch| reader.end_offset_for_epoch(epoch));
-    if let Some(corrupt_from) = reader.corrupt_from().filter(|_| reader.is_end_corrupt()) {
-        let last_epoch = reader.epoch_at(Offset(view.log_end.0 - 1));
-        check = check_at_corrupt_end(check, view, position, (corrupt_from, last_epoch));
-    }
-    match check {
-        PositionCheck::CannotCompare => refused(ErrorCode::KafkaStorageError),
+    match check_position(view, position, |epoch| reader.end_offset_for_epoch(epoch)) {
         PositionCheck::NotLeader => refused(ErrorCode::NotLeaderOrFollower),
         PositionCheck::Fenced => refused(ErrorCode::FencedLeaderEpoch),
         PositionCheck::UnknownEpoch => refused(ErrorCode::UnknownLeaderEpoch),
@@ -436,15 +429,21 @@ pub(crate) fn positions_in(answer: &ReplicaFetchedPartition) -> Option<LeaderPos
     })
 }
 
+/// The first response of a session and the one to a repeated position are always checked. Otherwise
+/// a follower could fail on the same recent batch forever, because `sendfile` cannot read it or its
+/// checksum is wrong, and this broker would never notice.
 fn read(
-    handle: &PartitionHandle,
-    position: FollowerPosition,
+    target: &Target,
     log_end: Offset,
     bytes_max: usize,
     is_first: bool,
 ) -> Result<RecordSet, ReadError> {
-    let read =
-        handle.reader().read_for_follower(position.fetch_offset, bytes_max, log_end, is_first);
+    let Target { handle, position, has_positions, .. } = target;
+    let (reader, from) = (handle.reader(), position.fetch_offset);
+    let read = match has_positions {
+        true => reader.read_for_follower(from, bytes_max, log_end, is_first),
+        false => reader.read(from, bytes_max, log_end, is_first),
+    };
     read.map(record_set).inspect_err(|error| handle.report(error))
 }
 

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 
-use crate::shard::ReplicaRole;
+use crate::shard::{REPAIR_EPOCH, ReplicaRole};
 
 /// The position from which a follower fetches one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +83,10 @@ impl FetchSession {
     ) -> (u32, bool) {
         if let Some(&slot) = self.slots.get(&partition) {
             let followed = self.at(slot).expect("a slot with a name is taken");
-            if followed.position.leader_epoch != position.leader_epoch {
+            // A follower repeats a position if it could not use the response.
+            if followed.position.leader_epoch != position.leader_epoch
+                || followed.position == position
+            {
                 followed.leader_positions = None;
             }
             followed.position = position;
@@ -247,8 +250,6 @@ pub(crate) enum PositionCheck {
     Diverging { epoch: LeaderEpoch, end_offset: Offset },
     /// The follower's position is outside this log.
     OutOfRange,
-    /// The logs differ where this one is corrupt.
-    CannotCompare,
     /// The follower has all records.
     Nothing,
     /// There are records after the position.
@@ -262,10 +263,12 @@ pub(crate) fn check_position(
     position: FollowerPosition,
     end_of: impl FnOnce(LeaderEpoch) -> Option<(LeaderEpoch, Offset)>,
 ) -> PositionCheck {
-    // A follower only gets fetches from the leader of its epoch, which repairs corrupt batches.
-    let is_repair =
-        view.role == ReplicaRole::Follower && position.leader_epoch == view.leader_epoch;
-    if view.role != ReplicaRole::Leader && !is_repair {
+    if position.leader_epoch == REPAIR_EPOCH {
+        // The damaged replica compares the epochs of the batches with its own.
+        let has_offset = (view.log_start..view.log_end).contains(&position.fetch_offset);
+        return if has_offset { PositionCheck::Records } else { PositionCheck::OutOfRange };
+    }
+    if view.role != ReplicaRole::Leader {
         return PositionCheck::NotLeader;
     }
     let position = match sabotage::is_on(Sabotage::FetchWithoutEpochs) {
@@ -307,33 +310,6 @@ pub(crate) fn check_position(
         PositionCheck::Nothing
     } else {
         PositionCheck::Records
-    }
-}
-
-/// Corrects the result of [`check_position`] for a log that is corrupt from an offset to its end. It
-/// may have lost later records and epochs, so no follower must truncate them. A follower that has at
-/// least as much counts as caught up, so that it can take over. `last_epoch` is the last known epoch
-/// with records.
-pub(crate) fn check_at_corrupt_end(
-    check: PositionCheck,
-    view: LeaderView,
-    position: FollowerPosition,
-    (corrupt_from, last_epoch): (Offset, Option<LeaderEpoch>),
-) -> PositionCheck {
-    let FollowerPosition { fetch_offset, last_fetched_epoch, .. } = position;
-    let would_truncate = match check {
-        PositionCheck::Diverging { end_offset, .. } => end_offset >= corrupt_from,
-        PositionCheck::OutOfRange => fetch_offset > view.log_end,
-        _ => false,
-    };
-    // This log has accepted no records in the current epoch.
-    let has_all = fetch_offset >= view.log_end
-        && Some(last_fetched_epoch) >= last_epoch
-        && last_fetched_epoch < view.leader_epoch;
-    match (would_truncate, has_all) {
-        (false, _) => check,
-        (true, true) => PositionCheck::Nothing,
-        (true, false) => PositionCheck::CannotCompare,
     }
 }
 
@@ -414,8 +390,12 @@ mod tests {
                 cleaned_end: Offset(0),
             },
         );
-        session.on_fetch_position(tp(0), position(5));
-        assert_eq!(session.take_ready(), Some((0, position(5), true)));
+        session.on_fetch_position(tp(0), position(6));
+        assert_eq!(session.take_ready(), Some((0, position(6), true)));
+        session.on_fetch_position(tp(0), position(6));
+        assert_eq!(session.take_ready(), Some((0, position(6), false)), "a repeated position too");
+        let positions = LeaderPositions { high_watermark: Offset(4), log_start: Offset(0) };
+        session.on_positions_sent(0, positions);
         let newer = FollowerPosition { leader_epoch: LeaderEpoch(4), ..position(5) };
         session.on_fetch_position(tp(0), newer);
         assert_eq!(session.take_ready(), Some((0, newer, false)));
@@ -525,15 +505,18 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_accepts_only_positions_of_its_epoch() {
-        let asked = position(0);
-        let check = |role, leader_epoch| {
-            let view = LeaderView { role, leader_epoch, log_start: Offset(0), log_end: Offset(9) };
-            check_position(view, asked, |_| None)
+    fn every_role_answers_repairs_and_only_the_leader_other_fetches() {
+        let check = |role, leader_epoch, offset| {
+            let (log_start, log_end) = (Offset(2), Offset(9));
+            let view = LeaderView { role, leader_epoch: LeaderEpoch(3), log_start, log_end };
+            check_position(view, FollowerPosition { leader_epoch, ..position(offset) }, |_| None)
         };
-        let later = LeaderEpoch(asked.leader_epoch.0 + 1);
-        assert_eq!(check(ReplicaRole::Follower, asked.leader_epoch), PositionCheck::Records);
-        assert_eq!(check(ReplicaRole::Follower, later), PositionCheck::NotLeader);
-        assert_eq!(check(ReplicaRole::Offline, asked.leader_epoch), PositionCheck::NotLeader);
+        for role in [ReplicaRole::Leader, ReplicaRole::Follower, ReplicaRole::Offline] {
+            assert_eq!(check(role, REPAIR_EPOCH, 2), PositionCheck::Records);
+            assert_eq!(check(role, REPAIR_EPOCH, 1), PositionCheck::OutOfRange);
+            assert_eq!(check(role, REPAIR_EPOCH, 9), PositionCheck::OutOfRange);
+            let is_refused = check(role, LeaderEpoch(3), 2) == PositionCheck::NotLeader;
+            assert_eq!(is_refused, role != ReplicaRole::Leader);
+        }
     }
 }

@@ -133,6 +133,15 @@ impl Node {
         self.drain();
     }
 
+    /// Runs a turn of maintenance.
+    fn maintain(&mut self, now_ms: i64) {
+        let now = Now { wall: TimestampMs(1_000 + now_ms), monotonic_ms: now_ms };
+        for job in self.core.poll_maintenance(now) {
+            self.core.on_maintained(job.run()).unwrap();
+        }
+        self.drain();
+    }
+
     fn log(&self) -> Vec<(i64, i32)> {
         let reader = self.core.reader(&TIP).unwrap();
         let mut batches = Vec::new();
@@ -157,14 +166,16 @@ impl Node {
         Ok(bytes.freeze())
     }
 
-    /// Like [`Self::read`], and reports corruption to the shard.
+    /// Like [`Self::read`], but checks every batch, and reports corruption to the shard.
     fn read_and_report(
         &mut self,
         from: Offset,
         bytes_max: usize,
         now_ms: i64,
     ) -> Result<Bytes, ReadError> {
-        let read = self.read(from, bytes_max);
+        let reader = self.core.reader(&TIP).unwrap();
+        let read = reader.read(from, bytes_max, reader.log_end(), true);
+        let read = read.map(|read| read.slices.iter().flat_map(|it| it.bytes().unwrap()).collect());
         if let Err(ReadError::Corrupt(corruption)) = &read {
             self.command(Command::ReportCorruption { corruption: corruption.clone() }, now_ms);
         }

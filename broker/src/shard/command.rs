@@ -237,6 +237,6 @@ pub(crate) enum Effect<A> {
     ProposeIsr(ProposedIsr),
     /// Corruption was found in an open log. Count it.
     CorruptionFound,
-    /// Corrupt records were replaced, or truncated to be fetched again. Count it.
+    /// The last unreadable range of a log has ended. Count it.
     CorruptionRepaired,
 }

@@ -11,7 +11,6 @@
 //! ```
 
 mod cleaning;
-mod corruption;
 mod deletions;
 mod elections;
 mod pending_deletion;
@@ -36,9 +35,7 @@ use varve_storage::{
 use super::command::{AppendItem, AppendResponse, Command, Effect, NewLog, Outcome, ProduceError};
 use super::replica::{ProposedIsr, RoleView};
 use super::requests::Requests;
-use crate::partition::{
-    CorruptionRecord, Partition, RecoveredLog, ReplicaEffect, WaitingAppend, is_retriable,
-};
+use crate::partition::{Partition, RecoveredLog, ReplicaEffect, WaitingAppend, is_retriable};
 use pending_deletion::PendingDeletion;
 
 /// The interval between two checks for lagging followers.
@@ -115,8 +112,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let CoreSettings { broker, lag_ms_max } = self.settings;
         let config = log.config().map(Arc::as_ref);
         let mut partition = Partition::new(broker, lag_ms_max, config, recovered);
-        partition.on_first_unstable(log.first_unstable_offset(partition.high_watermark()));
-        partition.corruption = log.corrupt_from().map(|_| CorruptionRecord::default());
+        partition.on_first_unstable(first_unstable(&partition, log, partition.high_watermark()));
         partition
     }
 
@@ -201,7 +197,7 @@ impl<D: Disk, A> ShardCore<D, A> {
                 self.answer(answer, Outcome::LogsChanged(results));
             }
             Command::DeleteRecords { partition, before, deadline_ms, answer } => {
-                self.on_delete_records(&partition, before, deadline_ms, answer, now);
+                self.on_delete_records(&partition, before, deadline_ms, answer);
             }
             Command::DescribeProducers { partition, answer } => {
                 let producers = self.logs.log(&partition).map(varve_storage::Log::producers);
@@ -498,7 +494,7 @@ impl<D: Disk, A> ShardCore<D, A> {
     fn on_high_watermark(&mut self, tp: &TopicIdPartition, high_watermark: Offset) {
         let Some(partition) = self.partitions.get_mut(tp) else { return };
         if let Some(log) = self.logs.log(tp) {
-            partition.on_first_unstable(log.first_unstable_offset(high_watermark));
+            partition.on_first_unstable(first_unstable(partition, log, high_watermark));
         }
         // The replica may have advanced further already. Then another effect follows.
         let last_stable = partition.positions().last_stable.min(high_watermark);
@@ -583,6 +579,17 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.advance(&tp);
         Ok(())
     }
+}
+
+/// The limit for the last stable offset. An unreadable range may hide an open transaction, so the
+/// offset waits for the repair. The only replica cannot wait. Its reads fail within that range.
+fn first_unstable<D: Disk>(
+    partition: &Partition,
+    log: &Log<D>,
+    high_watermark: Offset,
+) -> Option<Offset> {
+    let unknown = log.transactions_unknown_from().filter(|_| partition.replicas().len() != 1);
+    log.first_unstable_offset(high_watermark).into_iter().chain(unknown).min()
 }
 
 /// The state of one batch after the append.

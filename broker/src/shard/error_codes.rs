@@ -73,10 +73,9 @@ fn append_error(error: &AppendError) -> ErrorCode {
         // After this code, the Java client, librdkafka, sarama and franz-go look up the leader and
         // send the batch again, because it was not written. So they resume without help, even if
         // another broker leads.
-        AppendError::DiskFull
-        | AppendError::SpaceLow
-        | AppendError::Corrupt { .. }
-        | AppendError::DirectoryFailed(_) => ErrorCode::KafkaStorageError,
+        AppendError::DiskFull | AppendError::SpaceLow | AppendError::DirectoryFailed(_) => {
+            ErrorCode::KafkaStorageError
+        }
     }
 }
 
@@ -85,9 +84,7 @@ pub(crate) fn read_error(error: &ReadError) -> ErrorCode {
     match error {
         ReadError::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
         ReadError::Batch { .. } => ErrorCode::CorruptMessage,
-        ReadError::CorruptLog { .. } | ReadError::Corrupt(_) | ReadError::Io { .. } => {
-            ErrorCode::KafkaStorageError
-        }
+        ReadError::Corrupt(_) | ReadError::Io { .. } => ErrorCode::KafkaStorageError,
     }
 }
 

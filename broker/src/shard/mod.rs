@@ -40,6 +40,7 @@ pub(crate) use command::FollowerLag;
 pub use command::{AppendResponse, DeleteRecordsError, ProduceError};
 pub(crate) use deletion::StartedDeletion;
 pub use handle::{AttachedOutbox, PartitionHandle, Partitions};
+pub(crate) use replica::REPAIR_EPOCH;
 pub use replica::{
     DurableProgress, FetchPosition, Fetched, FollowerProgress, IsrResponse, IsrResult, Outbox,
     PartitionRole, ProposedIsr, ReplicaAppend, ReplicaAppendError, ReplicaEvents, ReplicaRack,

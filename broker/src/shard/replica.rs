@@ -109,6 +109,9 @@ pub struct RoleView {
     pub epoch_start: Offset,
 }
 
+/// The leader epoch of a fetch for a repair. Every replica answers it, whatever its role is.
+pub(crate) const REPAIR_EPOCH: LeaderEpoch = LeaderEpoch(-1);
+
 /// The position from which a follower fetches. The leader compares `last_fetched_epoch` with its
 /// own log. If the logs differ, it returns the point of divergence instead of records (KIP-279,
 /// KIP-595).
@@ -118,9 +121,9 @@ pub struct FetchPosition {
     pub partition: TopicIdPartition,
     /// The broker to fetch from.
     pub leader: BrokerId,
-    /// The leader's epoch.
+    /// The leader's epoch; −1 for a repair.
     pub leader_epoch: LeaderEpoch,
-    /// The follower's log end offset.
+    /// The follower's log end offset, or the first offset that a repair needs.
     pub fetch_offset: Offset,
     /// The epoch of the last record; −1 if the log has none.
     pub last_fetched_epoch: LeaderEpoch,
@@ -182,10 +185,6 @@ pub enum ReplicaAppendError {
     /// The records were corrupted in transit or at the leader. Retry the fetch after a pause.
     #[error("corrupt records from the leader: {0}")]
     CorruptRecords(String),
-    /// The log is corrupt at or before this offset, and cannot be truncated or repaired yet. Retry
-    /// the fetch after a pause.
-    #[error("the log is corrupt at or before offset {0}")]
-    Corrupt(Offset),
     /// The leader lacks committed records. Retry the fetch after a pause.
     #[error(
         "the leader lacks the committed records from offset {0} on, so this replica keeps its log \

@@ -188,9 +188,9 @@ fn log_recovery(report: &RecoveryReport, logs: &LogShard<RealDisk>) {
         let CorruptLog { partition, corrupt_from, reason } = corrupt;
         tracing::error!(
             %partition, offset = %corrupt_from, reason,
-            "log corrupt, rejecting new records; records before the offset stay available. If \
-             another replica has all records, the log is copied from it. If the partition stays \
-             unavailable, see \"Recover from corrupt data\" in docs/operations.md"
+            "records are missing or corrupt; the broker copies them from any running replica that \
+             has them, and serves all other records. If no replica has them, see \"Recover from \
+             corrupt data\" in docs/operations.md"
         );
     }
 }

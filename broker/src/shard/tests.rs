@@ -313,10 +313,9 @@ fn after_a_restart_everything_recovered_is_committed() {
     assert_eq!(world.output(), "hw0=6 7:[3]");
 }
 
-/// Regression: the only replica of a partition whose directory was lost started again at offset 0,
-/// and accepted records.
+/// Regression: the only replica of a partition whose directory was lost started again at offset 0.
 #[test]
-fn a_lost_log_rejects_appends_until_its_records_are_deleted() {
+fn a_lost_log_continues_after_its_offsets() {
     let mut world = world();
     world.append(7, Acks::All, vec![(0, batch(5))]);
     world.commit();
@@ -335,14 +334,20 @@ fn a_lost_log_rejects_appends_until_its_records_are_deleted() {
     world.output();
     world.append(7, Acks::All, vec![(0, batch(1)), (1, batch(1))]);
     world.commit();
-    assert_eq!(world.output(), "hw1=1 7:[the log is corrupt from offset 0 on,0]");
-    let (partition, now) = (tp(0), world.now());
-    let delete = Command::DeleteRecords { partition, before: None, deadline_ms: 10_000, answer: 8 };
+    assert_eq!(world.output(), "hw0=6 hw1=1 7:[5,0]");
+    let mut world = World::open(world.disk.after_power_cut(1));
+    world.output();
+    let reader = world.core.reader(&tp(0)).unwrap();
+    let read = |offset| reader.read(Offset(offset), 1, Offset(6), true).map(|it| it.next_offset);
+    assert!(matches!(read(4), Err(varve_storage::ReadError::Corrupt(_))));
+    assert_eq!(read(5).unwrap(), Offset(6));
+    let (partition, before, now) = (tp(0), Some(Offset(5)), world.now());
+    let delete = Command::DeleteRecords { partition, before, deadline_ms: 10_000, answer: 8 };
     world.core.on_command(delete, now);
     assert_eq!(world.output(), "8:start=5");
     world.append(9, Acks::All, vec![(0, batch(1))]);
     world.commit();
-    assert_eq!(world.output(), "hw0=6 9:[5]");
+    assert_eq!(world.output(), "hw0=7 9:[6]");
 }
 
 /// Maintenance skips idle partitions until their records expire.

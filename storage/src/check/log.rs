@@ -15,9 +15,9 @@ use crate::producer_state::ProducerStates;
 use crate::recovery::{
     LogEvidence, SegmentIdentity, VoidRange, is_void, payload_below, payload_end, void_range,
 };
-use crate::scan::{CheckedScan, headers_crc_append};
+use crate::scan::{CheckedScan, headers_crc_append, is_damage};
 use crate::segment_header::{HEADER_PAGE_BYTES, Seal, SegmentHeader};
-use crate::small_file::read_file;
+use crate::small_file::{read_file, read_lossy};
 
 /// The maximum size of a derived file.
 const FILE_BYTES_MAX: u64 = 1 << 30;
@@ -216,7 +216,10 @@ impl CheckReport {
 
     fn check_snapshot<D: Disk>(&mut self, disk: &D, dir: &str, offset: i64) -> io::Result<()> {
         let path = format!("{dir}/{}", snapshot_name(offset));
-        let file = read_file(disk, &path, FILE_BYTES_MAX)?;
+        let file = match read_file(disk, &path, FILE_BYTES_MAX) {
+            Err(error) if is_damage(&error) => Vec::new(),
+            file => file?,
+        };
         if let Err(error) = ProducerStates::decode_snapshot(&file, offset) {
             self.note(&path, None, Remedy::NextStart, error);
         }
@@ -235,7 +238,7 @@ impl CheckReport {
         let mut page = vec![0; HEADER_PAGE_BYTES as usize];
         let len = file.len()?;
         if len >= page.len() as u64 {
-            file.read_at(0, &mut page)?;
+            read_lossy(&file, 0, &mut page)?;
         }
         let sector = SECTORS_BYTES / 2;
         let header = match SegmentHeader::decode(&page[..sector]) {
@@ -419,6 +422,9 @@ impl IndexCheck {
                 Err(error) => report.note(&check.path, None, Remedy::NextStart, error),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) if is_damage(&error) => {
+                report.note(&check.path, None, Remedy::NextStart, error);
+            }
             Err(error) => return Err(error),
         }
         Ok(check)

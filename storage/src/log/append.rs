@@ -57,9 +57,6 @@ impl<D: Disk> Log<D> {
         now: TimestampMs,
     ) -> Result<Appended, AppendError> {
         self.context.disk.latch().check()?;
-        if let Some(corrupt_from) = self.corrupt_from() {
-            return Err(AppendError::Corrupt { corrupt_from });
-        }
         let config = Arc::clone(self.config().ok_or(AppendError::NotConfigured)?);
         let log_start = self.log_start();
         let is_space_low = self.context.disk.space_guard().refuses(origin);
@@ -359,7 +356,7 @@ impl<D: Disk> Log<D> {
         old.set_transactions(self.producers.segment_transactions());
         self.rolled.push(RolledSegment {
             seal: self.seal_of_active(),
-            snapshot: self.producers.encode_snapshot(base_offset, self.generation),
+            snapshot: self.producers.snapshot(base_offset, self.generation),
             segment: old,
             is_truncated: false,
         });
@@ -383,7 +380,7 @@ impl<D: Disk> Log<D> {
         }
     }
 
-    fn seal_of_active(&self) -> Seal {
+    pub(super) fn seal_of_active(&self) -> Seal {
         let (end_position, next_offset) = self.active.segment.end();
         Seal {
             end_position,

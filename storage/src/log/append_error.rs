@@ -88,12 +88,6 @@ pub enum AppendError {
     /// space.
     #[error("the disk has too little free space; delete topics or records, or lower retention")]
     SpaceLow,
-    /// The log is corrupt and accepts no appends.
-    #[error("the log is corrupt from offset {corrupt_from} on")]
-    Corrupt {
-        /// The first offset that cannot be served.
-        corrupt_from: Offset,
-    },
     /// A write or sync failed; see [`DirectoryFailed`].
     #[error(transparent)]
     DirectoryFailed(#[from] DirectoryFailed),

@@ -1,7 +1,7 @@
 //! Creates a log, either from recovered parts or as a new one.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
@@ -10,14 +10,13 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
 
 use super::prepared::Preparation;
 use super::{ActiveSegment, Log, LogId, NextCommit, RolledSegment, TruncationGuard};
-use crate::checkpoint::LogRecord;
 use crate::config::LogConfig;
 use crate::epochs::EpochCache;
 use crate::file::Disk;
 use crate::layout::{partition_dir, segment_name};
 use crate::partition_state::StateWriter;
 use crate::producer_state::ProducerStates;
-use crate::reader::{CorruptRange, LogShared};
+use crate::reader::LogShared;
 use crate::segment::{Segment, SegmentStart, create_segment_file};
 use crate::segment_header::{HEADER_PAGE_BYTES, SegmentHeader};
 use crate::shard_context::ShardContext;
@@ -38,10 +37,8 @@ pub(crate) struct LogParts<D: Disk> {
     pub(crate) log_end: i64,
     /// See [`Log::cleaned_end`].
     pub(crate) cleaned_end: i64,
-    /// See [`CorruptRange`].
-    pub(crate) corrupt_range: Option<Range<i64>>,
-    /// See [`Log::record`].
-    pub(crate) corrupt_record: Option<Box<LogRecord>>,
+    /// See [`Log::skip_lost_offsets`].
+    pub(crate) lost_end: Option<i64>,
     pub(crate) epochs: EpochCache,
     pub(crate) epochs_saved: LeaderEpoch,
     pub(crate) producers: ProducerStates,
@@ -75,8 +72,7 @@ impl<D: Disk> LogParts<D> {
             log_start: base_offset,
             log_end: base_offset,
             cleaned_end: 0,
-            corrupt_range: None,
-            corrupt_record: None,
+            lost_end: None,
             epochs: EpochCache::default(),
             epochs_saved: LeaderEpoch(-1),
             producers: ProducerStates::default(),
@@ -106,7 +102,6 @@ impl<D: Disk> Log<D> {
             durable_end: AtomicI64::new(parts.log_end),
             log_end: AtomicI64::new(parts.log_end),
             cleaned_end: AtomicI64::new(parts.cleaned_end),
-            corrupt_range: CorruptRange::new(parts.corrupt_range),
             segments: RwLock::new(parts.segments.into()),
             epochs: RwLock::new(parts.epochs),
         });
@@ -125,7 +120,7 @@ impl<D: Disk> Log<D> {
                 .first_append_ms
                 .map(|first| if first > 0 { first.min(now_ms) } else { now_ms }),
         };
-        Self {
+        let mut log = Self {
             id: LogId { tp: parts.tp, first_generation: parts.generation },
             shared,
             context: Arc::clone(context),
@@ -151,11 +146,15 @@ impl<D: Disk> Log<D> {
             high_watermark: parts.high_watermark,
             recovered_high_watermark: recovered
                 .map_or(log_start, |offset| offset.clamp(log_start, Offset(parts.log_end))),
-            corrupt_record: parts.corrupt_record,
+            damaged: BTreeMap::new(),
+            is_repair_running: false,
+            lost_end: parts.lost_end,
             checkpointed: parts.checkpointed,
             compaction_not_before: None,
             retention_not_before: None,
             appended_bytes: 0,
-        }
+        };
+        log.update_damaged();
+        log
     }
 }

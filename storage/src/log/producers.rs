@@ -1,58 +1,143 @@
 //! The producer states at an offset, from the snapshots and the batches of a log.
+//!
+//! If batches after the snapshot are unreadable, the states say so ([`UnknownTransactions`]). Such
+//! states are never stored, so every start finds the gap again until it is repaired or deleted.
+//!
+//! [`UnknownTransactions`]: crate::transactions::UnknownTransactions
 
+use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
-use crate::file::Disk;
+use crate::file::{Disk, DiskFile};
 use crate::layout::{parse_offset_name, snapshot_name};
 use crate::producer_state::ProducerStates;
-use crate::scan::{HeaderScan, ScanError};
+use crate::scan::{CheckedScan, HeaderScan, ScanError, headers_crc_append, is_damage};
 use crate::segment::Segment;
-use crate::segment_header::HEADER_PAGE_BYTES;
+use crate::segment_header::Seal;
 use crate::small_file::read_file;
 
-/// The producer states at an offset, from the newest snapshot before it and the batches after
-/// that. `log` is the log's directory and its segments.
-///
-/// # Errors
-/// [`ScanError`] if a batch after the snapshot cannot be read.
+/// Applies the batches of a log to a snapshot, one segment after the other.
+pub(crate) struct Replay {
+    producers: ProducerStates,
+    /// The states cover everything below this offset.
+    reached: i64,
+    /// From the log start to the offset whose states are wanted.
+    offsets: Range<i64>,
+    now_ms: i64,
+}
+
+impl Replay {
+    /// Starts with a result of [`newest_snapshot`]. `segments` has the base offset and the first
+    /// offset that is not compacted of each segment.
+    pub(crate) fn new(
+        (mut producers, from): (ProducerStates, Option<i64>),
+        segments: impl Iterator<Item = (i64, Option<i64>)> + Clone,
+        offsets: Range<i64>,
+        now_ms: i64,
+    ) -> Self {
+        let first = segments.clone().next().map_or(offsets.start, |it| offsets.start.min(it.0));
+        if let Some(from) = from.filter(|from| *from < offsets.end) {
+            producers.forget_compacted_transactions(from, segments);
+        }
+        let reached = from.unwrap_or(first);
+        Self { producers, reached, offsets, now_ms }
+    }
+
+    /// Whether a segment with these offsets has batches that are not applied yet.
+    pub(crate) fn needs(&self, segment: Range<i64>) -> bool {
+        segment.start.max(self.reached) < segment.end.min(self.offsets.end)
+    }
+
+    /// Applies a segment that ends as `seal` says.
+    pub(crate) fn add<F: DiskFile>(
+        &mut self,
+        file: io::Result<Arc<F>>,
+        base_offset: i64,
+        seal: &Seal,
+    ) -> io::Result<()> {
+        self.skip_to(base_offset);
+        let (from, first_open) = (self.reached, self.producers.first_open());
+        let end = seal.next_offset.min(self.offsets.end);
+        match file.map_err(ScanError::Io).and_then(|file| self.apply(&*file, base_offset, seal)) {
+            Ok(()) => {}
+            Err(ScanError::Io(error)) if !is_damage(&error) => return Err(error),
+            // A wrong checksum of the headers does not show which of them is wrong.
+            Err(_) => self.producers.note_gap(from..end, first_open, self.offsets.start),
+        }
+        self.reached = end;
+        Ok(())
+    }
+
+    pub(crate) fn finish(mut self) -> ProducerStates {
+        self.skip_to(self.offsets.end);
+        self.producers
+    }
+
+    /// No segment has the batches up to this offset.
+    fn skip_to(&mut self, offset: i64) {
+        if self.reached < offset {
+            let first_open = self.producers.first_open();
+            self.producers.note_gap(self.reached..offset, first_open, self.offsets.start);
+            self.reached = offset;
+        }
+    }
+
+    fn apply<F: DiskFile>(&mut self, file: &F, base: i64, seal: &Seal) -> Result<(), ScanError> {
+        let Seal { end_position: first, mut headers_crc, .. } = Seal::empty(base);
+        let mut scan = HeaderScan::new(file, first, seal.end_position);
+        while let Some(batch) = scan.next_batch()? {
+            let (header, end) = (&batch.header, batch.header.next_offset().0);
+            headers_crc = headers_crc_append(headers_crc, &header.encode());
+            if self.reached < end && end <= self.offsets.end {
+                // Reading every batch in full would make each truncation slow.
+                let mut checked = CheckedScan::new(file, batch.position, batch.end_position());
+                if !self.producers.is_expected(header) && checked.next_batch()?.is_none() {
+                    return Err(ScanError::Corrupt { position: batch.position });
+                }
+                self.skip_to(header.base_offset.0.min(self.offsets.start));
+                self.producers.apply_stored((file, base), &batch, self.now_ms)?;
+                self.reached = end;
+            }
+            // The caller has verified these headers. The next one may be corrupt.
+            if end >= self.offsets.end && self.offsets.end < seal.next_offset {
+                return Ok(());
+            }
+        }
+        let is_intact = headers_crc == seal.headers_crc;
+        if is_intact { Ok(()) } else { Err(ScanError::Corrupt { position: first }) }
+    }
+}
+
+/// The producer states at the end of `offsets`, which begin at the log start. `dir` and `segments`
+/// are those of the log.
 pub(crate) fn producers_at<D: Disk>(
     disk: &D,
     (dir, segments): (&str, &[Arc<Segment<D>>]),
-    end_offset: i64,
+    offsets: Range<i64>,
     now_ms: i64,
-) -> Result<ProducerStates, ScanError> {
+) -> io::Result<ProducerStates> {
     let is_valid = |generation: u32, offset: i64| {
         let mut later = segments.iter().filter(|segment| segment.generation > generation);
         later.all(|segment| offset <= segment.base_offset)
     };
-    let (mut producers, from) = newest_snapshot(disk, dir, end_offset, is_valid);
-    if let Some(from) = from.filter(|from| *from < end_offset) {
-        let segments = segments.iter().map(|segment| (segment.base_offset, segment.dirty_from));
-        producers.forget_compacted_transactions(from, segments);
-    }
-    let is_after_snapshot = |end_offset| from.is_none_or(|from| end_offset > from);
+    let snapshot = newest_snapshot(disk, dir, offsets.end, is_valid);
+    let dirty = segments.iter().map(|segment| (segment.base_offset, segment.dirty_from));
+    let mut replay = Replay::new(snapshot, dirty, offsets, now_ms);
     for segment in segments {
-        if !is_after_snapshot(segment.next_offset()) || segment.base_offset >= end_offset {
-            continue;
-        }
-        let file = segment.file()?;
-        let first = u64::from(HEADER_PAGE_BYTES);
-        let mut scan = HeaderScan::new(&*file, first, segment.end_position());
-        let mut reached = segment.base_offset;
-        // The header at `end_offset` is not read, because it may be corrupt.
-        while reached < end_offset
-            && let Some(batch) = scan.next_batch()?
-        {
-            reached = batch.header.next_offset().0;
-            if reached > end_offset {
-                break;
-            }
-            if is_after_snapshot(reached) {
-                producers.apply_stored((&*file, segment.base_offset), &batch, now_ms)?;
-            }
+        let (end_position, next_offset) = segment.end();
+        if replay.needs(segment.base_offset..next_offset) {
+            let file = match segment.file() {
+                // The caller tries again with the new list of segments.
+                Err(error) if segment.is_retired() => return Err(error),
+                file => file,
+            };
+            let headers_crc = segment.headers_crc();
+            let seal = Seal { end_position, headers_crc, ..Seal::empty(next_offset) };
+            replay.add(file, segment.base_offset, &seal)?;
         }
     }
-    Ok(producers)
+    Ok(replay.finish())
 }
 
 /// The newest valid snapshot at or before an offset, and the snapshot's offset. If there is none,

@@ -6,11 +6,7 @@ use crate::file::Disk;
 
 impl<D: Disk> Log<D> {
     /// The log as it is now, for a checkpoint that is written after `unsynced_segments` are synced.
-    /// A corrupt log stays recorded as it was found, so that the next open finds the corruption again.
     pub(crate) fn record(&self) -> LogRecord {
-        if let Some(record) = &self.corrupt_record {
-            return LogRecord { doubt: self.doubt, ..LogRecord::clone(record) };
-        }
         let epochs = self.shared.epochs.read();
         let saved_epoch = self.state_writer.saved_epoch();
         let saved = epochs.starts().partition_point(|start| start.epoch <= saved_epoch);
@@ -30,7 +26,7 @@ impl<D: Disk> Log<D> {
             doubt: self.doubt,
             saved_epoch: epochs.starts()[..saved].last().copied(),
             epochs: epochs.starts()[saved..].to_vec(),
-            producers: if self.needs_snapshot() {
+            producers: if self.needs_snapshot() || self.producers.unknown().is_some() {
                 RecordedProducers::Snapshot
             } else {
                 RecordedProducers::Inline(self.producers.clone())
@@ -52,6 +48,6 @@ impl<D: Disk> Log<D> {
 
     /// Whether the producer states are stored in a snapshot file instead of the checkpoint.
     pub(crate) fn needs_snapshot(&self) -> bool {
-        self.producers.needs_snapshot()
+        self.producers.needs_snapshot() && self.producers.unknown().is_none()
     }
 }

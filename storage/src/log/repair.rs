@@ -1,144 +1,284 @@
-//! Replaces corrupt batches with copies from another replica, and keeps the rest of the log.
+//! Writes a new file for a damaged segment: its readable batches, and copies of the others.
 //!
-//! The later batches may be the last good copies: other replicas can be corrupt in other places.
-//! A truncation would destroy them.
-//!
-//! Batches with the same offset and leader epoch are identical on all replicas, unless compaction
-//! has changed them. So the copies must have the epochs of this log, and must end exactly where an
-//! intact batch of this log begins. In a topic without compaction, they may also end earlier. The
-//! write restores the bytes that were published there.
+//! Logs that have the same leader epoch at an offset have the same history up to there. So a copy is
+//! right if it has the epoch that this log has at its offset, whichever replica it comes from. Offsets
+//! that the replica skips before such a copy were removed by compaction.
 
+use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use varve_protocol::records::{BatchHeader, HEADER_BYTES};
+use bytes::Bytes;
+use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::Offset;
 
+use super::LogId;
 use super::replicate::check_batch;
-use super::{AppendBatchesError, Log};
-use crate::corruption::{Corruption, CorruptionKind};
-use crate::file::{Disk, DiskFile, is_full};
-use crate::scan::ScanSource;
-use crate::segment::Segment;
+use crate::compaction::Rewritten;
+use crate::file::{Disk, DiskFile, OpenMode};
+use crate::reader::{LogReader, ReadError};
+use crate::scan::ScannedBatch;
+use crate::segment::{Segment, SegmentStart};
+use crate::segment_header::{SECTOR, Seal, SegmentHeader};
+use crate::shard_context::ShardContext;
+use crate::write_back::PacedWriteBack;
 
-/// The result of [`Log::replace_corrupt_batches`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Replacement {
-    /// The batches before this offset are replaced. The batch there may be corrupt too.
-    Complete(Offset),
-    /// The copies end within the corrupt range. The rest of it starts here.
-    Partial {
-        /// The first offset that is not replaced.
-        offset: Offset,
-        /// Its position in the segment file.
-        position: u64,
-    },
-    /// Nothing has changed, because the copies do not fit: the logs have diverged, or compaction may
-    /// have changed one of them.
-    Mismatch,
+/// The size of a read from the old file, and of a write to the new one.
+const PIECE_BYTES: usize = 1 << 20;
+/// The limit for the positions and the relative offsets of a segment.
+const SPAN_MAX: i64 = i32::MAX as i64;
+
+/// Verified batches of another replica. It has no others between `from` and the last of them.
+#[derive(Debug, Default)]
+pub(super) struct Copies {
+    from: i64,
+    batches: VecDeque<(BatchHeader, Bytes)>,
 }
 
-impl<D: Disk> Log<D> {
-    /// Overwrites corrupt batches with the first batches of `records`, which another replica has
-    /// returned for `corruption.offset`. Durable on return.
-    ///
-    /// # Errors
-    /// [`AppendBatchesError::Batch`] if a necessary copy is corrupt too.
-    /// [`AppendBatchesError::DiskFull`], [`AppendBatchesError::DirectoryFailed`].
-    pub fn replace_corrupt_batches(
-        &mut self,
-        corruption: &Corruption,
-        records: &[u8],
-    ) -> Result<Replacement, AppendBatchesError> {
-        self.context.disk.latch().check()?;
-        let segments = self.segments();
-        let Some(segment) = segments.iter().find(|one| one.base_offset == corruption.segment.0)
-        else {
-            return Ok(Replacement::Mismatch);
-        };
-        let file = segment.file().map_err(|error| self.failed("open", &error))?;
-        let (len, replacement) = self.find_replacement(corruption, (segment, &file), records)?;
-        if replacement == Replacement::Mismatch {
-            return Ok(replacement);
+impl Copies {
+    /// Takes batches up to the first one that is corrupt, belongs to another history, or follows
+    /// `offsets`. The last kind is included, because it shows that nothing else is missing.
+    pub(super) fn verify<D: Disk>(
+        log: &LogReader<D>,
+        offsets: Range<i64>,
+        records: &Bytes,
+    ) -> Self {
+        let mut copies = Self { from: offsets.start, batches: VecDeque::new() };
+        let (mut rest, mut next) = (records.clone(), offsets.start);
+        while next < offsets.end
+            && let Ok(header) = check_batch(&rest)
+        {
+            let (base, end) = (header.base_offset.0, header.next_offset().0);
+            let is_next = end > next.max(base) && (base >= next || copies.is_empty());
+            let is_whole = end <= offsets.end || base >= offsets.end;
+            let epoch = log.epoch_at(Offset(base.max(next)));
+            if !is_next || !is_whole || epoch != Some(header.partition_leader_epoch) {
+                break;
+            }
+            (copies.from, next) = (copies.from.min(base), end);
+            copies.batches.push_back((header, rest.split_to(header.size())));
         }
-        self.save_corrupt_bytes(corruption, &*file, segment.end_position());
-        // The file may have lost its end.
-        let written = file
-            .allocate(corruption.position + len as u64)
-            .and_then(|()| file.write_at(corruption.position, &[&records[..len]]));
-        match written.and_then(|()| file.sync()) {
-            Ok(()) => Ok(replacement),
-            Err(error) if is_full(&error) => Err(AppendBatchesError::DiskFull),
-            Err(error) => Err(self.failed("repair", &error).into()),
-        }
+        copies
     }
 
-    /// The number of bytes to write from the start of `records`, and the result of that.
-    fn find_replacement(
-        &self,
-        corruption: &Corruption,
-        (segment, file): (&Segment<D>, &D::File),
-        records: &[u8],
-    ) -> Result<(usize, Replacement), AppendBatchesError> {
-        let end_min = match corruption.kind {
-            CorruptionKind::Headers { end } => end,
-            _ => corruption.position,
+    pub(super) fn is_empty(&self) -> bool {
+        self.batches.is_empty()
+    }
+
+    /// The first batch that ends after an offset.
+    fn take(&mut self, offset: i64) -> Option<(BatchHeader, Bytes)> {
+        if offset < self.from {
+            return None;
+        }
+        std::iter::from_fn(|| self.batches.pop_front()).find(|(it, _)| it.next_offset().0 > offset)
+    }
+}
+
+/// Continues the new file until it is complete or needs more copies. Runs on any thread.
+#[derive(Debug)]
+pub(crate) struct RepairJob<D: Disk> {
+    pub(crate) log: LogId,
+    /// After a truncation the result is void.
+    pub(super) generation: u32,
+    pub(super) context: Arc<ShardContext<D>>,
+    pub(super) reader: LogReader<D>,
+    pub(super) segment: Arc<Segment<D>>,
+    /// [`SegmentHeader::resets`], in case that the old header is unreadable.
+    pub(super) resets: bool,
+    /// The size at which a file for missing segments ends.
+    pub(super) bytes_max: u64,
+    pub(super) copies: Copies,
+    /// `None` before the first job, and after one that has failed.
+    pub(super) rewrite: Option<Rewrite<D>>,
+}
+
+impl<D: Disk> RepairJob<D> {
+    /// An error discards the new file, and the next job starts again. Only a failed write or sync
+    /// fails the directory.
+    pub(crate) fn run(&mut self) {
+        let rewrite = self.rewrite.take().map_or_else(|| self.begin(), Ok);
+        self.rewrite = rewrite.and_then(|mut it| self.copy(&mut it).map(|()| it)).ok();
+    }
+
+    fn begin(&self) -> io::Result<Rewrite<D>> {
+        let (segment, scratch) = (&self.segment, format!("{}.repaired.new", self.segment.path));
+        let from = segment.base_offset.max(self.reader.log_start().0);
+        let seal = Seal::empty(from);
+        Ok(Rewrite {
+            file: self.context.disk.open(&scratch, OpenMode::Replace)?,
+            context: Arc::clone(&self.context),
+            scratch,
+            base_offset: if segment.is_missing { from } else { segment.base_offset },
+            appended_ms: segment.newest_ms().unwrap_or(0),
+            write_back: PacedWriteBack::beginning_at(seal.end_position),
+            buffer: Vec::new(),
+            seal,
+            is_complete: false,
+        })
+    }
+
+    fn copy(&mut self, new: &mut Rewrite<D>) -> io::Result<()> {
+        let mut end = self.segment.next_offset();
+        // The copies replace everything below this offset.
+        let mut unreadable_end = 0;
+        while new.next_offset() < end {
+            if self.context.is_compaction_stopped.load(Ordering::Relaxed) {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+            let next = new.next_offset();
+            if next >= unreadable_end || self.copies.is_empty() {
+                match self.reader.read(Offset(next), PIECE_BYTES, Offset(end), true) {
+                    Ok(read) if read.len == 0 => break,
+                    Ok(read) => {
+                        read.slices.iter().try_for_each(|slice| new.put_all(&slice.bytes()?))?;
+                        continue;
+                    }
+                    Err(ReadError::Corrupt(it)) => {
+                        unreadable_end = it.next_offset.map_or(end, |offset| offset.0);
+                    }
+                    Err(error) => return Err(io::Error::other(error)),
+                }
+            }
+            let Some((header, batch)) = self.copies.take(next) else { return new.flush() };
+            if header.base_offset.0 >= end {
+                break;
+            }
+            if self.segment.is_missing && new.is_full_for(&header, self.bytes_max) {
+                end = next;
+                break;
+            }
+            new.put(header, &batch)?;
+        }
+        new.complete(&self.header(new.base_offset), end)
+    }
+
+    /// Compaction reads the keys of the new file again, because the copies may be less compacted.
+    fn header(&self, base_offset: i64) -> SegmentHeader {
+        let (segment, mut sector) = (&self.segment, [0; SECTOR]);
+        let read = segment.file().and_then(|file| file.read_at(0, &mut sector));
+        let old = read.ok().and_then(|()| SegmentHeader::decode(&sector));
+        let old = old.filter(|old| (old.tp, old.generation) == (segment.tp, segment.generation));
+        let old = old.map(|old| (old.created_ms, old.resets, old.is_rolled));
+        let (created_ms, resets, is_rolled) =
+            old.unwrap_or((segment.newest_ms().unwrap_or(0), self.resets, true));
+        SegmentHeader {
+            cluster_id: self.context.cluster_id,
+            tp: segment.tp,
+            base_offset,
+            generation: segment.generation,
+            rewrite: segment.rewrite + 1,
+            covers_end: base_offset,
+            is_partly_compacted: true,
+            created_ms,
+            resets,
+            is_rolled,
+        }
+    }
+}
+
+/// The new file. It is removed on drop, unless it has replaced the old one.
+#[derive(Debug)]
+pub(super) struct Rewrite<D: Disk> {
+    context: Arc<ShardContext<D>>,
+    scratch: String,
+    file: D::File,
+    base_offset: i64,
+    /// The latest possible time at which the batches were appended.
+    appended_ms: i64,
+    write_back: PacedWriteBack,
+    /// The last batches, which are not written yet.
+    buffer: Vec<u8>,
+    seal: Seal,
+    is_complete: bool,
+}
+
+impl<D: Disk> Rewrite<D> {
+    /// The first offset that the file does not cover.
+    pub(super) fn next_offset(&self) -> i64 {
+        self.seal.next_offset
+    }
+
+    /// The replacement for the damaged segment. `None` until the file is complete and durable.
+    pub(super) fn rewritten(&self, old: &Arc<Segment<D>>) -> Option<Rewritten<D>> {
+        let Seal { end_position, next_offset, max_timestamp, headers_crc, newest_ms, .. } =
+            self.seal;
+        let start = SegmentStart {
+            rewrite: old.rewrite + 1,
+            end_position,
+            next_offset,
+            max_timestamp,
+            headers_crc,
+            newest_ms,
+            ..SegmentStart::empty(old.tp, self.base_offset, old.generation)
         };
-        let (segment_end, segment_next) = segment.end();
-        let stored_at = |position| {
-            stored_header(file, position, segment_end).map_err(|error| self.failed("read", &error))
-        };
-        let reader = self.reader();
-        let (mut len, mut expected) = (0, corruption.offset);
-        let mut has_gaps = false;
-        while len < records.len() {
-            let copy = check_batch(&records[len..])
-                .map_err(|source| AppendBatchesError::Batch { position: len, source })?;
-            let position = corruption.position + len as u64;
-            let end = position + copy.size() as u64;
+        self.is_complete.then(|| Rewritten {
+            context: Arc::clone(&self.context),
+            sources: vec![Arc::clone(old)],
+            scratch: self.scratch.clone(),
+            start,
+            transactions: None,
+        })
+    }
+
+    fn is_empty(&self) -> bool {
+        self.seal.first_append_ms.is_none()
+    }
+
+    fn is_full_for(&self, header: &BatchHeader, bytes_max: u64) -> bool {
+        let is_wide = header.next_offset().0 - self.base_offset > SPAN_MAX;
+        let size = self.seal.end_position - Seal::empty(0).end_position + header.size() as u64;
+        !self.is_empty() && (is_wide || size > bytes_max)
+    }
+
+    fn put_all(&mut self, mut batches: &[u8]) -> io::Result<()> {
+        while !batches.is_empty() {
+            let header = check_batch(batches).map_err(io::Error::other)?;
+            let (batch, rest) = batches.split_at(header.size());
+            self.put(header, batch)?;
+            batches = rest;
+        }
+        Ok(())
+    }
+
+    fn put(&mut self, header: BatchHeader, batch: &[u8]) -> io::Result<()> {
+        if self.is_empty() {
             // The log start may be within the first batch.
-            let epoch = reader.epoch_at(copy.base_offset.max(expected));
-            if end > segment_end
-                || copy.next_offset() <= expected
-                || epoch != Some(copy.partition_leader_epoch)
-            {
-                return Ok((0, Replacement::Mismatch));
-            }
-            has_gaps |= copy.base_offset > expected;
-            (len, expected) = (len + copy.size(), copy.next_offset());
-            let next_stored = match stored_at(end)? {
-                _ if end == segment_end => Some(Offset(segment_next)),
-                header => header.map(|header| header.base_offset),
-            };
-            // In a compacted log, offsets may be missing after the batch.
-            let is_same_batch = len == copy.size() && stored_at(position)? == Some(copy);
-            if end >= end_min && (next_stored == Some(expected) || is_same_batch) {
-                return Ok((len, Replacement::Complete(expected)));
-            }
+            self.base_offset = self.base_offset.min(header.base_offset.0);
         }
-        let is_uncompacted = !has_gaps
-            && segment.rewrite == 0
-            && self.config().is_some_and(|it| !it.cleanup.compact);
-        // At the log start, the position may belong to an earlier batch that is deleted.
-        let is_position_known =
-            corruption.offset > self.log_start() || corruption.offset == corruption.segment;
-        if len > 0 && is_uncompacted && is_position_known {
-            let position = corruption.position + len as u64;
-            return Ok((len, Replacement::Partial { offset: expected, position }));
+        let overlaps = !self.is_empty() && header.base_offset.0 < self.next_offset();
+        if overlaps || self.is_full_for(&header, SPAN_MAX.unsigned_abs()) {
+            return Err(io::ErrorKind::InvalidData.into());
         }
-        Ok((0, Replacement::Mismatch))
+        let scanned = ScannedBatch { position: self.seal.end_position, header };
+        self.seal.extend(&scanned, self.appended_ms);
+        self.buffer.extend_from_slice(batch);
+        if self.buffer.len() >= PIECE_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        let (buffer, end) = (std::mem::take(&mut self.buffer), self.seal.end_position);
+        self.file.allocate(end)?;
+        if !buffer.is_empty() {
+            self.file.write_at(end - buffer.len() as u64, &[&buffer])?;
+        }
+        self.write_back.on_written(&self.file, end)
+    }
+
+    fn complete(&mut self, header: &SegmentHeader, next_offset: i64) -> io::Result<()> {
+        self.flush()?;
+        self.seal.next_offset = next_offset;
+        self.file.write_at(0, &[&header.encode(), &self.seal.encode()])?;
+        self.file.sync()?;
+        self.is_complete = true;
+        Ok(())
     }
 }
 
-/// The batch header at a position of a segment. `None` if these bytes are not a header.
-fn stored_header(
-    file: &impl DiskFile,
-    position: u64,
-    segment_end: u64,
-) -> io::Result<Option<BatchHeader>> {
-    if position + HEADER_BYTES as u64 > segment_end {
-        return Ok(None);
+impl<D: Disk> Drop for Rewrite<D> {
+    fn drop(&mut self) {
+        // If this fails, the next start removes the file.
+        let _ = self.context.disk.remove(&self.scratch);
     }
-    let mut head = [0; HEADER_BYTES];
-    file.fill(position, &mut head)?;
-    Ok(BatchHeader::parse(&head).ok())
 }

@@ -70,12 +70,6 @@ pub enum AppendBatchesError {
     /// The free space is below the configured minimum. Nothing was appended. The caller can retry.
     #[error("the disk has too little free space")]
     SpaceLow,
-    /// The log is corrupt. It accepts no appends until it is truncated below the corrupt data.
-    #[error("the log is corrupt from offset {corrupt_from} on")]
-    Corrupt {
-        /// The first offset that cannot be served.
-        corrupt_from: Offset,
-    },
     /// A write or sync failed; see [`DirectoryFailed`].
     #[error(transparent)]
     DirectoryFailed(#[from] DirectoryFailed),
@@ -96,9 +90,6 @@ impl<D: Disk> Log<D> {
         now: TimestampMs,
     ) -> Result<AppendedBatches, AppendBatchesError> {
         self.context.disk.latch().check()?;
-        if let Some(corrupt_from) = self.corrupt_from() {
-            return Err(AppendBatchesError::Corrupt { corrupt_from });
-        }
         let config = Arc::clone(self.config().ok_or(AppendBatchesError::NotConfigured)?);
         if self.context.disk.space_guard().refuses(AppendOrigin::Follower) {
             return Err(AppendBatchesError::SpaceLow);

@@ -47,6 +47,7 @@ impl<D: Disk> Log<D> {
         self.shared.epochs.write().truncate_from_start(offset);
         self.is_changed = true;
         self.retention_not_before = None;
+        self.update_damaged();
     }
 
     /// The content of the state file for a log that starts at `log_start`.

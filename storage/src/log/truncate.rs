@@ -11,24 +11,17 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 
 use super::{Discarded, Log, RolledSegment, producers_at};
-use crate::corruption::{Corruption, CorruptionKind};
-use crate::file::{DirectoryFailed, Disk, DiskFile, OpenMode, is_full};
-use crate::layout::{CORRUPT_SUFFIX, PARTITIONS_DIR, index_path, parse_offset_name, snapshot_name};
+use crate::file::{DirectoryFailed, Disk, DiskFile, is_full};
+use crate::layout::{PARTITIONS_DIR, index_path, parse_offset_name, snapshot_name};
 use crate::producer_state::ProducerStates;
 use crate::reserve::with_reserve;
-use crate::scan::ScanError;
-use crate::segment::{Segment, create_segment_file};
+use crate::scan::is_damage;
+use crate::segment::{Segment, SegmentStart, create_segment_file};
 use crate::segment_header::{HEADER_PAGE_BYTES, Seal};
 use crate::small_file::replace_file;
-
-/// The maximum number of corrupt batches that are saved for each log.
-const CORRUPT_FILES_MAX: usize = 8;
-/// The maximum size of one of them.
-const CORRUPT_BYTES_MAX: u64 = 1 << 20;
 
 /// Why a truncation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -42,12 +35,6 @@ pub enum TruncateError {
         log_start: Offset,
         /// Where it ends.
         log_end: Offset,
-    },
-    /// Batches before the requested offset, or directly after it, are corrupt.
-    #[error("the log is corrupt at or before offset {offset}")]
-    Corrupt {
-        /// The first offset that may be corrupt, or the requested offset.
-        offset: Offset,
     },
     /// The disk has no space for the new segment. Nothing has changed.
     #[error("the disk is full")]
@@ -63,6 +50,7 @@ struct Truncation {
     number: usize,
     /// The end of the part that remains.
     seal: Seal,
+    /// If it is after the seal and the log start, the records in between are missing.
     end_offset: i64,
 }
 
@@ -79,11 +67,12 @@ impl<D: Disk> Log<D> {
     /// A commit that is in flight no longer reports a durable end for this log. The remaining
     /// records count as durable.
     ///
+    /// Unreadable ranges do not prevent a truncation. Their parts below the offset remain.
+    ///
     /// Syncs files and directories, which takes about 1 to 2 ms.
     ///
     /// # Errors
     /// [`TruncateError::OutOfRange`] below the log start; use [`Self::reset_to`] for that.
-    /// [`TruncateError::Corrupt`], also if segments are missing before the offset;
     /// [`TruncateError::DiskFull`], [`TruncateError::DirectoryFailed`].
     pub fn truncate_to(
         &mut self,
@@ -92,7 +81,7 @@ impl<D: Disk> Log<D> {
     ) -> Result<Offset, TruncateError> {
         self.context.disk.latch().check()?;
         let (log_start, log_end) = (self.log_start(), self.log_end());
-        let is_past = offset >= log_end && self.corrupt_from().is_none();
+        let is_past = offset >= log_end;
         let latest = self.shared.epochs.read().latest();
         if is_past && latest.is_none_or(|latest| latest.start_offset < log_end) {
             return Ok(log_end);
@@ -101,106 +90,45 @@ impl<D: Disk> Log<D> {
         if offset < log_start || offset > log_end {
             return Err(TruncateError::OutOfRange { offset, log_start, log_end });
         }
-        if self.segments().first().is_some_and(|first| offset.0 < first.base_offset) {
-            // The records before this segment are lost. A truncation would leave a gap that no
-            // later start detects.
-            return Err(TruncateError::Corrupt { offset });
-        }
-        let cut = self.find_truncation(offset)?;
-        self.cut(&cut, offset, now)
+        let cut = self.find_truncation(offset).map_err(|error| self.failed("read", &error))?;
+        self.cut(&cut, now)
     }
 
-    /// Removes a corrupt batch and everything after it, so that the records can be fetched again
-    /// from the leader. Also removes earlier batches if their headers do not match the segment's
-    /// checksum. Otherwise like [`Self::truncate_to`]. Do not call this for a replica in the ISR,
-    /// because it removes records that the replica has acknowledged. Try
-    /// [`Self::replace_corrupt_batches`] first.
+    /// If the start has cut a damaged end, continues the log after the offsets that were durable.
+    /// They become an unreadable range in `epoch`, so that no offset is used twice and consumers
+    /// learn about the loss. For a log without other replicas, before its first append. Returns
+    /// whether the log has changed.
     ///
     /// # Errors
-    /// [`TruncateError::Corrupt`] if earlier segments are corrupt too; use [`Self::reset_to`] then.
-    /// [`TruncateError::OutOfRange`] if the log no longer has the segment.
     /// [`TruncateError::DiskFull`], [`TruncateError::DirectoryFailed`].
-    pub fn truncate_corruption(
+    pub fn skip_lost_offsets(
         &mut self,
-        corruption: &Corruption,
+        epoch: LeaderEpoch,
         now: TimestampMs,
-    ) -> Result<Offset, TruncateError> {
-        self.context.disk.latch().check()?;
-        let segments = self.segments();
-        let number = segments.iter().position(|one| one.base_offset == corruption.segment.0);
-        let is_there = |number: &usize| corruption.position < segments[*number].end_position();
-        let Some(number) = number.filter(is_there) else {
-            let (log_start, log_end) = (self.log_start(), self.log_end());
-            return Err(TruncateError::OutOfRange {
-                offset: corruption.offset,
-                log_start,
-                log_end,
-            });
+    ) -> Result<bool, TruncateError> {
+        let Some(end_offset) = self.lost_end.take().filter(|end| *end > self.log_end().0) else {
+            return Ok(false);
         };
-        let segment = &segments[number];
-        let explain = |error| self.explain_scan(corruption.offset, error);
-        let file = segment.file().map_err(|error| explain(error.into()))?;
-        self.save_corrupt_bytes(corruption, &*file, segment.end_position());
-        let seal = segment.seal_before(&file, corruption.position).map_err(explain)?;
-        let end_offset = seal.next_offset.max(self.log_start().0);
-        self.cut(&Truncation { number, seal, end_offset }, corruption.offset, now)
+        self.assign_epoch(epoch);
+        let (number, seal) = (self.segments().len() - 1, self.seal_of_active());
+        self.cut(&Truncation { number, seal, end_offset }, now)?;
+        // Without the epochs of the range, the next start would cut it and all later records.
+        let saved = self.prepare_state_write(self.log_start()).run(&self.context.disk);
+        saved.map_err(|error| self.failed("partition.state", &error))?;
+        Ok(true)
     }
 
-    /// Saves the corrupt bytes to a file for later analysis. Limited in number and size. Errors are
-    /// ignored, because the broker itself does not need the files.
-    pub(super) fn save_corrupt_bytes(
-        &self,
-        corruption: &Corruption,
-        file: &D::File,
-        segment_end: u64,
-    ) {
-        let disk = &self.context.disk;
-        let Ok(entries) = disk.list(&self.dir) else { return };
-        let kept = entries.iter().filter(|entry| entry.name.ends_with(CORRUPT_SUFFIX)).count();
-        if kept >= CORRUPT_FILES_MAX {
-            return;
-        }
-        let rest = segment_end.saturating_sub(corruption.position).min(CORRUPT_BYTES_MAX);
-        let mut bytes = vec![0; usize::try_from(rest).expect("bounded")];
-        if file.read_at(corruption.position, &mut bytes).is_err() {
-            return;
-        }
-        if let CorruptionKind::Headers { end } = corruption.kind {
-            bytes.truncate(usize::try_from(end - corruption.position).unwrap_or(usize::MAX));
-        } else if let Ok(header) = BatchHeader::parse(&bytes) {
-            bytes.truncate(header.size());
-        }
-        let path = format!("{}/{:020}{CORRUPT_SUFFIX}", self.dir, corruption.offset.0);
-        let written = disk.open(&path, OpenMode::Replace).and_then(|file| {
-            file.allocate(bytes.len() as u64)?;
-            file.write_at(0, &[&bytes])
-        });
-        if written.is_err() {
-            // Nothing needs the file, so the error is ignored.
-            let _ = disk.remove(&path);
-        }
-    }
-
-    fn explain_scan(&self, offset: Offset, error: ScanError) -> TruncateError {
-        match error {
-            ScanError::Corrupt { .. } => TruncateError::Corrupt { offset },
-            ScanError::Io(error) => self.failed("read", &error).into(),
-        }
-    }
-
-    fn cut(
-        &mut self,
-        cut: &Truncation,
-        asked: Offset,
-        now: TimestampMs,
-    ) -> Result<Offset, TruncateError> {
+    fn cut(&mut self, cut: &Truncation, now: TimestampMs) -> Result<Offset, TruncateError> {
         let log_start = self.log_start();
-        let explain = |error| self.explain_scan(asked, error);
-        let producers =
-            producers_at(&self.context.disk, (&self.dir, &self.segments()), cut.end_offset, now.0)
-                .map_err(explain)?;
+        let kept = log_start.0..cut.seal.next_offset.max(log_start.0);
+        let log = (&*self.dir, &*self.segments());
+        let mut producers = producers_at(&self.context.disk, log, kept.clone(), now.0)
+            .map_err(|error| self.failed("read", &error))?;
+        if kept.end < cut.end_offset {
+            producers.note_gap(kept.end..cut.end_offset, producers.first_open(), log_start.0);
+        }
         let generation = self.context.take_generation();
-        let snapshot = producers.encode_snapshot(cut.end_offset, generation);
+        let snapshot = producers.snapshot(cut.end_offset, generation);
         // No readable record remains.
         let is_emptied = cut.end_offset <= log_start.0;
         let synced = self.sync_below(cut.end_offset);
@@ -208,17 +136,23 @@ impl<D: Disk> Log<D> {
         let guard = self.guard.clone();
         let mut guarded = guard.lock();
         let path = format!("{}/{}", self.dir, snapshot_name(cut.end_offset));
-        let written = replace_file(&self.context.disk, &path, &[&snapshot]);
-        written.map_err(|error| self.refused("truncation", &error))?;
+        if let Some(snapshot) = &snapshot {
+            let written = replace_file(&self.context.disk, &path, &[snapshot]);
+            written.map_err(|error| self.refused("truncation", &error))?;
+        }
         let file = self.replace_from(generation, cut.end_offset, is_emptied, now.0)?;
         *guarded = Some(generation);
         drop(guarded);
-        self.apply_truncation(cut, generation, is_emptied, snapshot);
+        self.apply_truncation(cut, generation, is_emptied, (snapshot, now));
         self.producers = producers;
         self.begin_segment(file, cut.end_offset);
         self.active.segment.note_synced(u64::from(HEADER_PAGE_BYTES));
         self.active.segment.note_name_synced();
         self.drop_synced();
+        if self.producers.unknown().is_some() {
+            self.active.segment.set_transactions(self.producers.segment_transactions());
+        }
+        self.restart_repairs();
         Ok(Offset(cut.end_offset))
     }
 
@@ -243,8 +177,7 @@ impl<D: Disk> Log<D> {
         self.shared.log_start.store(offset.0, Ordering::Release);
         self.shared.durable_end.store(offset.0, Ordering::Release);
         self.shared.log_end.store(offset.0, Ordering::Release);
-        self.shared.corrupt_range.clear();
-        self.corrupt_record = None;
+        self.damaged.clear();
         self.high_watermark = None;
         self.shared.epochs.write().clear();
         self.state_writer.truncate_epochs(LeaderEpoch(-1));
@@ -268,21 +201,17 @@ impl<D: Disk> Log<D> {
         self.failed(what, error).into()
     }
 
-    fn find_truncation(&self, offset: Offset) -> Result<Truncation, TruncateError> {
-        let explain = |error| self.explain_scan(offset, error);
+    fn find_truncation(&self, offset: Offset) -> io::Result<Truncation> {
         let segments = self.segments();
         let number = segments.partition_point(|segment| segment.base_offset <= offset.0);
         let number = number.saturating_sub(1);
         let segment = &segments[number];
-        let file = segment.file().map_err(|error| explain(error.into()))?;
-        let end_position = segment.end_position();
-        let found = segment.find_offset(&file, offset.0, end_position).map_err(explain)?;
-        let position = found.map_or(end_position, |found| found.batch.position);
-        let seal = segment.seal_before(&file, position).map_err(explain)?;
-        if seal.end_position < position {
-            return Err(TruncateError::Corrupt { offset: Offset(seal.next_offset) });
-        }
-        Ok(Truncation { number, seal, end_offset: seal.next_offset.max(self.log_start().0) })
+        let (seal, is_exact) = match segment.seal_below(offset.0) {
+            Err(error) if is_damage(&error) => (Seal::empty(segment.base_offset), false),
+            found => found?,
+        };
+        let end_offset = if is_exact { seal.next_offset.max(self.log_start().0) } else { offset.0 };
+        Ok(Truncation { number, seal, end_offset })
     }
 
     /// Makes the batches below an offset durable in their segments.
@@ -342,7 +271,7 @@ impl<D: Disk> Log<D> {
         Ok(file)
     }
 
-    fn remove_snapshots(&self, is_stale: impl Fn(i64) -> bool) -> io::Result<()> {
+    pub(super) fn remove_snapshots(&self, is_stale: impl Fn(i64) -> bool) -> io::Result<()> {
         let disk = &self.context.disk;
         for entry in disk.list(&self.dir)? {
             if parse_offset_name(&entry.name, "snapshot").is_some_and(&is_stale) {
@@ -357,12 +286,12 @@ impl<D: Disk> Log<D> {
         cut: &Truncation,
         generation: u32,
         is_reset: bool,
-        snapshot: Vec<u8>,
+        (snapshot, now): (Option<Vec<u8>>, TimestampMs),
     ) {
         let end_offset = cut.end_offset;
         let segments = self.segments();
         let holder = &segments[cut.number];
-        let keeps_holder = holder.base_offset < end_offset && !is_reset;
+        let keeps_holder = holder.base_offset < cut.seal.next_offset && !is_reset;
         let keep = match (is_reset, keeps_holder) {
             (true, _) => 0,
             (false, true) => cut.number + 1,
@@ -371,8 +300,6 @@ impl<D: Disk> Log<D> {
         let gone = segments[keep..].to_vec();
         self.shared.log_end.store(end_offset, Ordering::Release);
         self.shared.durable_end.store(end_offset, Ordering::Release);
-        self.shared.corrupt_range.clear();
-        self.corrupt_record = None;
         self.set_segments(segments[..keep].to_vec());
         self.forget(&gone);
         self.discard(gone, end_offset);
@@ -382,6 +309,13 @@ impl<D: Disk> Log<D> {
             self.rolled.retain(|rolled| !Arc::ptr_eq(&rolled.segment, holder));
             let segment = Arc::clone(holder);
             self.rolled.push(RolledSegment { segment, seal, snapshot, is_truncated: true });
+        }
+        if cut.seal.next_offset < end_offset && !is_reset {
+            let (lost, now_ms) = (cut.seal.next_offset..end_offset, Some(now.0));
+            let start = SegmentStart::missing(self.shared.tp, lost, holder.generation, now_ms);
+            let mut segments = self.segments().to_vec();
+            segments.push(Segment::missing(&self.context.files, &self.dir, start));
+            self.set_segments(segments);
         }
         let mut epochs = self.shared.epochs.write();
         epochs.truncate_from_end(Offset(end_offset));

@@ -63,7 +63,7 @@ impl ProducerStates {
             ProducersFormat::WithoutMarkers => (0, Vec::new()),
             ProducersFormat::Current => (reader.i64()?, decode_aborted(reader)?),
         };
-        Ok(Self { producers, unstable, aborted_from, aborted })
+        Ok(Self { producers, unstable, aborted_from, aborted, unknown: None })
     }
 
     /// Encodes the snapshot file for the state at `offset`.

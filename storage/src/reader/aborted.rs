@@ -5,8 +5,8 @@ use std::sync::Arc;
 use varve_protocol::vocabulary::Offset;
 
 use super::{LogReader, ReadError};
+use crate::corruption::CorruptionKind;
 use crate::file::Disk;
-use crate::scan::ScanError;
 use crate::segment::Segment;
 use crate::transactions::AbortedTransaction;
 
@@ -33,23 +33,21 @@ impl<D: Disk> LogReader<D> {
         loop {
             let segments = self.shared.segments();
             match self.aborted_in(&segments, from, to) {
-                Ok(found) => return Ok(found),
                 // Retention or compaction has replaced a segment in the meantime.
                 Err(_) if attempt < ATTEMPTS_MAX && segments.iter().any(|s| s.is_retired()) => {
                     attempt += 1;
                 }
-                Err((segment, error)) => return Err(self.explain(segment, from, error)),
+                found => return found,
             }
         }
     }
 
-    /// An error comes with the segment whose transactions could not be loaded.
-    fn aborted_in<'a>(
+    fn aborted_in(
         &self,
-        segments: &'a [Arc<Segment<D>>],
+        segments: &[Arc<Segment<D>>],
         from: Offset,
         to: Offset,
-    ) -> Result<Vec<AbortedTransaction>, (&'a Arc<Segment<D>>, ScanError)> {
+    ) -> Result<Vec<AbortedTransaction>, ReadError> {
         let log = (segments, self.log_start().0);
         let holder = segments.partition_point(|segment| segment.base_offset <= from.0);
         let compacted_end = self.compacted_end().0;
@@ -59,9 +57,19 @@ impl<D: Disk> LogReader<D> {
             let visited = segment.with_transactions(log, |transactions| {
                 let offsets = segment.base_offset.max(compacted_end)..end_offset;
                 found.extend(transactions.aborted_within(offsets, from.0..to.0));
-                end_offset >= to.0 && transactions.ends_all_below(to.0)
+                (end_offset >= to.0 && transactions.ends_all_below(to.0), transactions.unknown)
             });
-            if visited.map_err(|error| (segment, error))? {
+            let (is_last, unknown) =
+                visited.map_err(|it| self.explain(segment, from, it.into()))?;
+            if let Some(it) =
+                unknown.filter(|it| from.0.max(it.first_offset) < to.0.min(it.end_offset))
+            {
+                let offset = it.gap_start.max(log.1);
+                let gap = segments.iter().find(|gap| gap.next_offset() > offset).unwrap_or(segment);
+                let corruption = gap.corruption(0, offset, CorruptionKind::Transactions);
+                return Err(ReadError::Corrupt(Box::new(corruption)));
+            }
+            if is_last {
                 break;
             }
         }

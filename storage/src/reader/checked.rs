@@ -178,6 +178,7 @@ impl<D: Disk> Walk<'_, D> {
     /// Ends the range before a corrupt batch.
     fn set_corruption(&mut self, kind: CorruptionKind, next_offset: Option<Offset>) {
         let place = (self.range.end, self.range.next_offset);
+        let kind = if self.scan.has_read_error() { CorruptionKind::Unreadable } else { kind };
         self.range.corruption = Some(self.corruption_at(place, kind, next_offset));
     }
 
@@ -206,15 +207,7 @@ impl<D: Disk> Walk<'_, D> {
         next_offset: Option<Offset>,
     ) -> Corruption {
         let log_start = self.shared.log_start.load(Ordering::Acquire);
-        Corruption {
-            partition: self.segment.tp,
-            file: self.segment.path.to_string(),
-            segment: Offset(self.segment.base_offset),
-            position,
-            offset: Offset(offset.max(log_start)),
-            next_offset,
-            kind,
-        }
+        Corruption { next_offset, ..self.segment.corruption(position, offset.max(log_start), kind) }
     }
 
     fn wrong_epoch(&mut self, header: &BatchHeader) -> Option<CorruptionKind> {
@@ -236,15 +229,7 @@ pub(super) fn find_corruption<D: Disk>(
     file: &D::File,
     (offset, position): (i64, u64),
 ) -> io::Result<Corruption> {
-    let here = |position, offset| Corruption {
-        partition: segment.tp,
-        file: segment.path.to_string(),
-        segment: Offset(segment.base_offset),
-        position,
-        offset: Offset(offset),
-        next_offset: None,
-        kind: CorruptionKind::Header,
-    };
+    let here = |position, offset| segment.corruption(position, offset, CorruptionKind::Header);
     let Ok((start, expected)) = segment.nearest(offset) else { return Ok(here(position, offset)) };
     let mut head = [0; HEADER_BYTES];
     file.fill(start, &mut head)?;

@@ -1,6 +1,5 @@
 //! What a log shares with its readers.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
@@ -8,7 +7,6 @@ use parking_lot::RwLock;
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use crate::epochs::EpochCache;
-use crate::fields::{decode_optional, encode_optional};
 use crate::file::Disk;
 use crate::segment::Segment;
 
@@ -28,7 +26,6 @@ pub(crate) struct LogShared<D: Disk> {
     pub(crate) log_end: AtomicI64,
     /// See [`Log::cleaned_end`](crate::Log::cleaned_end).
     pub(crate) cleaned_end: AtomicI64,
-    pub(crate) corrupt_range: CorruptRange,
     /// Guards the list of segments, by base offset; replaced as a whole.
     pub(crate) segments: RwLock<Arc<[Arc<Segment<D>>]>>,
     /// Guards the epochs.
@@ -47,34 +44,5 @@ impl<D: Disk> LogShared<D> {
 
     pub(crate) fn size_bytes(&self) -> u64 {
         self.segments().iter().map(|segment| segment.size_bytes()).sum()
-    }
-}
-
-/// The range that contains all records that recovery found missing, if there are any.
-#[derive(Debug)]
-pub(crate) struct CorruptRange {
-    start: AtomicI64,
-    /// `i64::MAX` if the rest of the log is unknown.
-    end: i64,
-}
-
-impl CorruptRange {
-    pub(crate) fn new(range: Option<Range<i64>>) -> Self {
-        let (start, end) = range.map(|range| (range.start, range.end)).unzip();
-        Self { start: AtomicI64::new(encode_optional(start)), end: end.unwrap_or(i64::MAX) }
-    }
-
-    pub(crate) fn start(&self) -> Option<i64> {
-        decode_optional(self.start.load(Ordering::Acquire))
-    }
-
-    /// The offset from which the log is intact again. `None` if there is none.
-    pub(crate) fn end(&self) -> Option<i64> {
-        Some(self.end).filter(|end| *end < i64::MAX)
-    }
-
-    /// Call this when a truncation has removed the corrupt records.
-    pub(crate) fn clear(&self) {
-        self.start.store(encode_optional(None), Ordering::Release);
     }
 }

@@ -9,7 +9,7 @@ use varve_protocol::vocabulary::{Offset, TimestampMs};
 use super::{LogReader, ReadError, TimestampOffset};
 use crate::file::{Disk, DiskFile};
 use crate::max_timestamp::MaxTimestamp;
-use crate::scan::HeaderScan;
+use crate::scan::{HeaderScan, ScanError, is_damage};
 use crate::segment::Segment;
 
 impl<D: Disk> LogReader<D> {
@@ -39,9 +39,7 @@ impl<D: Disk> LogReader<D> {
         timestamp: TimestampMs,
         upper: Offset,
     ) -> Result<Option<TimestampOffset>, ReadError> {
-        let corrupt_from = self.shared.corrupt_range.start();
         let upper = upper.0.min(self.log_end().0);
-        let upper = corrupt_from.map_or(upper, |corrupt_from| upper.min(corrupt_from));
         let log_start = self.log_start();
         for segment in self.shared.segments().iter() {
             if segment.base_offset >= upper {
@@ -82,9 +80,15 @@ impl<D: Disk> LogReader<D> {
                 continue;
             }
             let mut bytes = vec![0; header.size()];
-            file.read_at(batch.position, &mut bytes).map_err(|error| explain(error.into()))?;
-            let found = first_record_at(bytes.into(), timestamp, log_start, upper)
-                .map_err(|source| ReadError::Batch { offset: header.base_offset, source })?;
+            let corrupt = || explain(ScanError::Corrupt { position: batch.position });
+            file.read_at(batch.position, &mut bytes).map_err(|error| {
+                if is_damage(&error) { corrupt() } else { explain(error.into()) }
+            })?;
+            let found = match first_record_at(bytes.into(), timestamp, log_start, upper) {
+                Ok(found) => found,
+                Err(BatchError::Crc { .. }) => return Err(corrupt()),
+                Err(source) => return Err(ReadError::Batch { offset: header.base_offset, source }),
+            };
             if found.is_some() {
                 return Ok(found);
             }

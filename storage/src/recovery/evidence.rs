@@ -1,5 +1,6 @@
 //! What a data directory contains about one log.
 
+use super::scan_log::DamagedEnd;
 use crate::checkpoint::LogRecord;
 use crate::doubt::Doubt;
 use crate::durable_mark::DurableMark;
@@ -14,6 +15,8 @@ pub(crate) struct LogEvidence {
     /// Generations up to this one belong to a deleted log.
     pub(crate) deleted_generation: Option<u32>,
     pub(crate) has_dir: bool,
+    /// This start has cut the log here.
+    pub(crate) damaged_end: Option<DamagedEnd>,
     /// The shard has no checkpoint, so it is unknown which records were confirmed, and which
     /// journal entries are obsolete.
     pub(crate) is_checkpoint_lost: bool,

@@ -1,5 +1,6 @@
 //! Recovering one log.
 
+mod damaged_end;
 mod files;
 mod finish;
 mod missing;
@@ -10,11 +11,11 @@ mod start;
 mod state;
 
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 
+pub(crate) use self::damaged_end::DamagedEnd;
 pub(crate) use self::replay::{payload_below, payload_end};
 use super::LogEvidence;
 use super::generations::SegmentIdentity;
@@ -45,7 +46,8 @@ pub(super) struct RecoveredLog<D: Disk> {
     pub(super) replayed_bytes: u64,
     pub(super) is_torn: bool,
     pub(super) is_changed: bool,
-    pub(super) corruption: Option<String>,
+    /// The first lost offset, and why it is lost.
+    pub(super) corruption: Option<(i64, String)>,
     /// See [`super::RecoveryReport::rebuilt`].
     pub(super) rebuilt: Vec<String>,
 }
@@ -53,7 +55,7 @@ pub(super) struct RecoveredLog<D: Disk> {
 /// A segment file without a valid header.
 struct HeaderlessFile {
     base_offset: i64,
-    /// The header is intact, but belongs to another segment.
+    /// The header belongs to another segment, or the disk cannot read it. It is not replaced.
     is_foreign: bool,
     /// The file and what is wrong with it.
     reason: String,
@@ -104,8 +106,6 @@ struct Recovery<'a, D: Disk> {
     /// Everything below that the journal does not write again is in synced segments. `None` if
     /// the log has no durable mark.
     synced_end: Option<i64>,
-    /// The range that contains all missing records, and why the first of them is missing.
-    corruption: Option<(Range<i64>, String)>,
     rebuilt: Vec<String>,
     scanned_bytes: u64,
     replayed_bytes: u64,
@@ -143,7 +143,6 @@ pub(super) fn recover_log<D: Disk>(
         doubt: evidence.doubt,
         durable_end: None,
         synced_end: None,
-        corruption: None,
         rebuilt: Vec::new(),
         scanned_bytes: 0,
         replayed_bytes: 0,
@@ -223,16 +222,31 @@ impl<D: Disk> Recovery<'_, D> {
                 self.disk().sync_dir(PARTITIONS_DIR)?;
                 return Ok(None);
             }
+            if self.was_durable(self.lowest_start()) {
+                let recorded = self.record.as_ref().and_then(|record| record.end_offset);
+                let reason = format!("{}: all segments are missing", self.dir);
+                let end = self.damaged_end(recorded.unwrap_or(0), reason);
+                return self.cut_end(end, evidence);
+            }
             return self.recreate().map(Some);
         }
-        let start = self.choose_start()?;
+        let start = match self.choose_start()? {
+            Ok(start) => start,
+            Err(end) => return self.cut_end(end, evidence),
+        };
         self.restore_epochs(&start)?;
-        let base = self.base_record(&start);
-        let scanned = self.scan(&start)?;
-        self.recover_headerless()?;
+        let scanned = match self.scan(&start)? {
+            Ok(scanned) => scanned,
+            Err(end) => return self.cut_end(end, evidence),
+        };
+        let gap = self.first_gap();
+        self.remove_headerless(if gap.is_some() { scanned.log_end } else { 0 })?;
         self.drop_void_snapshots(scanned.log_end)?;
         self.sync()?;
-        self.finish(&start, scanned, base).map(Some)
+        let mut log = self.finish(&start, scanned);
+        log.parts.lost_end = evidence.damaged_end.as_ref().map(|end| end.durable_end);
+        log.corruption = gap.or(evidence.damaged_end.map(|end| (end.offset, end.reason)));
+        Ok(Some(log))
     }
 
     /// Creates the log's directory if it is missing. One that cannot be listed is set aside.
@@ -257,22 +271,6 @@ impl<D: Disk> Recovery<'_, D> {
             self.doubt = Some(doubt);
         }
         Ok(())
-    }
-
-    /// `missing` ends at `i64::MAX` unless the records and epochs after it are known.
-    fn note_corruption(&mut self, missing: Range<i64>, reason: String) {
-        let Some((known, known_reason)) = &mut self.corruption else {
-            self.corruption = Some((missing, reason));
-            return;
-        };
-        known.end = known.end.max(missing.end);
-        if missing.start < known.start {
-            (known.start, *known_reason) = (missing.start, reason);
-        }
-    }
-
-    fn corrupt_range(&self, log_start: i64) -> Option<Range<i64>> {
-        self.corruption.as_ref().map(|(range, _)| range.start.max(log_start)..range.end)
     }
 
     /// The log start that the state file or the checkpoint has recorded, whichever is higher.

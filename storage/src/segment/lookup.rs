@@ -193,38 +193,45 @@ impl<D: Disk> Segment<D> {
         self.with_index(|index| index.marks(from, to))
     }
 
-    /// The seal of the batches that end at or before a position. If some headers do not match their
-    /// checksum, it covers only the batches before the last matching mark.
-    pub(crate) fn seal_before(
-        self: &Arc<Self>,
-        file: &D::File,
-        position: u64,
-    ) -> Result<Seal, ScanError> {
-        let marks = self.marks(0, position)?;
-        let end = marks.last().map_or(position, |mark| mark.position);
+    /// The seal of the batches below an offset, and whether it is exact. If the headers around the
+    /// offset do not match their checksum, it ends at the mark before them. Earlier corrupt batches
+    /// stay in the segment.
+    pub(crate) fn seal_below(self: &Arc<Self>, offset: i64) -> io::Result<(Seal, bool)> {
+        let (file, last) = (self.file()?, self.nearest(offset)?.0);
+        let marks = self.marks(0, last + 1)?;
+        let end = marks.last().map_or(last, |mark| mark.position);
         let newest_ms = self.newest_ms();
         let mut seal = Seal::empty(self.base_offset);
-        let (mut asked, mut proven) = (seal, seal);
-        let mut scan = HeaderScan::new(file, seal.end_position, end);
+        let mut scan = HeaderScan::new(&*file, seal.end_position, end);
+        let mut below = seal;
         for mark in &marks {
+            let proven = below;
             while seal.end_position < mark.position {
-                match scan.next_batch() {
-                    Ok(Some(batch)) => {
-                        seal.extend(&batch, newest_ms.unwrap_or(batch.header.max_timestamp.0));
-                    }
-                    Ok(None) | Err(ScanError::Corrupt { .. }) => return Ok(proven),
-                    Err(error) => return Err(error),
-                }
-                if seal.end_position <= position {
-                    asked = seal;
+                let batch = match scan.next_batch() {
+                    Ok(Some(batch)) => batch,
+                    Ok(None) | Err(ScanError::Corrupt { .. }) => break,
+                    Err(ScanError::Io(error)) => return Err(error),
+                };
+                seal.extend(&batch, newest_ms.unwrap_or(batch.header.max_timestamp.0));
+                if seal.next_offset <= offset {
+                    below = seal;
                 }
             }
-            if (seal.end_position, seal.headers_crc) != (mark.position, mark.headers_crc) {
-                return Ok(proven);
+            if (seal.end_position, seal.headers_crc) == (mark.position, mark.headers_crc) {
+                continue;
             }
-            proven = asked;
+            let at_mark = mark.relative_offset.map(|it| self.base_offset + i64::from(it));
+            let next_offset = at_mark.unwrap_or(self.next_offset());
+            if next_offset > offset {
+                return Ok((proven, false));
+            }
+            let (end_position, headers_crc) = (mark.position, mark.headers_crc);
+            let max_timestamp = self.max_timestamp();
+            seal =
+                Seal { end_position, next_offset, max_timestamp, headers_crc, newest_ms, ..seal };
+            (below, scan) = (seal, HeaderScan::new(&*file, end_position, end));
         }
-        Ok(proven)
+        Ok((below, true))
     }
 
     /// The position at which to start the search for a timestamp.

@@ -22,7 +22,7 @@ impl<D: Disk> Segment<D> {
     /// Returns the file. Opens it if necessary, and waits for a file descriptor.
     ///
     /// # Errors
-    /// `NotFound` once the segment is retired, or an error of the disk.
+    /// `NotFound` if the segment is missing or retired, or an error of the disk.
     pub(crate) fn file(self: &Arc<Self>) -> io::Result<Arc<D::File>> {
         loop {
             match self.try_file() {
@@ -64,7 +64,7 @@ impl<D: Disk> Segment<D> {
             if let Some(file) = slot.as_ref() {
                 return Ok(Arc::clone(file));
             }
-            if self.is_retired.load(Ordering::Acquire) {
+            if self.is_missing || self.is_retired.load(Ordering::Acquire) {
                 return Err(io::Error::from(io::ErrorKind::NotFound));
             }
             let file = Arc::new(self.files.disk.try_open(&self.path, OpenMode::Write)?);

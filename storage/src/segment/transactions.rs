@@ -1,12 +1,12 @@
 //! The transactions of a segment.
 
+use std::io;
 use std::sync::Arc;
 
 use super::Segment;
 use crate::file::Disk;
 use crate::layout::parent;
 use crate::log::producers_at;
-use crate::scan::ScanError;
 use crate::transactions::{AbortedTransaction, SegmentTransactions};
 
 impl<D: Disk> Segment<D> {
@@ -19,11 +19,21 @@ impl<D: Disk> Segment<D> {
         *self.transactions.write() = Some(transactions);
     }
 
-    /// The aborted transactions with a marker in the segment. `None` if they are not in memory.
+    /// Makes the next reader load the transactions of a closed segment again: always, or only if
+    /// some are unknown.
+    pub(crate) fn forget_transactions(&self, always: bool) {
+        self.transactions
+            .write()
+            .take_if(|it| self.is_sealed() && (always || it.unknown.is_some()));
+    }
+
+    /// The aborted transactions with a marker in the segment. `None` if they are not in memory, or
+    /// not all known.
     pub(crate) fn aborted(&self) -> Option<Vec<AbortedTransaction>> {
         let offsets = self.base_offset..self.next_offset();
         let transactions = self.transactions.read();
-        Some(transactions.as_ref()?.aborted_within(offsets.clone(), offsets).collect())
+        let known = transactions.as_ref().filter(|it| it.unknown.is_none())?;
+        Some(known.aborted_within(offsets.clone(), offsets).collect())
     }
 
     /// The transactions of adjacent closed segments, without those that end below `cleaned_end`.
@@ -43,14 +53,11 @@ impl<D: Disk> Segment<D> {
 
     /// Calls `visit` with the transactions of the segment. Loads those of a closed segment when
     /// they are first needed. `segments` are those of the log, which starts at `log_start`.
-    ///
-    /// # Errors
-    /// [`ScanError`] if they cannot be loaded.
     pub(crate) fn with_transactions<T>(
         &self,
         (segments, log_start): (&[Arc<Self>], i64),
         visit: impl FnOnce(&SegmentTransactions) -> T,
-    ) -> Result<T, ScanError> {
+    ) -> io::Result<T> {
         loop {
             if let Some(transactions) = self.transactions.read().as_ref() {
                 return Ok(visit(transactions));
@@ -61,15 +68,16 @@ impl<D: Disk> Segment<D> {
 
     /// Loads the transactions from the producer snapshot at the end of the segment. If it is
     /// missing, an earlier one and the batches replace it.
-    fn load_transactions(&self, segments: &[Arc<Self>], log_start: i64) -> Result<(), ScanError> {
+    fn load_transactions(&self, segments: &[Arc<Self>], log_start: i64) -> io::Result<()> {
         let end_offset = self.next_offset();
         let (disk, log) = (&self.files.disk, (parent(&self.path), segments));
-        let producers = producers_at(disk, log, end_offset, 0)?;
+        let producers = producers_at(disk, log, log_start..end_offset, 0)?;
         let mut transactions = producers.segment_transactions();
         let mut from = producers.aborted_from();
         // If compaction has merged several segments, but not their snapshots, each has a part.
         while from > self.base_offset.max(log_start) {
-            let earlier = producers_at(disk, log, from, 0)?;
+            let earlier = producers_at(disk, log, log_start..from, 0)?;
+            transactions.unknown = transactions.unknown.or(earlier.unknown());
             if earlier.aborted_from() >= from {
                 break;
             }

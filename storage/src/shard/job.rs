@@ -13,7 +13,7 @@ pub(super) use self::segments::{ReplaceSegmentsJob, RetainJob};
 use crate::commit::{WrittenSegments, sync_segments};
 use crate::compaction::{CompactedLog, CompactionJob, Pacing};
 use crate::file::{DirectoryFailed, Disk, DiskFile, is_full};
-use crate::log::{Discarded, LogId, PreparedSegment};
+use crate::log::{Discarded, LogId, PreparedSegment, RepairJob};
 use crate::segment::Segment;
 
 /// A piece of maintenance. Run it on any thread, then give the result to
@@ -80,6 +80,9 @@ pub(super) enum Work<D: Disk> {
     },
     ReplaceSegments(ReplaceSegmentsJob<D>),
     Compact(Box<CompactionJob<D>>),
+    Repair(Box<RepairJob<D>>),
+    /// Writes the index of a repaired segment, and closes the old file.
+    IndexRepaired(ReplaceSegmentsJob<D>),
     /// See [`crate::write_back`].
     WriteBack(Vec<(Arc<Segment<D>>, Range<u64>)>),
     /// Drops synced data from the page cache.
@@ -119,6 +122,7 @@ pub(super) enum Outcome<D: Disk> {
     Remaining(Vec<String>),
     Synced(Vec<LogId>),
     Compacted(Box<CompactedLog<D>>),
+    Repaired(Box<RepairJob<D>>),
 }
 
 impl<D: Disk> Work<D> {
@@ -133,6 +137,8 @@ impl<D: Disk> Work<D> {
             Work::Allocate { .. }
             | Work::Prepare { .. }
             | Work::Retain(_)
+            | Work::Repair(_)
+            | Work::IndexRepaired(_)
             | Work::Remove { .. } => JobKind::Other,
         }
     }
@@ -158,7 +164,13 @@ impl<D: Disk> Work<D> {
                 })
             }
             Work::Remove { paths, emptied } => Ok(remove(disk, paths, &emptied)),
-            Work::ReplaceSegments(job) => job.run(disk).map(Outcome::Discarded),
+            Work::ReplaceSegments(job) | Work::IndexRepaired(job) => {
+                job.run(disk).map(Outcome::Discarded)
+            }
+            Work::Repair(mut job) => {
+                job.run();
+                Ok(Outcome::Repaired(job))
+            }
             Work::Compact(job) => {
                 let compacted = job.run(&mut Pacing::new(pause));
                 tally.compaction_runs = 1;

@@ -58,6 +58,7 @@ impl<D: Disk> LogShard<D> {
             return Vec::new();
         }
         let mut work = self.maintain_logs(now.0);
+        work.extend(self.repairs.maintain(&mut self.logs, &mut self.checkpoints, now));
         let times = (self.clock.elapsed_ms(), self.is_clock_trusted.then_some(now.0));
         let compaction = self.compactions.begin(&self.logs, &self.context, times);
         work.extend(compaction.map(|job| Work::Compact(Box::new(job))));
@@ -84,6 +85,7 @@ impl<D: Disk> LogShard<D> {
         for tp in self.take_due_logs() {
             let Some(log) = self.logs.get_mut(&tp) else { continue };
             self.removals.add_segments(log.take_discarded());
+            self.repairs.visit(log);
             // Without its settings, nothing of a log is deleted.
             if let Some(config) = active_rules(log, self.is_clock_trusted) {
                 self.compactions.note_config(tp, &config);
@@ -126,6 +128,11 @@ impl<D: Disk> LogShard<D> {
         due
     }
 
+    /// The logs that had an unreadable range at the last call of [`Self::maintain`].
+    pub fn damaged_logs(&self) -> impl Iterator<Item = &TopicIdPartition> {
+        self.repairs.damaged.iter()
+    }
+
     /// The logs whose start the last call of [`Self::maintain`] has moved.
     #[must_use]
     pub fn advanced_logs(&self) -> &[TopicIdPartition] {
@@ -146,7 +153,8 @@ impl<D: Disk> LogShard<D> {
             Some(job) => Work::ReplaceSegments(job),
             None => {
                 let write_back = self.write_backs.take_due(&self.logs);
-                write_back.or_else(|| self.cache_window.take_due())?
+                let work = write_back.or_else(|| self.cache_window.take_due());
+                work.or_else(|| self.repairs.take_prompt(&mut self.logs))?
             }
         };
         Some(MaintenanceJob::new(&self.context.disk, work))
@@ -272,6 +280,7 @@ impl<D: Disk> LogShard<D> {
             Outcome::Discarded(discarded) => self.removals.add_segments(discarded),
             Outcome::Unretained(job) => self.unretained.push(job),
             Outcome::Remaining(paths) => self.delete_dirs(paths),
+            Outcome::Repaired(job) => self.repairs.finish(*job, &mut self.logs)?,
             Outcome::Compacted(compacted) => {
                 self.compactions.install(compacted, &mut self.logs, elapsed_ms)?;
             }

@@ -1,13 +1,14 @@
-//! Corruption below the durable end. The data is kept and reported, but not served and never
-//! truncated. Also tests other disk errors: a full disk, a failed sync, a missing index.
+//! Corruption below the durable end. It becomes an unreadable range, or the end of the log is set
+//! aside. Also tests other disk errors: a full disk, a failed sync, a missing index.
 
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::{LogConfig, ShardId};
 use varve_storage::{
     AppendError, AppendOrigin, Disk, DiskFile, LogShard, OpenMode, ReadError, RecoveryReport,
-    Severity, SimDisk, TruncateError, check,
+    Severity, SimDisk, check,
 };
 
+use crate::repair::repair;
 use crate::world::{World, batch, partition, read_all, tiny_config, tiny_options};
 
 fn open(disk: &SimDisk) -> (LogShard<SimDisk>, RecoveryReport) {
@@ -42,7 +43,7 @@ fn a_flipped_bit_in_the_open_segment_is_reported_and_kept() {
 
 /// The last commits are in the journal, after the checkpoint.
 #[test]
-fn corruption_after_the_checkpoint_stops_the_log_and_stays() {
+fn corruption_after_the_checkpoint_is_set_aside() {
     let mut world = world();
     world.options.journal_append_bytes_max = 0;
     world.reopen().unwrap();
@@ -53,38 +54,29 @@ fn corruption_after_the_checkpoint_stops_the_log_and_stays() {
     let disk = world.disk.after_power_cut(2);
     let path = segment_paths(&disk).pop().unwrap();
     disk.flip_bit(&path, 4096 + 2_500, 5);
-    let image = disk.after_kill();
-    for round in 0..3 {
-        let (mut shard, report) = open(&disk);
-        assert_eq!(report.corrupt.len(), 1, "round {round}");
-        let log = shard.log(&partition(0)).unwrap();
-        let corrupt_from = log.corrupt_from().unwrap();
-        assert_eq!(corrupt_from, Offset(20), "{report:?}");
-        let reader = log.reader();
-        let read = reader.read(Offset(0), 1 << 20, reader.log_end(), true).unwrap();
-        assert_eq!(read.next_offset, corrupt_from);
-        let refused = reader.read(corrupt_from, 1 << 20, reader.log_end(), true);
-        assert!(matches!(refused, Err(ReadError::CorruptLog { .. })), "{refused:?}");
-        let (epoch, now) = (LeaderEpoch(9), TimestampMs(30_000));
-        let origin = AppendOrigin::Leader;
-        let appended =
-            shard.append(&partition(0), &batch(1, 1, 10, None), epoch, origin, None, now);
-        assert!(matches!(appended, Err(AppendError::Corrupt { .. })), "{appended:?}");
-        shard.close().unwrap();
-        // The data is unchanged.
-        let before = image.open(&path, OpenMode::Read).unwrap().map(0, 8_192).unwrap();
-        let after = disk.open(&path, OpenMode::Read).unwrap().map(0, 8_192).unwrap();
-        assert!(before[4096..] == after[4096..]);
+    let (_, report) = open(&disk.after_kill());
+    assert_eq!((report.corrupt.len(), report.corrupt[0].corrupt_from), (1, Offset(20)));
+    // A power failure may interrupt the start at any point.
+    for nth in 0.. {
+        let disk = disk.after_kill();
+        disk.power_cut_at_sync(nth);
+        let now = TimestampMs(20_000);
+        let is_complete = LogShard::open(disk.clone(), ShardId(0), tiny_options(), now).is_ok();
+        let disk = disk.after_power_cut(nth);
+        let (mut shard, _) = open(&disk);
+        let log = shard.log_mut(&partition(0)).unwrap();
+        assert_eq!((log.log_end(), log.has_unreadable_range()), (Offset(20), false), "{nth}");
+        assert_eq!(log.doubt(), Some(varve_storage::Doubt::Damaged), "{nth}");
+        let items = varve_storage::list_set_aside(&disk).unwrap();
+        assert!(items.iter().any(|item| item.bytes > 4096 + 4_000), "{nth}: {items:?}");
+        log.set_config(tiny_config());
+        let (epoch, origin) = (LeaderEpoch(9), AppendOrigin::Leader);
+        shard.append(&partition(0), &batch(1, 1, 10, None), epoch, origin, None, now).unwrap();
+        assert_eq!(read_all(&shard.log(&partition(0)).unwrap().reader()).len(), 3);
+        if is_complete {
+            break;
+        }
     }
-    // From there on, the records can be copied from another replica.
-    let (mut shard, _) = open(&disk);
-    let now = TimestampMs(30_000);
-    let log = shard.log_mut(&partition(0)).unwrap();
-    assert_eq!(log.truncate_to(Offset(20), now).unwrap(), Offset(20));
-    assert_eq!(log.corrupt_from(), None);
-    let (shard, report) = open(&disk.after_power_cut(3));
-    assert_eq!(report.corrupt, []);
-    assert_eq!(read_all(&shard.log(&partition(0)).unwrap().reader()).len(), 2);
 }
 
 /// The last commit gets its mark without another append or a checkpoint.
@@ -109,20 +101,26 @@ fn missing_and_swapped_segments_are_corruption() {
     let world = World::filled();
     let paths = segment_paths(&world.disk);
     assert!(paths.len() >= 3, "{paths:?}");
-    let missing = world.disk.after_kill();
-    missing.remove(&paths[1]).unwrap();
-    let (shard, report) = open(&missing);
-    assert_eq!(report.corrupt.len(), 1);
-    let reader = shard.log(&partition(0)).unwrap().reader();
-    assert!(reader.read(Offset(0), 1 << 20, reader.log_end(), true).is_ok());
-    let corrupt_from = reader.corrupt_from().unwrap();
-    let refused = reader.read(corrupt_from, 1 << 20, reader.log_end(), true);
-    assert!(matches!(refused, Err(ReadError::CorruptLog { .. })));
-    // A follower that is behind can still copy the later segments, and then take over.
-    let last = Offset(399);
-    assert!(reader.read(last, 1, reader.log_end(), true).is_err());
-    assert!(reader.read_for_follower(last, 1, reader.log_end(), true).is_ok());
-    assert!(reader.read_for_follower(corrupt_from, 1, reader.log_end(), true).is_err());
+    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    for lost in [0..1, 1..2, 0..2, 1..paths.len(), 0..paths.len()] {
+        let disk = world.disk.after_kill();
+        paths[lost.clone()].iter().for_each(|path| disk.remove(path).unwrap());
+        for _ in 0..2 {
+            let (shard, report) = open(&disk);
+            let log = shard.log(&partition(0)).unwrap();
+            assert_eq!((log.log_start(), log.log_end()), (Offset(0), Offset(400)), "{lost:?}");
+            let read = |offset| log.reader().read(offset, 1, Offset(400), true);
+            let first = log.first_unreadable(Offset(0)).unwrap();
+            assert_eq!(report.corrupt[0].corrupt_from, first);
+            assert!(matches!(read(first), Err(ReadError::Corrupt(_))), "{lost:?}");
+            assert_eq!(read(Offset(399)).is_ok(), lost.end < paths.len(), "{lost:?}");
+        }
+        assert!(repair(&mut open(&disk).0, &whole).unwrap() > 0);
+        let (shard, report) = open(&disk.after_power_cut(1));
+        assert_eq!(report.corrupt, [], "{lost:?}");
+        assert!(read_all(&shard.log(&partition(0)).unwrap().reader()) == whole, "{lost:?}");
+        assert!(check(&disk, 1, |_| {}).unwrap().is_intact(), "{lost:?}");
+    }
     let swapped = world.disk.after_kill();
     let bytes = swapped.open(&paths[0], OpenMode::Read).unwrap();
     let bytes = bytes.map(0, usize::try_from(bytes.len().unwrap()).unwrap()).unwrap();
@@ -132,31 +130,22 @@ fn missing_and_swapped_segments_are_corruption() {
     assert!(report.corrupt[0].reason.contains("another partition or offset"), "{report:?}");
 }
 
-/// A log that has lost its first segment cannot be truncated to an offset before the first
-/// remaining one, because that would leave a gap in a log that counts as complete. It must be
-/// filled again from its start.
 #[test]
-fn a_log_without_its_first_segment_is_not_truncated() {
+fn a_truncation_within_a_missing_segment_keeps_the_range_before_it() {
     let world = World::filled();
-    let paths = segment_paths(&world.disk);
-    for lost in [&paths[..1], &paths[..]] {
+    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    for end in [0, 30] {
         let disk = world.disk.after_kill();
-        for path in lost {
-            disk.remove(path).unwrap();
-        }
-        let (mut shard, report) = open(&disk);
-        assert_eq!(report.corrupt.len(), 1, "{report:?}");
+        disk.remove(&segment_paths(&disk)[0]).unwrap();
+        let (mut shard, _) = open(&disk);
         let log = shard.log_mut(&partition(0)).unwrap();
-        assert_eq!((log.log_start(), log.corrupt_from()), (Offset(0), Some(Offset(0))));
-        let now = TimestampMs(30_000);
-        let cut = log.truncate_to(Offset(0), now);
-        assert_eq!(cut, Err(TruncateError::Corrupt { offset: Offset(0) }));
-        assert_eq!(log.corrupt_from(), Some(Offset(0)));
-        log.reset_to(Offset(0), now).unwrap();
-        let ends = (log.log_start(), log.log_end(), log.corrupt_from());
-        assert_eq!(ends, (Offset(0), Offset(0), None));
-        let (_, report) = open(&disk.after_power_cut(1));
-        assert_eq!(report.corrupt, []);
+        assert_eq!(log.truncate_to(Offset(end), TimestampMs(30_000)), Ok(Offset(end)));
+        assert_eq!(log.has_unreadable_range(), end > 0);
+        for mut shard in [open(&disk.after_power_cut(1)).0, shard] {
+            repair(&mut shard, &whole).unwrap();
+            let left = read_all(&shard.log(&partition(0)).unwrap().reader());
+            assert_eq!(left, whole[..usize::try_from(end / 10).unwrap()]);
+        }
     }
 }
 
@@ -174,45 +163,46 @@ fn bring_back(dir: &str, from: &SimDisk, to: &SimDisk) {
 
 /// Regression: a log whose directory was missing started again at offset 0, without any report.
 #[test]
-fn a_missing_directory_is_corruption_until_its_files_are_back_or_given_up() {
-    // The last records are in the segment at the last checkpoint, or only in the journal.
-    for journalled in [0, 1, 3] {
-        let mut world = World::filled();
-        for _ in 0..journalled {
-            world.append(0, 10, 60, Some(7)).unwrap();
-            world.commit().unwrap();
-        }
-        let (end, batches) = (Offset(world.logs[&0].end), world.logs[&0].batches.len());
-        let whole = world.disk.after_kill();
-        let disk = world.disk.after_kill();
-        let dir = format!("p/{}", disk.list("p").unwrap()[0].name);
-        disk.remove(&dir).unwrap();
-        assert!(!check(&disk, 1, |_| {}).unwrap().is_intact());
-        for start in 0..3 {
-            let (mut shard, report) = open(&disk);
-            assert_eq!(report.corrupt.len(), 1, "start {start}");
-            let log = shard.log(&partition(0)).unwrap();
-            let found = (log.log_start(), log.log_end(), log.corrupt_from());
-            assert_eq!(found, (Offset(0), end, Some(Offset(0))), "start {start}");
-            let (epoch, now, origin) = (LeaderEpoch(9), TimestampMs(1), AppendOrigin::Leader);
-            let appended =
-                shard.append(&partition(0), &batch(1, 1, 10, None), epoch, origin, None, now);
-            assert!(matches!(appended, Err(AppendError::Corrupt { .. })), "{appended:?}");
-            shard.close().unwrap();
-            assert!(!check(&disk, 1, |_| {}).unwrap().is_intact());
-        }
-        let given_up = disk.after_kill();
-        bring_back(&dir, &whole, &disk);
-        let (shard, report) = open(&disk);
-        assert_eq!(report.corrupt, []);
-        assert_eq!(read_all(&shard.log(&partition(0)).unwrap().reader()).len(), batches);
-        let (mut shard, _) = open(&given_up);
-        let log = shard.log_mut(&partition(0)).unwrap();
-        log.reset_to(end, TimestampMs(1)).unwrap();
-        let (shard, report) = open(&given_up.after_power_cut(1));
-        assert_eq!(report.corrupt, []);
-        assert_eq!(shard.log(&partition(0)).unwrap().log_start(), end);
+fn a_missing_directory_is_an_unreadable_range_until_its_files_are_back_or_given_up() {
+    let world = World::filled();
+    let disk = world.disk.after_kill();
+    let dir = format!("p/{}", disk.list("p").unwrap()[0].name);
+    disk.remove(&dir).unwrap();
+    for start in 0..3 {
+        assert!(!check(&disk, 1, |_| {}).unwrap().is_intact(), "start {start}");
+        let (shard, _) = open(&disk);
+        let log = shard.log(&partition(0)).unwrap();
+        let found = (log.log_start(), log.log_end(), log.first_unreadable(Offset(0)));
+        assert_eq!(found, (Offset(0), Offset(400), Some(Offset(0))), "start {start}");
     }
+    let given_up = disk.after_kill();
+    bring_back(&dir, &world.disk, &disk);
+    let (shard, report) = open(&disk);
+    assert_eq!(report.corrupt, []);
+    assert_eq!(read_all(&shard.log(&partition(0)).unwrap().reader()).len(), 40);
+    let (mut shard, _) = open(&given_up);
+    shard.log_mut(&partition(0)).unwrap().advance_log_start(Offset(400)).unwrap();
+    assert_eq!(repair(&mut shard, &[]), Ok(0));
+    let (shard, report) = open(&given_up.after_power_cut(1));
+    assert_eq!(report.corrupt, []);
+    assert_eq!(shard.log(&partition(0)).unwrap().log_start(), Offset(400));
+}
+
+/// Without the epochs, no copy could be verified.
+#[test]
+fn a_log_that_has_lost_its_first_segments_and_their_epochs_is_emptied() {
+    let mut world = World::filled();
+    world.advance_start(0, 15).unwrap();
+    world.maintain(10_000).unwrap();
+    let disk = world.disk.after_kill();
+    disk.remove(&format!("p/{}", disk.list("p").unwrap()[0].name)).unwrap();
+    let (mut shard, report) = open(&disk);
+    let log = shard.log_mut(&partition(0)).unwrap();
+    assert_eq!((log.log_start(), log.log_end(), report.corrupt.len()), (Offset(15), Offset(15), 1));
+    assert_eq!(log.skip_lost_offsets(LeaderEpoch(9), TimestampMs(30_000)), Ok(true));
+    let (shard, _) = open(&disk.after_power_cut(1));
+    let log = shard.log(&partition(0)).unwrap();
+    assert_eq!((log.first_unreadable(Offset(0)), log.log_end()), (Some(Offset(15)), Offset(400)));
 }
 
 /// If a log had no records, nothing is lost with its directory. It continues at the same offset.

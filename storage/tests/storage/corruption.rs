@@ -8,11 +8,11 @@ use varve_protocol::records::Batches;
 use varve_protocol::vocabulary::{Offset, TimestampMs};
 use varve_storage::config::ShardId;
 use varve_storage::{
-    Corruption, Disk, DiskFile, LogReader, LogShard, OpenMode, ReadError, Replacement, SimDisk,
-    TruncateError,
+    Corruption, Disk, DiskFile, LogReader, LogShard, OpenMode, ReadError, SimDisk,
 };
 
-use crate::world::{World, partition, read_all, tiny_config, tiny_options};
+use crate::repair::repair;
+use crate::world::{World, partition, read_all, tiny_options};
 
 /// The position of the first batch in a segment (FORMAT.md).
 const RECORDS_AT: u64 = 4_096;
@@ -22,7 +22,7 @@ fn open(disk: &SimDisk) -> LogShard<SimDisk> {
 }
 
 /// The files of all segments, and the positions of their batches.
-fn batches_of(disk: &SimDisk) -> Vec<(String, Vec<u64>)> {
+pub(crate) fn batches_of(disk: &SimDisk) -> Vec<(String, Vec<u64>)> {
     let dir = format!("p/{}", disk.list("p").unwrap()[0].name);
     let names = disk.list(&dir).unwrap().into_iter().map(|entry| entry.name);
     let mut found = Vec::new();
@@ -119,10 +119,6 @@ fn corruption_is_detected_after_a_restart() {
             let shard = open(&disk);
             let log = shard.log(&partition(0)).unwrap();
             let reader = log.reader();
-            if reader.corrupt_from().is_some() {
-                // After the last checkpoint, recovery has already detected the corruption.
-                continue;
-            }
             let (given, refused) = read_around(&reader);
             assert!(!refused.is_empty(), "{path}, byte {byte}");
             assert!(given.values().all(|batch| whole.contains(batch)), "{path}, byte {byte}");
@@ -131,7 +127,7 @@ fn corruption_is_detected_after_a_restart() {
 }
 
 /// Reads the whole log to detect corruption.
-fn scrub(reader: &LogReader<SimDisk>) -> Result<Offset, ReadError> {
+pub(crate) fn scrub(reader: &LogReader<SimDisk>) -> Result<Offset, ReadError> {
     let mut from = reader.log_start();
     while let Some((next, len)) = reader.scrub(from, 3_000)? {
         assert!(next > from && len > 0);
@@ -162,30 +158,18 @@ fn check_replaced(world: &World, path: &str, change: impl Fn(&SimDisk)) {
     let mut shard = open(&disk);
     scrub(&shard.log(&partition(0)).unwrap().reader()).unwrap();
     change(&disk);
-    assert!(repair(world, (&disk, &mut shard), path) > 0, "{path}");
+    assert!(check_repair(world, &disk, &mut shard, path) > 0, "{path}");
 }
 
-/// Repairs a copy of the world's log. Returns the number of repairs.
+/// Repairs a copy of the world's log. Returns the number of fetches.
 #[track_caller]
-fn repair(world: &World, (disk, shard): (&SimDisk, &mut LogShard<SimDisk>), path: &str) -> usize {
+fn check_repair(world: &World, disk: &SimDisk, shard: &mut LogShard<SimDisk>, path: &str) -> usize {
     let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
-    let log = shard.log_mut(&partition(0)).unwrap();
-    let reader = log.reader();
-    let mut repairs = 0;
-    while let Err(ReadError::Corrupt(corruption)) = scrub(&reader) {
-        let first = usize::try_from(corruption.offset.0 / 10).unwrap();
-        let shifted = whole[first + 1..].concat();
-        let refused = log.replace_corrupt_batches(&corruption, &shifted);
-        assert_eq!(refused, Ok(Replacement::Mismatch), "{corruption}");
-        let replaced = log.replace_corrupt_batches(&corruption, &whole[first..].concat());
-        assert!(matches!(replaced, Ok(Replacement::Complete(_))) && repairs < 20, "{corruption}");
-        assert!(disk.is_synced(path, corruption.position / 512), "{corruption}");
-        repairs += 1;
-    }
-    assert!(read_all(&reader) == whole, "{path}");
-    let shard = open(&disk.after_kill());
-    assert_eq!(read_all(&shard.log(&partition(0)).unwrap().reader()), whole, "{path}");
-    repairs
+    let fetches = repair(shard, &whole).unwrap();
+    assert!(read_all(&shard.log(&partition(0)).unwrap().reader()) == whole, "{path}");
+    let shard = open(&disk.after_power_cut(1));
+    assert!(read_all(&shard.log(&partition(0)).unwrap().reader()) == whole, "{path}");
+    fetches
 }
 
 /// Changes a file while the log is closed. The start must keep the whole log.
@@ -197,10 +181,9 @@ fn repairs_after_start(world: &World, path: &str, change: impl Fn(&mut Vec<u8>))
     change(&mut bytes);
     disk.remove(path).unwrap();
     disk.open(path, OpenMode::CreateNew).unwrap().write_at(0, &[&bytes]).unwrap();
-    let (mut shard, report) =
-        LogShard::open(disk.clone(), ShardId(0), tiny_options(), TimestampMs(20_000)).unwrap();
-    assert!(report.corrupt.is_empty(), "{path}: {report:?}");
-    repair(world, (&disk, &mut shard), path)
+    disk.open(path, OpenMode::Write).unwrap().sync().unwrap();
+    disk.sync_dir(path.rsplit_once('/').unwrap().0).unwrap();
+    check_repair(world, &disk, &mut open(&disk), path)
 }
 
 #[test]
@@ -232,7 +215,7 @@ fn a_start_does_not_rebuild_an_obsolete_segment() {
     world.maintain(10_000).unwrap();
     let disk = world.disk.after_kill();
     disk.open(path, OpenMode::CreateNew).unwrap().write_at(0, &[&bytes]).unwrap();
-    assert_eq!(repair(&world, (&disk, &mut open(&disk)), path), 0);
+    assert_eq!(check_repair(&world, &disk, &mut open(&disk), path), 0);
     assert!(disk.open(path, OpenMode::Read).is_err(), "it is removed");
 }
 
@@ -268,18 +251,19 @@ fn a_truncation_at_a_corrupt_header_keeps_the_earlier_records() {
     file.write_at(starts[starts.len() - 1], &[&[0; 61]]).unwrap();
     let Err(ReadError::Corrupt(corruption)) = scrub(&log.reader()) else { panic!("intact") };
     assert!(corruption.position > starts[0], "{corruption}");
-    assert_eq!(log.truncate_corruption(&corruption, TimestampMs(30_000)), Ok(corruption.offset));
+    assert_eq!(log.truncate_to(corruption.offset, TimestampMs(30_000)), Ok(corruption.offset));
+    assert!(!log.has_unreadable_range());
+    assert_eq!(scrub(&log.reader()).unwrap(), corruption.offset);
 }
 
 #[test]
-fn reads_end_before_corruption_and_truncation_removes_the_rest() {
+fn reads_end_before_corruption() {
     let world = World::filled();
     let disk = world.disk.after_kill();
     let segments = batches_of(&disk);
     let (path, starts) = &segments[1];
-    let mut shard = open(&disk);
+    let shard = open(&disk);
     let reader = shard.log(&partition(0)).unwrap().reader();
-    let whole = read_all(&reader);
     disk.flip_bit(path, starts[1] + 100, 0);
     let read = reader.read(Offset(0), 1 << 20, reader.log_end(), true).unwrap();
     let refused = reader.read(read.next_offset, 1 << 20, reader.log_end(), true);
@@ -289,22 +273,6 @@ fn reads_end_before_corruption_and_truncation_removes_the_rest() {
         (path, starts[1], read.next_offset)
     );
     assert_eq!(corruption.next_offset, Some(corruption.offset + 10));
-    // A follower truncates its log there, and fetches the rest from its leader.
-    let now = TimestampMs(30_000);
-    let log = shard.log_mut(&partition(0)).unwrap();
-    assert_eq!(log.truncate_corruption(&corruption, now).unwrap(), corruption.offset);
-    let count = usize::try_from(corruption.offset.0 / 10).unwrap();
-    assert_eq!(read_all(&reader), whole[..count]);
-    let kept = format!("{}/{:020}.corrupt", path.rsplit_once('/').unwrap().0, corruption.offset.0);
-    let kept = disk.open(&kept, OpenMode::Read).unwrap();
-    assert_eq!(kept.len().unwrap(), starts[2] - starts[1], "the corrupt batch is put aside");
-    let rest: Vec<u8> = whole[count..].concat();
-    shard.log_mut(&partition(0)).unwrap().set_config(tiny_config());
-    shard.append_batches(&partition(0), &rest.into(), now).unwrap();
-    assert_eq!(read_all(&reader), whole);
-    shard.close().unwrap();
-    let shard = open(&disk.after_power_cut(8));
-    assert_eq!(read_all(&shard.log(&partition(0)).unwrap().reader()), whole);
 }
 
 /// Recently appended batches are returned to a follower unchecked, in the same ranges. After a
@@ -412,24 +380,13 @@ fn a_batch_overwritten_behind_its_header_is_detected() {
                 let reader = log.reader();
                 let (given, refused) = read_around(&reader);
                 assert!(given.values().all(|batch| whole.contains(batch)), "{place}");
-                if reader.corrupt_from().is_some() {
-                    // After the last checkpoint, recovery has already detected the corruption.
-                    continue;
-                }
-                let Some(corruption) = refused.first() else {
-                    panic!("{place}: corruption not found")
-                };
+                assert!(!refused.is_empty(), "{place}: corruption not found");
                 assert!(scrub(&reader).is_err(), "{place}");
                 // A truncation must not include the corrupt data in the new seal.
                 let behind = refused.last().unwrap().offset + 30;
                 let cut = log.truncate_to(behind.min(reader.log_end()), TimestampMs(30_000));
-                assert!(cut.is_err() || scrub(&reader).is_err(), "{place}: {cut:?}");
-                if let Err(TruncateError::Corrupt { offset }) = cut {
-                    // A reader at this offset learns where to truncate.
-                    let read = reader.read(offset, 1, reader.log_end(), true);
-                    assert!(matches!(read, Err(ReadError::Corrupt(_))), "{place}: {read:?}");
-                }
-                log.truncate_corruption(corruption, TimestampMs(31_000)).unwrap();
+                assert!(cut.is_ok() && scrub(&reader).is_err(), "{place}: {cut:?}");
+                repair(&mut shard, &whole).unwrap();
                 let left = read_all(&reader);
                 assert_eq!(left, whole[..left.len()], "{place}");
                 corrupted += 1;

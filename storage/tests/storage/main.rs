@@ -19,6 +19,7 @@ mod full_disk;
 mod idle;
 mod page_cache;
 mod power_cut;
+mod repair;
 mod restart;
 mod retention;
 mod set_aside;

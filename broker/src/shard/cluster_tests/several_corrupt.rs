@@ -140,11 +140,11 @@ impl Cluster {
             let offset = Offset(self.below(usize::try_from(RECORDS).unwrap()).try_into().unwrap());
             let now_ms = self.world.now_ms;
             let _ = self.world.node(id).read_and_report(offset, 1, now_ms);
+            self.world.node(id).maintain(now_ms);
             if self.world.node(id).position.is_some() {
-                let end = self.log_end(id);
                 self.world.fetch(id);
-                self.check_truncation(id, end);
             }
+            assert_eq!(self.log_end(id), Offset(RECORDS), "a repair never truncates");
             self.world.node(id).commit();
             self.world.deliver_progress(id);
             self.decide(id);
@@ -155,27 +155,17 @@ impl Cluster {
         self.world.node(id).core.reader(&TIP).unwrap().log_end()
     }
 
-    /// A follower may only delete records that its leader can read.
-    fn check_truncation(&mut self, id: i32, end_before: Offset) {
-        assert!(self.log_end(id) >= end_before || !self.isr.contains(&id), "{id} is in sync");
-        for offset in self.log_end(id).0..end_before.0 {
-            let read = self.world.nodes[&self.world.leader].read(Offset(offset), 1);
-            assert!(read.is_ok(), "{id} has deleted offset {offset}: {read:?}");
-        }
-    }
-
     /// Accepts the current ISR proposal of a replica.
     fn decide(&mut self, id: i32) {
         let (leader, partition_epoch) = (self.world.leader, self.world.partition_epoch);
         let proposals = std::mem::take(&mut self.world.node(id).proposals);
-        let can_lead = |it: &&ProposedIsr| !it.isr.is_empty() || !self.world.elr.is_empty();
+        let can_lead = |it: &&ProposedIsr| !it.isr.is_empty();
         let Some(proposal) =
             proposals.iter().filter(can_lead).find(|it| it.partition_epoch == partition_epoch)
         else {
             return;
         };
-        let mut isr: Vec<i32> = proposal.isr.keys().map(|id| id.0).collect();
-        isr.extend(self.world.elr.drain(..).map(|id| id.0));
+        let isr: Vec<i32> = proposal.isr.keys().map(|id| id.0).collect();
         if isr.contains(&id) {
             self.world.assign(&isr);
             self.isr = isr;
@@ -199,72 +189,20 @@ impl Cluster {
     }
 }
 
-const REPAIRABLE: [Fault; 5] = [
+const FAULTS: [Fault; 6] = [
     Fault::RecordBit,
     Fault::ZeroedBatch,
     Fault::SegmentHeaderBit,
     Fault::ZeroedHeaderPage,
     Fault::ShortFile,
+    Fault::MissingFile,
 ];
 
 #[test]
 fn all_replicas_are_repaired_if_each_batch_has_an_intact_copy() {
     for seed in 0..40 {
         let mut cluster = Cluster::new(seed);
-        cluster.restart_with(&REPAIRABLE);
+        cluster.restart_with(&FAULTS);
         assert!(cluster.run(), "seed {seed}: ISR {:?}", cluster.isr);
     }
-}
-
-/// A missing file needs a replica that has all later records. Without one, nothing is deleted.
-#[test]
-fn missing_files_on_several_replicas_lose_no_records() {
-    let mut outcomes = [0, 0];
-    for seed in 0..20 {
-        let mut cluster = Cluster::new(seed);
-        cluster.restart_with(&[Fault::MissingFile, Fault::MissingFile, Fault::RecordBit]);
-        outcomes[usize::from(cluster.run())] += 1;
-    }
-    assert!(!outcomes.contains(&0), "the seeds must cover both outcomes: {outcomes:?}");
-}
-
-/// All brokers have crashed. Broker 1 leads, and its log is corrupt before the start of the last
-/// epoch. The followers have the given number of the four records.
-fn corrupt_end(followers_have: usize) -> Cluster {
-    let mut world = World::new();
-    // Too large for the journal, which would restore it. The last commit has no mark.
-    let large = "large".repeat(60_000);
-    let values = [(1, "first"), (2, &large), (1, "third"), (1, &large)];
-    for (number, (leader, value)) in values.into_iter().enumerate() {
-        world.elect(leader, &[1, 2, 3]);
-        world.produce(leader, NOBODY, Acks::Leader, value);
-        world.node(leader).commit();
-        let fetching = (1..=3).filter(|id| *id != leader && number < followers_have);
-        fetching.for_each(|id| world.catch_up(id));
-    }
-    let disk = world.node(1).disk.after_kill();
-    disk.flip_bit(&segment_path(&disk, 0), 5_000, 0);
-    world.nodes.insert(1, Node::new(1, disk));
-    let expected = world.node(2).bytes(Offset(0));
-    let mut cluster = Cluster { world, isr: Vec::new(), expected, random: 1 };
-    assert_eq!(cluster.log_end(1), Offset(3));
-    cluster.configure();
-    cluster.elect(1, vec![1]);
-    cluster
-}
-
-/// The followers look diverged, but must keep the records that only the leader has lost.
-#[test]
-fn a_follower_that_has_all_records_takes_over_from_a_leader_with_a_corrupt_end() {
-    assert!(corrupt_end(3).run());
-    assert!(corrupt_end(4).run());
-}
-
-#[test]
-fn a_follower_that_is_behind_takes_over_only_if_it_is_eligible() {
-    let mut cluster = corrupt_end(2);
-    assert!(!cluster.run());
-    assert_eq!(cluster.world.node(2).bytes(Offset(0)), cluster.expected);
-    cluster.world.elr = vec![BrokerId(2)];
-    assert!(cluster.run());
 }

@@ -5,8 +5,8 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
 use varve_replication::LeaderReplica;
 use varve_storage::Disk;
 
+use super::ShardCore;
 use super::pending_deletion::PendingDeletion;
-use super::{Now, ShardCore};
 use crate::shard::command::{DeleteRecordsError, Effect, Outcome};
 
 impl<D: Disk, A> ShardCore<D, A> {
@@ -16,9 +16,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         before: Option<Offset>,
         deadline_ms: i64,
         answer: A,
-        now: Now,
     ) {
-        match self.delete_records(tp, before, now) {
+        match self.delete_records(tp, before) {
             Ok((leader_epoch, log_start)) => {
                 let partition = *tp;
                 self.effects.push(Effect::LogStartAdvanced { partition });
@@ -34,7 +33,6 @@ impl<D: Disk, A> ShardCore<D, A> {
         &mut self,
         tp: &TopicIdPartition,
         before: Option<Offset>,
-        now: Now,
     ) -> Result<(LeaderEpoch, Offset), DeleteRecordsError> {
         let unknown = DeleteRecordsError::UnknownPartition;
         let partition = self.partitions.get_mut(tp).ok_or(unknown.clone())?;
@@ -46,15 +44,6 @@ impl<D: Disk, A> ShardCore<D, A> {
             return Err(DeleteRecordsError::OutOfRange { offset, high_watermark });
         }
         let log = self.logs.log_mut(tp).ok_or(unknown)?;
-        if log.corrupt_from().is_some() && offset == log.log_end() {
-            // The request deletes all corrupt records, so the log can accept new ones again.
-            log.reset_to(offset, now.wall)?;
-            log.assign_epoch(epoch);
-            tracing::warn!(
-                partition = %tp, log_start = %offset,
-                "deleted all records of a corrupt log"
-            );
-        }
         let log_start = log.advance_log_start(offset)?;
         partition.on_log_start(log_start);
         Ok((epoch, log_start))

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use varve_protocol::records::{BatchError, BatchHeader};
-use varve_protocol::vocabulary::{BrokerId, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_replication::{
     FollowerFetch, FollowerReplica, FollowerStep, LeaderReplica, LeaderResponse,
@@ -12,14 +12,13 @@ use varve_storage::{AppendBatchesError, Disk, Log, LogSetError, TruncateError};
 
 use super::cleaning::follow_cleaned_end;
 use super::position::fetch_position;
-use super::repair::restart_repair;
 use super::truncation::truncate;
 use super::{Now, ShardCore};
 use crate::partition::Partition;
 use crate::shard::command::{Effect, FollowerLag, Outcome, ProduceError};
 use crate::shard::replica::{
     DurableProgress, FetchPosition, Fetched, FollowerProgress, IsrResponse, IsrResult,
-    PartitionRole, ReplicaAppend, ReplicaAppendError,
+    PartitionRole, REPAIR_EPOCH, ReplicaAppend, ReplicaAppendError,
 };
 
 impl<D: Disk, A> ShardCore<D, A> {
@@ -31,9 +30,11 @@ impl<D: Disk, A> ShardCore<D, A> {
 
     fn set_role(&mut self, role: PartitionRole, now: Now) -> Result<(), LogSetError> {
         let tp = role.partition;
-        let (epoch, broker) = (role.leader_epoch, self.settings.broker);
-        let is_electable = role.isr.contains(&broker) || role.elr.contains(&broker);
-        let is_in_sync = role.isr.contains(&broker);
+        let epoch = role.leader_epoch;
+        if role.replicas.len() == 1 && role.leader == Some(self.settings.broker) {
+            self.skip_lost_offsets(&tp, epoch, now);
+        }
+        let is_in_sync = role.isr.contains(&self.settings.broker);
         let partition = self.partitions.get_mut(&tp).ok_or(LogSetError::Unknown)?;
         let log = self.logs.log_mut(&tp).ok_or(LogSetError::Unknown)?;
         let was_fetching = partition.is_fetching();
@@ -52,7 +53,6 @@ impl<D: Disk, A> ShardCore<D, A> {
             }
         }
         if change != RoleChange::Unchanged {
-            restart_repair(log, partition, is_electable);
             match fetch_position(partition, log) {
                 Some(position) => self.effects.push(Effect::Follow(position)),
                 None if was_fetching => self.effects.push(Effect::Unfollow { partition: tp }),
@@ -74,7 +74,29 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.effects.push(Effect::RoleChanged { partition: tp });
         self.advance(&tp);
         self.after_isr_change(&tp);
+        if self.logs.log(&tp).is_some_and(Log::has_unreadable_range)
+            && let Some(high_watermark) = self.high_watermark(&tp)
+        {
+            // The last stable offset depends on the number of replicas then.
+            self.on_high_watermark(&tp, high_watermark);
+        }
         Ok(())
+    }
+
+    /// The only replica of a partition is about to lead. No other one has what a start has cut.
+    fn skip_lost_offsets(&mut self, tp: &TopicIdPartition, epoch: LeaderEpoch, now: Now) {
+        let is_waiting = |it: &Partition| {
+            it.leader().is_none() && !it.has_followers() && it.view().leader_epoch <= epoch
+        };
+        let is_waiting = self.partitions.get(tp).is_some_and(is_waiting);
+        let log = self.logs.log_mut(tp).filter(|_| is_waiting);
+        // On a full disk, the log continues where it was cut. Later writes report a failed disk.
+        if log.is_some_and(|log| log.skip_lost_offsets(epoch, now.wall) == Ok(true))
+            && let Some(log) = self.logs.log(tp)
+        {
+            let partition = self.take_over(log);
+            self.partitions.insert(*tp, partition);
+        }
     }
 
     /// Applies what leaders returned for this broker's fetches.
@@ -90,11 +112,13 @@ impl<D: Disk, A> ShardCore<D, A> {
     ) -> Result<FetchPosition, ReplicaAppendError> {
         let ReplicaAppend { partition: tp, leader_epoch, fetch_offset, fetched } = append;
         let gone = ReplicaAppendError::NotFollower;
+        if leader_epoch == REPAIR_EPOCH {
+            // The fetcher gets its next position as an effect.
+            self.on_copies(&tp, fetch_offset, fetched, now);
+            return Err(gone);
+        }
         let partition = self.partitions.get_mut(&tp).ok_or(gone.clone())?;
         let log = self.logs.log_mut(&tp).ok_or(gone.clone())?;
-        if partition.repair_step().is_some() || log.corrupt_from().is_some() {
-            return self.on_repair_response(&tp, (leader_epoch, fetch_offset), fetched, now);
-        }
         let reader = log.reader();
         let follower = partition.follower_mut().ok_or(gone.clone())?;
         let was_reconciled = follower.is_reconciled();
@@ -110,13 +134,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             Err(error @ LeaderResponseError::InvalidTruncation { .. }) => {
                 return Err(ReplicaAppendError::Refused(error.to_string()));
             }
-            Ok(FollowerStep::TruncateTo(end)) => match self.truncate_diverged(&tp, end, now) {
-                Err(ReplicaAppendError::Corrupt(offset)) => {
-                    self.on_corrupt_offset(&tp, offset, now);
-                    return Err(ReplicaAppendError::Corrupt(offset));
-                }
-                truncated => truncated?,
-            },
+            Ok(FollowerStep::TruncateTo(end)) => self.truncate_diverged(&tp, end, now)?,
             Ok(FollowerStep::ResetTo(log_start)) => {
                 tracing::warn!(
                     partition = %tp, log_end = %log.log_end(), leader_log_start = %log_start,
@@ -254,10 +272,6 @@ impl<D: Disk, A> ShardCore<D, A> {
             if leader.epoch() != leader_epoch {
                 continue;
             }
-            // A follower may have more than a leader whose end is corrupt.
-            let corrupt = self.logs.log(&tp).filter(|log| log.corrupt_from().is_some());
-            let limit = corrupt.map_or(log_end.max(durable_end), Log::log_end);
-            let (log_end, durable_end) = (log_end.min(limit), durable_end.min(limit));
             let fetch = FollowerFetch { follower, broker_epoch, log_end, durable_end, log_start };
             if let Err(error) = leader.on_fetch(fetch, now.monotonic_ms) {
                 tracing::warn!(partition = %tp, %follower, %error, "rejected follower progress");
@@ -335,9 +349,16 @@ impl<D: Disk, A> ShardCore<D, A> {
         }
     }
 
-    /// Reports to the leader what this follower has made durable.
+    /// Reports to the leader what this follower has made durable. A follower with an unreadable
+    /// range reports only while it is in the ISR, so that it does not rejoin.
     pub(super) fn report_progress(&mut self, tp: &TopicIdPartition) {
-        let Some(follower) = self.partitions.get(tp).and_then(Partition::follower) else { return };
+        let Some(partition) = self.partitions.get(tp) else { return };
+        let Some(follower) = partition.follower() else { return };
+        if !partition.is_in_sync(self.settings.broker)
+            && self.logs.log(tp).is_some_and(Log::has_unreadable_range)
+        {
+            return;
+        }
         if !follower.is_reconciled() && !sabotage::is_on(Sabotage::CountUnreconciled) {
             return;
         }
@@ -407,7 +428,6 @@ impl From<AppendBatchesError> for ReplicaAppendError {
 impl From<TruncateError> for ReplicaAppendError {
     fn from(error: TruncateError) -> Self {
         match error {
-            TruncateError::Corrupt { offset } => Self::Corrupt(offset),
             TruncateError::DiskFull => Self::DiskFull,
             TruncateError::DirectoryFailed(failed) => failed.into(),
             other => Self::Refused(other.to_string()),

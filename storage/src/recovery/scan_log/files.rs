@@ -9,7 +9,9 @@ use crate::journal::ReplayEntry;
 use crate::layout::parse_offset_name;
 use crate::recovery::LogEvidence;
 use crate::recovery::generations::{SegmentIdentity, VoidRange, is_void, void_range};
+use crate::scan::is_damage;
 use crate::segment_header::{HEADER_PAGE_BYTES, Seal, SegmentHeader};
+use crate::small_file::read_lossy;
 
 use super::replay::payload_end;
 
@@ -38,13 +40,19 @@ impl<D: Disk> Recovery<'_, D> {
     }
 
     pub(super) fn open_segment(&mut self, path: String, base_offset: i64) -> io::Result<()> {
-        let file = Arc::new(self.disk().open(&path, OpenMode::Write)?);
+        let file = match self.disk().open(&path, OpenMode::Write) {
+            Err(error) if is_damage(&error) => {
+                let reason = format!("{path} cannot be opened: {error}");
+                self.headerless.push(HeaderlessFile { base_offset, is_foreign: true, reason });
+                self.has_headerless_records = true;
+                return Ok(());
+            }
+            file => Arc::new(file?),
+        };
         let len = file.len()?;
         file.uncache(0, 1024)?;
         let mut page = vec![0; 1024];
-        if len >= page.len() as u64 {
-            file.read_at(0, &mut page)?;
-        }
+        let is_readable = len < page.len() as u64 || read_lossy(&*file, 0, &mut page)?;
         let header = SegmentHeader::decode(&page[..512]);
         let problem = match &header {
             None => Some("has a corrupt header".to_owned()),
@@ -80,7 +88,7 @@ impl<D: Disk> Recovery<'_, D> {
                 self.open = None;
                 self.has_headerless_records |= len > u64::from(HEADER_PAGE_BYTES);
                 let reason = format!("{path} {}", problem.unwrap_or_default());
-                let is_foreign = header.is_some();
+                let is_foreign = header.is_some() || !is_readable;
                 self.headerless.push(HeaderlessFile { base_offset, is_foreign, reason });
             }
         }

@@ -8,7 +8,7 @@ use varve_protocol::vocabulary::LeaderEpoch;
 use super::scan::{ClosedSegment, ScannedLog};
 use super::start::ScanStart;
 use super::{HeaderlessFile, RecoveredLog, Recovery};
-use crate::checkpoint::LogRecord;
+use crate::doubt::Doubt;
 use crate::file::Disk;
 use crate::layout::{parse_offset_name, segment_name};
 use crate::log::{LogParts, RolledSegment};
@@ -16,19 +16,17 @@ use crate::segment::{Segment, SegmentStart};
 use crate::segment_header::Seal;
 
 impl<D: Disk> Recovery<'_, D> {
-    /// Handles files without a header. If the log is complete without them, they were never durable
-    /// or are obsolete, and are removed. Otherwise they are part of the corruption.
-    pub(super) fn recover_headerless(&mut self) -> io::Result<()> {
-        for HeaderlessFile { base_offset, reason, .. } in std::mem::take(&mut self.headerless) {
-            match &mut self.corruption {
-                Some((_, known)) => {
-                    known.push_str("; ");
-                    known.push_str(&reason);
-                }
-                None => {
-                    self.disk().remove(&format!("{}/{}", self.dir, segment_name(base_offset)))?;
-                    self.names_changed = true;
-                }
+    /// Removes the files without a header that begin at or after an offset. They were never durable,
+    /// or are obsolete. Those in a gap stay until it is repaired.
+    pub(super) fn remove_headerless(&mut self, from: i64) -> io::Result<()> {
+        let last_base = self.live.last().map(|last| last.identity.base_offset);
+        for HeaderlessFile { base_offset, .. } in std::mem::take(&mut self.headerless) {
+            if Some(base_offset) > last_base && self.has_headerless_records {
+                self.raise_doubt(Doubt::TornEnd)?;
+            }
+            if base_offset >= from {
+                self.disk().remove(&format!("{}/{}", self.dir, segment_name(base_offset)))?;
+                self.names_changed = true;
             }
         }
         Ok(())
@@ -64,14 +62,8 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(())
     }
 
-    /// Creates the log from the recovered data. With `base`, the next start detects the same
-    /// corruption again.
-    pub(super) fn finish(
-        self,
-        start: &ScanStart,
-        scanned: ScannedLog,
-        base: LogRecord,
-    ) -> io::Result<RecoveredLog<D>> {
+    /// Creates the log from the recovered data.
+    pub(super) fn finish(self, start: &ScanStart, scanned: ScannedLog) -> RecoveredLog<D> {
         let ScannedLog { seal, log_end, producers, epochs, closed } = scanned;
         let log_start = self.log_start().min(log_end);
         let last = self.live.len() - 1;
@@ -82,10 +74,18 @@ impl<D: Disk> Recovery<'_, D> {
             let segment = Arc::clone(&segments[number]);
             RolledSegment { segment, seal, snapshot, is_truncated: false }
         });
-        let rolled: Vec<_> = rolled.collect();
+        let mut rolled: Vec<_> = rolled.collect();
+        // A file without any readable batch gives its place to the gap.
+        let is_replaced =
+            |it: &Arc<Segment<D>>| it.is_sealed() && it.next_offset() == it.base_offset;
+        rolled.retain(|rolled| !is_replaced(&rolled.segment));
+        let with_gap = |(number, segment): (usize, Arc<Segment<D>>)| {
+            let is_kept = !is_replaced(&segment) || self.gap_before(number + 1).is_none();
+            self.missing_before(number).into_iter().chain(is_kept.then_some(segment))
+        };
+        let segments: Vec<_> = segments.into_iter().enumerate().flat_map(with_gap).collect();
         let identity = &self.live[last].identity;
         let epochs_saved = self.state.as_ref().and_then(|state| state.epochs.last());
-        let corrupt_range = self.corrupt_range(log_start);
         // Retention and compaction need a checkpoint that matches the current log.
         let is_recorded = self.record.as_ref().is_some_and(|record| {
             record.end_offset.is_some()
@@ -106,8 +106,7 @@ impl<D: Disk> Recovery<'_, D> {
             log_start,
             log_end,
             cleaned_end: self.state.as_ref().map_or(0, |state| state.cleaned_end),
-            corrupt_record: corrupt_range.as_ref().map(|_| Box::new(base)),
-            corrupt_range,
+            lost_end: None,
             epochs,
             epochs_saved: epochs_saved.map_or(LeaderEpoch(-1), |start| start.epoch),
             producers,
@@ -116,22 +115,34 @@ impl<D: Disk> Recovery<'_, D> {
             segments,
             high_watermark,
         };
-        Ok(RecoveredLog {
+        RecoveredLog {
             parts,
             scanned_bytes: self.scanned_bytes,
             replayed_bytes: self.replayed_bytes,
             is_torn: self.is_torn,
             is_changed: self.is_changed || !is_recorded,
-            corruption: self.corruption.map(|(_, reason)| reason),
+            corruption: None,
             rebuilt: self.rebuilt,
-        })
+        }
+    }
+
+    /// The segment for the gap before segment `number`.
+    fn missing_before(&self, number: usize) -> Option<Arc<Segment<D>>> {
+        let offsets = self.gap_before(number)?;
+        // The file that repairs the gap must neither be void nor make anything void.
+        let earlier =
+            self.live.iter().enumerate().filter(|(at, it)| *at < number || it.identity.resets);
+        let generation = earlier.map(|(_, it)| it.identity.generation).max().unwrap_or(0);
+        let newest_ms = Some(self.live[number].created_ms.min(self.now_ms));
+        let start = SegmentStart::missing(self.tp, offsets, generation, newest_ms);
+        Some(Segment::missing(&self.context.files, &self.dir, start))
     }
 
     /// The segment `number` of the log; `active_end` is the end of the active one.
     fn make_segment(&self, number: usize, active_end: Option<Seal>) -> Arc<Segment<D>> {
         let live = &self.live[number];
         let identity = &live.identity;
-        let found = active_end.filter(|_| self.corruption.is_none()).or(live.seal);
+        let found = active_end.or(live.seal);
         let seal = found.unwrap_or_else(|| Seal::empty(identity.base_offset));
         let start = SegmentStart {
             tp: self.tp,

@@ -1,13 +1,12 @@
-//! Logs whose first segments, or all of them, are missing.
+//! Logs that lack segments.
 
 use std::io;
+use std::ops::Range;
 
-use super::{FIRST, RecoveredLog, Recovery};
-use crate::checkpoint::{LogRecord, RecordedProducers};
+use super::{RecoveredLog, Recovery};
 use crate::doubt::Doubt;
 use crate::file::Disk;
 use crate::log::LogParts;
-use crate::max_timestamp::MaxTimestamp;
 use crate::recovery::evidence::LogEvidence;
 use crate::reserve::with_reserve;
 use crate::segment_header::SegmentHeader;
@@ -18,10 +17,7 @@ impl<D: Disk> Recovery<'_, D> {
     /// its metadata.
     pub(super) fn was_never_created(&self, evidence: &LogEvidence) -> bool {
         let is_unknown = !evidence.mentions_log();
-        is_unknown
-            && self.state.is_none()
-            && self.corruption.is_none()
-            && !self.has_headerless_records
+        is_unknown && self.state.is_none() && !self.is_state_lost && !self.has_headerless_records
     }
 
     /// Removes segments if the first one is missing and nothing was durable. A power failure can
@@ -41,23 +37,28 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(())
     }
 
-    /// Creates a new first segment, because none is left. Either the log was empty, or its data is
-    /// lost.
-    pub(super) fn recreate(mut self) -> io::Result<RecoveredLog<D>> {
-        let log_start = self.lowest_start();
-        let base_offset = self.durable_end_at_least(log_start);
-        let is_lost = base_offset > log_start;
-        if is_lost {
-            let reason = format!(
-                "{}: the segments with offsets {log_start} to {base_offset} are missing",
-                self.dir
-            );
-            self.note_corruption(log_start..i64::MAX, reason);
+    /// The offsets before segment `number` that no file has, unless they are deleted. Needs the
+    /// seal of the previous segment.
+    pub(super) fn gap_before(&self, number: usize) -> Option<Range<i64>> {
+        let previous = number.checked_sub(1).and_then(|previous| self.live[previous].seal);
+        let start = previous.map_or(self.log_start(), |seal| seal.next_offset);
+        let end = self.live[number].identity.base_offset;
+        (start.max(self.log_start()) < end).then_some(start..end)
+    }
+
+    /// The first offset that no file has, and a description.
+    pub(super) fn first_gap(&self) -> Option<(i64, String)> {
+        let Range { start, end } = (0..self.live.len()).find_map(|it| self.gap_before(it))?;
+        let mut reason = format!("{}: offsets {start} to {end} are missing", self.dir);
+        for file in &self.headerless {
+            reason = format!("{reason}; {}", file.reason);
         }
-        self.recover_headerless()?;
-        // For a lost log, the header says that other segments come before this one, so that the
-        // next start also detects the loss.
-        let header = SegmentHeader {
+        Some((start.max(self.log_start()), reason))
+    }
+
+    /// The header of a segment that starts a new generation and resets the log.
+    pub(super) fn new_header(&self, base_offset: i64) -> SegmentHeader {
+        SegmentHeader {
             cluster_id: self.context.cluster_id,
             tp: self.tp,
             base_offset,
@@ -65,48 +66,26 @@ impl<D: Disk> Recovery<'_, D> {
             rewrite: 0,
             covers_end: base_offset,
             created_ms: self.now_ms,
-            resets: !is_lost,
+            resets: true,
             is_partly_compacted: false,
-            is_rolled: is_lost,
-        };
-        let context = self.context;
+            is_rolled: false,
+        }
+    }
+
+    /// Creates a new first segment for a log that had no durable records.
+    pub(super) fn recreate(mut self) -> io::Result<RecoveredLog<D>> {
+        self.remove_headerless(0)?;
+        let (context, header) = (self.context, self.new_header(self.lowest_start()));
         let mut parts = with_reserve(&context.disk, || LogParts::create(context, &header))?;
-        parts.log_start = log_start;
-        parts.corrupt_record = is_lost.then(|| Box::new(self.lost_record(&header, log_start)));
         parts.high_watermark = self.known_high_watermark();
-        parts.corrupt_range = self.corrupt_range(log_start);
         Ok(RecoveredLog {
             parts,
             scanned_bytes: 0,
             replayed_bytes: 0,
             is_torn: false,
             is_changed: true,
-            corruption: self.corruption.map(|(_, reason)| reason),
+            corruption: None,
             rebuilt: self.rebuilt,
         })
-    }
-
-    /// The checkpoint record of a log whose segments are missing. It keeps the former state, so
-    /// that every start detects the loss until the files are restored or their records deleted.
-    fn lost_record(&self, header: &SegmentHeader, log_start: i64) -> LogRecord {
-        let known = self.record.clone().unwrap_or_else(|| LogRecord {
-            tp: self.tp,
-            generation: header.generation,
-            log_start,
-            active_base: header.base_offset,
-            position: FIRST,
-            end_offset: Some(header.base_offset),
-            durable_end: header.base_offset,
-            high_watermark: None,
-            headers_crc: 0,
-            max_timestamp: MaxTimestamp::NONE,
-            first_append_ms: None,
-            newest_ms: None,
-            doubt: None,
-            saved_epoch: None,
-            epochs: Vec::new(),
-            producers: RecordedProducers::Snapshot,
-        });
-        LogRecord { log_start, durable_end: header.base_offset, ..known }
     }
 }

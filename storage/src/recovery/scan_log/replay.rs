@@ -13,6 +13,7 @@ use crate::recovery::generations::{SegmentIdentity, VoidRange, void_range};
 use crate::reserve::with_reserve;
 use crate::segment::create_segment_file;
 use crate::segment_header::SegmentHeader;
+use crate::small_file::read_lossy;
 
 impl<D: Disk> Recovery<'_, D> {
     pub(super) fn replay(&mut self, entries: &[ReplayEntry]) -> io::Result<()> {
@@ -118,8 +119,7 @@ impl<D: Disk> Recovery<'_, D> {
             live.len = file.len()?;
         }
         let mut found = vec![0; bytes.len()];
-        file.read_at(position, &mut found)?;
-        if found != bytes {
+        if !read_lossy(&*file, position, &mut found)? || found != bytes {
             file.write_at(position, &[bytes])?;
             self.replayed_bytes += bytes.len() as u64;
         }

@@ -4,13 +4,13 @@ use std::io;
 
 use varve_protocol::vocabulary::{Offset, TimestampMs};
 
-use super::Recovery;
 use super::start::ScanStart;
+use super::{DamagedEnd, Recovery};
 use crate::doubt::Doubt;
 use crate::epochs::EpochCache;
 use crate::file::{Disk, DiskFile, is_full};
 use crate::producer_state::ProducerStates;
-use crate::scan::{CheckedScan, ScanError};
+use crate::scan::{CheckedScan, ScanError, is_damage};
 use crate::segment_header::Seal;
 use crate::set_aside::{SetAside, SetAsideReason};
 
@@ -29,12 +29,12 @@ pub(super) struct ClosedSegment {
     pub(super) number: usize,
     pub(super) seal: Seal,
     /// The producers at its end, as a snapshot file.
-    pub(super) snapshot: Vec<u8>,
+    pub(super) snapshot: Option<Vec<u8>>,
 }
 
 impl<D: Disk> Recovery<'_, D> {
     /// Reads and checks everything from `start` on.
-    pub(super) fn scan(&mut self, start: &ScanStart) -> io::Result<ScannedLog> {
+    pub(super) fn scan(&mut self, start: &ScanStart) -> io::Result<Result<ScannedLog, DamagedEnd>> {
         let mut scanned = ScannedLog {
             seal: start.seal,
             log_end: start.seal.next_offset,
@@ -52,13 +52,26 @@ impl<D: Disk> Recovery<'_, D> {
             self.close_segment(number, &mut scanned);
             number += 1;
         }
-        self.end_log(number, scanned.seal)?;
-        scanned.log_end = scanned.seal.next_offset;
-        if self.corruption.is_some() {
-            scanned.log_end = self.durable_end_at_least(scanned.log_end);
+        let (Seal { end_position, next_offset: offset, .. }, start) =
+            (scanned.seal, self.log_start());
+        if self.gap_before(0).is_some() && scanned.epochs.epoch_at(Offset(start)).is_none() {
+            let reason = format!("{}: the first segments and their epochs are missing", self.dir);
+            let durable_end = self.durable_end_at_least(offset);
+            return Ok(Err(DamagedEnd { durable_end, ..self.damaged_end(start, reason) }));
         }
-        scanned.epochs.truncate_from_end(Offset(scanned.log_end.saturating_add(1)));
-        Ok(scanned)
+        if self.was_durable(offset) {
+            let reason = format!(
+                "{}: no valid batch at position {end_position} for offset {offset}, which was \
+                 acknowledged",
+                self.live[number].path
+            );
+            let end = self.damaged_end(offset, reason);
+            return Ok(Err(DamagedEnd { position: Some(end_position), ..end }));
+        }
+        self.cut(number, &scanned.seal)?;
+        scanned.log_end = offset;
+        scanned.epochs.truncate_from_end(Offset(offset.saturating_add(1)));
+        Ok(Ok(scanned))
     }
 
     /// Reads the batches of a segment, up to the first one that is invalid or not below `limit`.
@@ -108,33 +121,18 @@ impl<D: Disk> Recovery<'_, D> {
         let seal = std::mem::replace(&mut scanned.seal, Seal::empty(end_offset));
         live.needs_sync |= live.seal.is_none();
         live.seal = Some(seal);
-        let snapshot = scanned.producers.encode_snapshot(end_offset, live.identity.generation);
+        let snapshot = scanned.producers.snapshot(end_offset, live.identity.generation);
         scanned.closed.push(ClosedSegment { number, seal, snapshot });
-    }
-
-    /// The log ends within segment `number`. Acknowledged records that are missing there are corruption;
-    /// everything else behind the end is a torn tail.
-    fn end_log(&mut self, number: usize, seal: Seal) -> io::Result<()> {
-        let offset = seal.next_offset;
-        if !self.was_durable(offset) {
-            return self.cut(number, &seal);
-        }
-        let live = &mut self.live[number];
-        // What was read can be served. The file keeps everything.
-        live.seal = Some(seal);
-        let reason = format!(
-            "{}: no valid batch at position {} for offset {offset}, which was acknowledged",
-            live.path, seal.end_position
-        );
-        self.note_corruption(offset..i64::MAX, reason);
-        Ok(())
     }
 
     /// Ends the log where the scan ended, in segment `number`. Removes later segments, and erases
     /// the rest of this one, so that no later scan can take it for data.
     fn cut(&mut self, number: usize, seal: &Seal) -> io::Result<()> {
         let file = self.open(number)?;
-        let has_rest = file.has_data_from(seal.end_position)?;
+        let has_rest = match file.has_data_from(seal.end_position) {
+            Err(error) if is_damage(&error) => true,
+            has_rest => has_rest?,
+        };
         if !has_rest && number + 1 == self.live.len() {
             return Ok(());
         }

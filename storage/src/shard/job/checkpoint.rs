@@ -138,11 +138,12 @@ impl<D: Disk> SealWork<D> {
         {
             write_derived(disk, &segment.index_path(), &index, false)?;
         }
-        if *guarded != Some(self.generation) {
+        let Some(snapshot) = rolled.snapshot.as_ref().filter(|_| *guarded == Some(self.generation))
+        else {
             return Ok(());
-        }
+        };
         // The earlier batches may be removed before the snapshot is needed, so it must be complete.
-        write_derived(disk, &path, &rolled.snapshot, true)
+        write_derived(disk, &path, snapshot, true)
     }
 }
 

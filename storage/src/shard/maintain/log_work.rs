@@ -27,7 +27,6 @@ pub(super) fn active_rules<D: Disk>(log: &Log<D>, is_clock_trusted: bool) -> Opt
 /// whether it did. Compaction then waits for the next checkpoint.
 pub(super) fn roll_if_late<D: Disk>(log: &mut Log<D>, config: &LogConfig, now_ms: i64) -> bool {
     let is_late = config.cleanup.compact
-        && log.corrupt_from().is_none()
         && log.active().size_bytes() > 0
         && log
             .first_append_ms()
@@ -78,9 +77,6 @@ pub(super) fn retain<D: Disk>(
     now_ms: i64,
     work: &mut Vec<Work<D>>,
 ) -> bool {
-    if log.corrupt_from().is_some() {
-        return false;
-    }
     let generation = log.generation();
     let checkpointed = log.checkpointed.filter(|(recorded, _)| *recorded == generation);
     let Some((_, active_base)) = checkpointed else { return true };

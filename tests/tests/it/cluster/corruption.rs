@@ -189,11 +189,10 @@ fn the_scrub_finds_corruption_in_unread_records() {
     cluster.broker(corrupt).restart();
     wait_for("the log to be repaired", PATIENCE, || {
         let data = cluster.brokers()[usize::try_from(corrupt - 1).unwrap()].folder().join("data/p");
-        let mut folders = fs::read_dir(data).unwrap().map(|entry| entry.unwrap().path());
-        let is_kept = |path: PathBuf| path.extension().is_some_and(|end| end == "corrupt");
-        let has_kept =
-            |path: PathBuf| fs::read_dir(path).unwrap().any(|entry| is_kept(entry.unwrap().path()));
-        folders.any(has_kept).then_some(())
+        let has_record = |path: PathBuf| {
+            fs::read(path).is_ok_and(|bytes| bytes.windows(9).any(|window| window == b"record 10"))
+        };
+        segments(&data).into_iter().any(has_record).then_some(())
     });
     check_repaired(cluster, RECORDS);
 }

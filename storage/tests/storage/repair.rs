@@ -1,0 +1,214 @@
+//! Repairs of unreadable ranges: which copies are accepted, power failures, and transactions.
+
+use bytes::Bytes;
+use varve_protocol::records::BatchHeader;
+use varve_protocol::vocabulary::{Offset, TimestampMs};
+use varve_storage::config::ShardId;
+use varve_storage::{DirectoryFailed, Disk, Log, LogShard, ReadError, SimDisk};
+
+use crate::corruption::{batches_of, scrub};
+use crate::world::{World, partition, read_all, tiny_config, tiny_options};
+
+fn open(disk: &SimDisk) -> LogShard<SimDisk> {
+    let now = TimestampMs(20_000);
+    let (mut shard, _) = LogShard::open(disk.clone(), ShardId(0), tiny_options(), now).unwrap();
+    log(&mut shard).set_config(tiny_config());
+    shard
+}
+
+fn log(shard: &mut LogShard<SimDisk>) -> &mut Log<SimDisk> {
+    shard.log_mut(&partition(0)).unwrap()
+}
+
+/// Scrubs the log, and runs a turn of maintenance.
+fn maintain(shard: &mut LogShard<SimDisk>) -> Result<(), DirectoryFailed> {
+    if let Err(ReadError::Corrupt(corruption)) = scrub(&log(shard).reader()) {
+        log(shard).confirm_corruption(corruption.offset);
+    }
+    for job in shard.maintain(TimestampMs(30_000)) {
+        shard.finish_maintenance(job.run())?;
+    }
+    shard.failure().map_or(Ok(()), Err)
+}
+
+/// Repairs log 0 from a replica that has these batches, and returns two at a time. Returns the
+/// number of fetches.
+#[track_caller]
+pub(crate) fn repair(
+    shard: &mut LogShard<SimDisk>,
+    source: &[Bytes],
+) -> Result<usize, DirectoryFailed> {
+    if log(shard).config().is_none() {
+        log(shard).set_config(tiny_config());
+    }
+    let mut fetches = 0;
+    for _ in 0..100 {
+        maintain(shard)?;
+        let log = log(shard);
+        if !log.has_unreadable_range() && scrub(&log.reader()).is_ok() {
+            return Ok(fetches);
+        }
+        if let Some(offset) = log.wanted_copies().first().copied() {
+            let is_needed = |it: &&Bytes| BatchHeader::parse(it).unwrap().next_offset() > offset;
+            let records = source.iter().filter(is_needed).take(2).flatten().copied().collect();
+            assert!(log.add_copies(offset, &records), "{offset}");
+            fetches += 1;
+        }
+    }
+    panic!("not repaired: {:?}", scrub(&log(shard).reader()));
+}
+
+/// A log whose batch at offset 20 is corrupt, and its batches before that happened.
+fn damaged() -> (SimDisk, Vec<Bytes>) {
+    let mut world = World::filled();
+    let whole = read_all(&log(world.shard()).reader());
+    let disk = world.disk.after_power_cut(1);
+    let (path, starts) = &batches_of(&disk)[0];
+    disk.flip_bit(path, starts[2] + 100, 0);
+    (disk, whole)
+}
+
+#[test]
+fn only_intact_copies_of_the_same_epoch_are_accepted() {
+    let (disk, whole) = damaged();
+    let mut shard = open(&disk);
+    maintain(&mut shard).unwrap();
+    assert_eq!(log(&mut shard).wanted_copies(), [Offset(20)]);
+    // The epoch, and the records.
+    for byte in [15, 100] {
+        let mut copy = whole[2].to_vec();
+        copy[byte] ^= 2;
+        assert!(!log(&mut shard).add_copies(Offset(20), &copy.into()), "{byte}");
+    }
+    assert!(!log(&mut shard).add_copies(Offset(20), &whole[1]));
+    assert!(!log(&mut shard).add_copies(Offset(30), &whole[3]));
+    assert!(log(&mut shard).add_copies(Offset(20), &whole[2]));
+}
+
+/// Compaction has removed the batch, or everything up to a later segment, on the other replica.
+#[test]
+fn a_compacted_replica_repairs_the_range() {
+    let (disk, whole) = damaged();
+    let in_first = batches_of(&disk)[0].1.len();
+    let mut shard = open(&disk.after_kill());
+    assert_eq!(repair(&mut shard, &[&whole[..2], &whole[3..]].concat()), Ok(1));
+    assert!(read_all(&log(&mut shard).reader()) == [&whole[..2], &whole[3..]].concat());
+    let mut shard = open(&disk);
+    assert_eq!(repair(&mut shard, &whole[in_first + 2..]), Ok(1));
+    let left = read_all(&log(&mut open(&disk.after_power_cut(1))).reader());
+    assert!(left == [&whole[..2], &whole[in_first..]].concat());
+}
+
+/// Regression: a read error was returned to clients forever.
+#[test]
+fn an_unreadable_sector_is_repaired_like_a_corrupt_one() {
+    let world = World::filled();
+    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    for (path, starts) in batches_of(&world.disk) {
+        // The header, the seal, and the first and the last batch.
+        for sector in [0, 1, 8, starts[starts.len() - 1] / 512 + 1] {
+            for is_running in [false, true] {
+                let disk = world.disk.after_power_cut(1);
+                let running = is_running.then(|| open(&disk));
+                if disk.synced_sectors(&path).contains(&sector) {
+                    disk.inject_fault(&path, varve_storage::DiskFault::Unreadable { sector }, true);
+                }
+                let mut shard = running.unwrap_or_else(|| open(&disk));
+                let fetches = repair(&mut shard, &whole).unwrap();
+                assert!(fetches > 0 || sector < 8, "{path}, {sector}");
+                assert!(read_all(&log(&mut shard).reader()) == whole, "{path}, {sector}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_repair_does_not_write_to_the_file_that_readers_have() {
+    let (disk, whole) = damaged();
+    let (path, starts) = &batches_of(&disk)[0];
+    let old = disk.open(path, varve_storage::OpenMode::Read).unwrap();
+    let read = || varve_storage::DiskFile::map(&old, starts[2], whole[2].len()).unwrap();
+    let before = read();
+    repair(&mut open(&disk), &whole).unwrap();
+    assert!(read() == before && before != whole[2]);
+}
+
+#[test]
+fn a_power_failure_during_a_repair_loses_nothing() {
+    let world = World::filled();
+    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    for (path, starts) in batches_of(&world.disk) {
+        for nth in 0.. {
+            let disk = world.disk.after_power_cut(1);
+            disk.flip_bit(&path, starts[0] + 100, 0);
+            let mut shard = open(&disk);
+            disk.power_cut_at_sync(nth);
+            let is_complete = repair(&mut shard, &whole).is_ok();
+            let mut shard = open(&disk.after_power_cut(nth));
+            let fetches = repair(&mut shard, &whole).unwrap();
+            assert!(read_all(&log(&mut shard).reader()) == whole, "{path}, {nth}");
+            assert!(fetches <= usize::from(!is_complete), "{path}, {nth}");
+            if is_complete {
+                break;
+            }
+        }
+    }
+}
+
+/// Regression: a start skipped a corrupt abort marker. The transaction stayed open after the repair,
+/// and the producer's next commit made its records visible.
+#[test]
+fn transactions_are_unknown_until_their_marker_is_repaired() {
+    let mut world = World::open(SimDisk::new(5), tiny_options()).unwrap();
+    world.create(0).unwrap();
+    // With so many producers, the checkpoint refers to a snapshot.
+    for producer in 100..120 {
+        world.append(0, 1, 10, Some(producer)).unwrap();
+    }
+    world.append_in_transaction(0, 7).unwrap();
+    world.end_transaction(0, 7, false).unwrap();
+    world.append(0, 1, 10, None).unwrap();
+    world.commit().unwrap();
+    world.shard().close().unwrap();
+    let reader = log(world.shard()).reader();
+    let (whole, aborted) = (read_all(&reader), reader.aborted_transactions(Offset(0), Offset(23)));
+    let (path, starts) = &batches_of(&world.disk)[0];
+    // The flag of control batches, and the marker's record.
+    for (byte, bit) in [(22, 5), (70, 0)] {
+        let disk = world.disk.after_power_cut(1);
+        let dir = path.rsplit_once('/').unwrap().0;
+        disk.flip_bit(&format!("{dir}/{:020}.snapshot", 23), 100, 0);
+        disk.flip_bit(path, starts[21] + byte, bit);
+        // No start and no checkpoint stores the incomplete states.
+        for _ in 0..2 {
+            let mut shard = open(&disk);
+            maintain(&mut shard).unwrap();
+            let log = log(&mut shard);
+            assert!(log.transactions_unknown_from().is_some_and(|from| from <= Offset(20)));
+            let refused = log.reader().aborted_transactions(Offset(20), Offset(21));
+            assert!(matches!(refused, Err(ReadError::Corrupt(_))), "{refused:?}");
+            shard.close().unwrap();
+        }
+        let mut shard = open(&disk);
+        repair(&mut shard, &whole).unwrap();
+        for mut shard in [open(&disk.after_power_cut(1)), shard] {
+            let log = log(&mut shard);
+            assert_eq!((log.first_unstable_offset(Offset(23)), log.producers().len()), (None, 21));
+            let found = log.reader().aborted_transactions(Offset(0), Offset(23)).unwrap();
+            assert_eq!((found.len(), &found), (1, aborted.as_ref().unwrap()));
+        }
+    }
+}
+
+#[test]
+fn retention_ends_a_range_that_nobody_has() {
+    let disk = World::filled().disk.after_kill();
+    disk.remove(&batches_of(&disk)[1].0).unwrap();
+    let mut shard = open(&disk);
+    maintain(&mut shard).unwrap();
+    assert!(log(&mut shard).has_unreadable_range());
+    log(&mut shard).set_config(varve_storage::LogConfig { retention_bytes: 1, ..tiny_config() });
+    (0..3).for_each(|_| maintain(&mut shard).unwrap());
+    assert!(!log(&mut shard).has_unreadable_range());
+    assert!(!log(&mut open(&disk.after_power_cut(1))).has_unreadable_range());
+}
