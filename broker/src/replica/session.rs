@@ -394,7 +394,11 @@ mod tests {
         assert_eq!(session.take_ready(), Some((0, position(6), true)));
         session.on_fetch_position(tp(0), position(6));
         assert_eq!(session.take_ready(), Some((0, position(6), false)), "a repeated position too");
-        let positions = LeaderPositions { high_watermark: Offset(4), log_start: Offset(0) };
+        let positions = LeaderPositions {
+            high_watermark: Offset(4),
+            log_start: Offset(0),
+            cleaned_end: Offset(0),
+        };
         session.on_positions_sent(0, positions);
         let newer = FollowerPosition { leader_epoch: LeaderEpoch(4), ..position(5) };
         session.on_fetch_position(tp(0), newer);
