@@ -21,8 +21,7 @@ use varve_protocol::messages::{
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CommitReport {
-    /// Each partition with its committed offset, or the error. Partitions whose offset has not
-    /// changed are left out.
+    /// Each partition with its committed offset, or the error.
     pub partitions: Vec<(TopicPartition, Result<i64, ErrorCode>)>,
 }
 
@@ -44,7 +43,7 @@ pub(super) async fn commit_now(shared: &Shared) -> Result<CommitReport, CommitEr
         return Err(CommitError::Closed);
     }
     let policy = shared.config.commit;
-    commit(shared, |state| state.committable(policy, true, None)).await
+    commit(shared, |state| state.processed(policy, true)).await
 }
 
 /// Commits once according to the policy, and stores the result for `close`. Ends at the close deadline
@@ -54,7 +53,7 @@ pub(super) async fn commit_at_last(shared: &Shared) {
     if policy == CommitPolicy::Manual || shared.group.is_none() {
         return;
     }
-    let choose = |state: &State| state.committable(policy, false, None);
+    let choose = |state: &State| due_offsets(shared, state, false);
     let committed = commit_until(shared, shared.close_deadline(), choose).await;
     let outcome = match committed {
         Ok(report) => partition_errors(shared, &report).next().map_or(Ok(()), Err),
@@ -64,6 +63,20 @@ pub(super) async fn commit_at_last(shared: &Shared) {
         tracing::warn!(group = ?shared.group, %error, "failed to commit offsets on close");
     }
     *shared.last_commit.lock() = Some(outcome);
+}
+
+/// The offsets that the consumer commits according to its policy, or that a transaction commits.
+///
+/// Brokers keep the offsets of a topic while a member of the group subscribes to it. All other
+/// offsets expire some time after their last commit (KIP-211). A consumer with assigned partitions
+/// therefore also commits offsets that have not changed.
+pub(super) fn due_offsets(shared: &Shared, state: &State, is_asked: bool) -> Vec<Committable> {
+    let policy = shared.config.commit;
+    if shared.is_subscribed() {
+        state.committable(policy, is_asked, None)
+    } else {
+        state.processed(policy, is_asked)
+    }
 }
 
 /// The errors of single partitions.

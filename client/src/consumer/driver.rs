@@ -115,8 +115,9 @@ async fn commit_regularly(shared: Arc<Shared>) {
     let every = every.max(Duration::from_millis(1));
     loop {
         tokio::time::sleep(every).await;
-        let policy = shared.config.commit;
-        match committer::commit(&shared, |state| state.committable(policy, false, None)).await {
+        let committed =
+            committer::commit(&shared, |state| committer::due_offsets(&shared, state, false)).await;
+        match committed {
             Ok(report) => {
                 for error in committer::partition_errors(&shared, &report) {
                     shared.events.emit(Event::CommitFailed(error));

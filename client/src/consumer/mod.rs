@@ -230,6 +230,7 @@ impl Consumer {
 
     /// Commits now. With [`CommitPolicy::Marked`](crate::CommitPolicy::Marked), and in partitions
     /// where marks were used, it commits marked records; otherwise all records returned so far.
+    /// It also sends offsets that have not changed, which restarts their retention time.
     ///
     /// # Errors
     /// [`CommitError`] if nothing was committed. The report contains errors of single

@@ -1,5 +1,6 @@
 //! Offsets that a producer's transaction commits, instead of the consumer (KIP-447).
 
+use super::committer::due_offsets;
 use super::state::Committable;
 use super::{Consumer, Shared};
 use crate::clock;
@@ -43,7 +44,7 @@ impl Consumer {
             );
             return Err(TransactionError::Failed { code: None, reason });
         }
-        let offsets = state.committable(CommitPolicy::Manual, true, None);
+        let offsets = due_offsets(&self.shared, &state, true);
         let tokens = state.assignments(&offsets).unwrap_or_default();
         let offsets = offsets.into_iter().zip(tokens).collect();
         drop(state);

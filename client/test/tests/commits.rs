@@ -1,4 +1,5 @@
-//! Records that a group has committed are not delivered again when members join and leave.
+//! Records that a group has committed are not delivered again: when members join and leave, and
+//! after a long time without records.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -11,8 +12,8 @@ use std::time::Duration;
 use common::{reader, seeds, send};
 use tokio::task::JoinSet;
 use varve_client::{
-    AssignmentStrategy, CommitPolicy, Consumer, ConsumerRecord, NewTopic, OffsetReset,
-    ProducerRecord,
+    AssignmentStrategy, CommitPolicy, CommittedOffset, Consumer, ConsumerRecord, NewTopic,
+    OffsetReset, ProducerRecord, TopicPartition,
 };
 use varve_test::TestCluster;
 
@@ -44,6 +45,40 @@ async fn close_after_two_batches(seed: u64) {
     let mut second = reader(&client, "billing", policy).await;
     let more = tokio::time::timeout(Duration::from_secs(10), second.recv()).await;
     assert!(more.is_err(), "{more:?}");
+}
+
+/// Regression: commits left out offsets that had not changed, so the offsets of a running consumer
+/// expired. Here, the test removes the group's progress instead of waiting for that.
+#[test]
+fn a_consumer_with_assigned_partitions_commits_unchanged_offsets() {
+    varve_test::run(async {
+        let client = TestCluster::start(1).await.client().await;
+        send(&client.producer().build().await.unwrap(), 0..1).await;
+        let consumer = client.consumer("billing").assign([("orders", 0)]);
+        let mut consumer = consumer.auto_offset_reset(OffsetReset::Earliest).build().await.unwrap();
+        let record = consumer.recv().await.unwrap().unwrap();
+        consumer.mark(&record);
+        consumer.commit().await.unwrap();
+        let admin = client.admin();
+        let expire = async || {
+            let offsets = [(TopicPartition::new("orders", 0), CommittedOffset::new(0))];
+            admin.alter_group_offsets("billing", &offsets).await.unwrap();
+        };
+        let committed = async || {
+            let mut offsets = admin.list_group_offsets("billing", None).await.unwrap().into_iter();
+            offsets.next().unwrap().1.unwrap().unwrap().offset
+        };
+        expire().await;
+        assert_eq!(committed().await, 0);
+        consumer.commit().await.unwrap();
+        assert_eq!(committed().await, 1, "after commit");
+        expire().await;
+        tokio::time::sleep(COMMIT_INTERVAL).await;
+        assert_eq!(committed().await, 1, "after a commit in the background");
+        expire().await;
+        consumer.close().await.unwrap();
+        assert_eq!(committed().await, 1, "after close");
+    });
 }
 
 #[test]

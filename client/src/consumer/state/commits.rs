@@ -14,19 +14,34 @@ pub(in crate::consumer) struct Committable {
 }
 
 impl State {
-    /// Returns the offsets to commit, of all partitions or of those `among`, which are sorted. `is_asked` is set if
-    /// the caller requested the commit: then all returned records count as processed.
+    /// The [processed offsets](Self::processed) that differ from the committed ones, of all
+    /// partitions or of those `among`, which are sorted.
     pub(in crate::consumer) fn committable(
         &self,
         policy: CommitPolicy,
         is_asked: bool,
         among: Option<&[TopicPartition]>,
     ) -> Vec<Committable> {
+        let mut offsets = self.processed(policy, is_asked);
+        offsets.retain(|one| {
+            let committed = self.partitions.get(&one.at).and_then(|partition| partition.committed);
+            committed != Some(one.offset)
+                && among.is_none_or(|among| among.binary_search(&one.at).is_ok())
+        });
+        offsets
+    }
+
+    /// The offset after the processed records of each partition that has a position. `is_asked` is
+    /// set if the caller requested the commit: then all returned records count as processed.
+    pub(in crate::consumer) fn processed(
+        &self,
+        policy: CommitPolicy,
+        is_asked: bool,
+    ) -> Vec<Committable> {
         self.partitions
             .iter()
-            .filter(|(at, _)| among.is_none_or(|among| among.binary_search(at).is_ok()))
             .filter(|(_, partition)| partition.consumed >= 0)
-            .filter_map(|(at, partition)| {
+            .map(|(at, partition)| {
                 let offset = match policy {
                     _ if sabotage::is_on(Sabotage::CommitUnprocessed) => partition.consumed,
                     CommitPolicy::Marked { .. } => partition.marks.prefix(),
@@ -34,9 +49,7 @@ impl State {
                     _ if is_asked => partition.consumed,
                     _ => partition.polled,
                 };
-                let has_changed = partition.committed != Some(offset);
-                let leader_epoch = partition.epoch_before(offset);
-                has_changed.then(|| Committable { at: at.clone(), offset, leader_epoch })
+                Committable { at: at.clone(), offset, leader_epoch: partition.epoch_before(offset) }
             })
             .collect()
     }
