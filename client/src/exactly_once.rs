@@ -1,24 +1,29 @@
 //! Processing records exactly once: reads them, and commits their offsets together with what the
 //! application writes.
 
+mod batch_limit;
+
 use crate::client::Client;
+use crate::clock;
 use crate::config::{CommitPolicy, IsolationLevel, OffsetReset};
 use crate::consumer::{Consumer, ConsumerBuilder};
 use crate::error::{ConnectError, ConsumeError, ProduceError, TransactionError};
 use crate::net::{Backoff, Cluster};
 use crate::producer::{Producer, ProducerBuilder, Transaction};
 use crate::record::ConsumerRecord;
+use batch_limit::BatchLimit;
 use std::error::Error;
 use std::future::Future;
 use std::pin::pin;
 use std::time::Duration;
 use varve_protocol::error_code::ErrorCode;
 
-/// The most records in one transaction.
-const RECORDS_MAX: usize = 1_000;
 /// How long one call waits for records before the next one.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Transactions in a row that brokers may refuse before [`ExactlyOnce::run`] fails.
+/// How often a run with assigned partitions commits while no records arrive, so that its offsets do
+/// not expire. Kafka keeps offsets for at least a minute.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
+/// Transactions in a row that may be refused or too slow before [`ExactlyOnce::run`] fails.
 const REFUSED_MAX: u32 = 10;
 
 /// Reads records, and commits their offsets in the same transaction as the records that the
@@ -50,6 +55,23 @@ pub enum ExactlyOnceError {
     /// The producer cannot continue, or brokers have refused several transactions in a row.
     #[error(transparent)]
     Transaction(#[from] TransactionError),
+    /// As [`Transaction`](Self::Transaction), and the handler took longer than a transaction may.
+    #[error(
+        "failed to commit a transaction: the handler took {took:.1?} for {records} record(s), \
+         longer than {setting} of {limit:.1?}; raise {setting}, or process records faster"
+    )]
+    TimedOut {
+        /// The number of records in the last transaction.
+        records: usize,
+        /// How long the handler took for them.
+        took: Duration,
+        /// The lower one of `transaction.timeout.ms` and `max.poll.interval.ms`.
+        setting: &'static str,
+        /// Its value.
+        limit: Duration,
+        /// How the transaction failed.
+        source: Box<TransactionError>,
+    },
 }
 
 impl Client {
@@ -107,7 +129,7 @@ impl ExactlyOnce {
     /// Changes the settings of the producer. After a crash, other members of the group wait until
     /// the open transaction times out. A shorter
     /// [`transaction_timeout`](ProducerBuilder::transaction_timeout) shortens that, but the handler
-    /// has to return within it.
+    /// has to process one record within it.
     pub fn producer(mut self, configure: impl FnOnce(ProducerBuilder) -> ProducerBuilder) -> Self {
         self.producer = configure(self.producer);
         self
@@ -115,6 +137,10 @@ impl ExactlyOnce {
 
     /// Passes records to `handler`, each time with a new transaction for the records that it
     /// writes. Commits the transaction and the offsets together after the handler has returned.
+    ///
+    /// The first call has one record. Later calls have up to 1,000: as many as the handler is
+    /// expected to process in a quarter of `transaction_timeout` or `max_poll_interval`, whichever
+    /// is lower. Offsets of aborted records are committed without a call.
     ///
     /// If the transaction fails, for example because a partition has moved to another member, the
     /// handler receives the records again. So it must not have other effects than records of the
@@ -163,19 +189,29 @@ impl ExactlyOnce {
             _ = &mut stop => return Ok(()),
             started = starting => started?,
         };
+        let time_limit = TimeLimit::of(&producer, &consumer);
+        let mut batch_limit = BatchLimit::new(time_limit.limit);
+        let mut renew_at = clock::now() + RENEWAL_INTERVAL;
         let result: Result<(), ExactlyOnceError> = loop {
             let received = tokio::select! {
                 biased;
                 _ = &mut stop => break Ok(()),
-                received = consumer.recv_batch(RECORDS_MAX, RECEIVE_TIMEOUT) => received,
+                received = consumer.recv_batch(batch_limit.records(), RECEIVE_TIMEOUT) => received,
             };
             let records = match received {
-                Ok(Some(records)) if records.is_empty() => continue,
                 Ok(Some(records)) => records,
                 Ok(None) => break Ok(()),
                 Err(error) => break Err(error.into()),
             };
-            let error = match process(&producer, &consumer, records, &mut handler).await {
+            let begun_at = clock::now();
+            if records.is_empty() && !consumer.has_due_offsets(begun_at >= renew_at) {
+                continue;
+            }
+            renew_at = begun_at + RENEWAL_INTERVAL;
+            let mut call = HandlerCall { records: records.len(), ..HandlerCall::default() };
+            let processed = process(&producer, &consumer, records, &mut handler, &mut call).await;
+            batch_limit.on_transaction(call.records, clock::now() - begun_at);
+            let error = match processed {
                 Ok(()) => {
                     attempts.reset();
                     continue;
@@ -183,6 +219,8 @@ impl ExactlyOnce {
                 Err(ExactlyOnceError::Transaction(error)) => error,
                 Err(error) => break Err(error),
             };
+            // A handler that has failed may have waited for the cluster all the time.
+            let is_too_slow = call.has_succeeded && call.took > time_limit.limit;
             let ended = tokio::select! {
                 biased;
                 _ = &mut stop => {
@@ -190,7 +228,7 @@ impl ExactlyOnce {
                     let is_aborted = error.is_abortable();
                     break if is_aborted { Ok(()) } else { Err(error.into()) };
                 }
-                ended = attempts.end_transaction(&mut producer, error.clone()) => ended,
+                ended = attempts.end_transaction(&mut producer, error.clone(), is_too_slow) => ended,
             };
             match ended {
                 Ok(TransactionEnd::Committed) => attempts.reset(),
@@ -200,7 +238,7 @@ impl ExactlyOnce {
                     let _ = consumer.close().await;
                     consumer = attempts.start(|| self.consumer.clone().build()).await?;
                 }
-                Err(error) => break Err(error),
+                Err(error) => break Err(time_limit.explain(error, &call)),
             }
         };
         // There is nothing to commit or to flush any more.
@@ -208,6 +246,46 @@ impl ExactlyOnce {
         let _ = producer.close().await;
         result
     }
+}
+
+/// The longest time that the handler may take, and the property that sets it.
+#[derive(Debug, Clone, Copy)]
+struct TimeLimit {
+    setting: &'static str,
+    limit: Duration,
+}
+
+impl TimeLimit {
+    fn of(producer: &Producer, consumer: &Consumer) -> Self {
+        let timeout = producer.config().transaction_timeout;
+        let interval = consumer.config().max_poll_interval;
+        if timeout <= interval {
+            TimeLimit { setting: "transaction.timeout.ms", limit: timeout }
+        } else {
+            TimeLimit { setting: "max.poll.interval.ms", limit: interval }
+        }
+    }
+
+    /// Names this limit in the error of a transaction whose handler has exceeded it. Brokers report
+    /// only the consequences, such as an old producer epoch.
+    fn explain(self, error: ExactlyOnceError, call: &HandlerCall) -> ExactlyOnceError {
+        let (TimeLimit { setting, limit }, &HandlerCall { records, took, .. }) = (self, call);
+        match error {
+            ExactlyOnceError::Transaction(source) if took > limit => {
+                let source = Box::new(source);
+                ExactlyOnceError::TimedOut { records, took, setting, limit, source }
+            }
+            error => error,
+        }
+    }
+}
+
+/// The measurements of one call of the handler.
+#[derive(Debug, Default)]
+struct HandlerCall {
+    records: usize,
+    took: Duration,
+    has_succeeded: bool,
 }
 
 /// How a transaction has ended after an error.
@@ -225,7 +303,7 @@ struct Attempts<'a> {
     settings: &'a ExactlyOnce,
     cluster: &'a Cluster,
     backoff: Backoff,
-    /// The transactions in a row that brokers have refused.
+    /// The transactions in a row that brokers have refused, or that were too slow.
     refused: u32,
 }
 
@@ -269,6 +347,7 @@ impl<'a> Attempts<'a> {
         &mut self,
         producer: &mut Producer,
         mut error: TransactionError,
+        is_too_slow: bool,
     ) -> Result<TransactionEnd, ExactlyOnceError> {
         let is_pending = |error: &_| matches!(error, TransactionError::CommitPending { .. });
         let unconfirmed =
@@ -300,7 +379,7 @@ impl<'a> Attempts<'a> {
         if !error.is_abortable() && !has_timed_out {
             return Err(error.into());
         }
-        if error.code().is_some_and(|code| !code.is_retriable()) {
+        if is_too_slow || error.code().is_some_and(|code| !code.is_retriable()) {
             if self.refused == REFUSED_MAX {
                 return Err(error.into());
             }
@@ -316,7 +395,7 @@ impl<'a> Attempts<'a> {
     }
 }
 
-/// Processes records in one transaction.
+/// Processes records in one transaction. Without records, it only commits offsets.
 async fn process(
     producer: &Producer,
     consumer: &Consumer,
@@ -325,9 +404,12 @@ async fn process(
         Vec<ConsumerRecord>,
         &Transaction,
     ) -> Result<(), Box<dyn Error + Send + Sync>>,
+    call: &mut HandlerCall,
 ) -> Result<(), ExactlyOnceError> {
     let mut transaction = producer.begin().await?;
-    let handled = handler(records, &transaction).await;
+    let called_at = clock::now();
+    let handled = if records.is_empty() { Ok(()) } else { handler(records, &transaction).await };
+    (call.took, call.has_succeeded) = (clock::now() - called_at, handled.is_ok());
     match handled {
         Ok(()) => {
             if let Err(error) = transaction.commit_offsets(consumer).await {

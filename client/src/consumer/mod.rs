@@ -313,6 +313,10 @@ impl Consumer {
         Err(ConsumeError::NotAssigned { context })
     }
 
+    pub(crate) fn config(&self) -> &ConsumerConfig {
+        &self.shared.config
+    }
+
     /// Returns a listener for events from now on.
     pub fn events(&self) -> Events {
         self.shared.events.listen()

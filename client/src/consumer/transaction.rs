@@ -30,6 +30,19 @@ impl Consumer {
         self.shared.bump();
     }
 
+    /// Whether a transaction has offsets to commit although no records were returned. Positions
+    /// also move past aborted records and transaction markers. With `must_renew`, offsets that
+    /// would expire count, too.
+    pub(crate) fn has_due_offsets(&self, must_renew: bool) -> bool {
+        let state = self.shared.state.lock();
+        let offsets = if must_renew {
+            due_offsets(&self.shared, &state, true)
+        } else {
+            state.committable(CommitPolicy::Manual, true, None)
+        };
+        !offsets.is_empty()
+    }
+
     /// The offsets of all records that the consumer has returned so far.
     pub(crate) fn transaction_offsets(&self) -> Result<TransactionOffsets, TransactionError> {
         let group = self.shared.group.clone().ok_or(TransactionError::NoGroup)?;

@@ -219,6 +219,10 @@ impl Producer {
         flushed
     }
 
+    pub(crate) fn config(&self) -> &ProducerConfig {
+        &self.handle.shared.config
+    }
+
     /// Returns the counters of this producer.
     pub fn stats(&self) -> ProducerStats {
         self.handle.shared.stats()

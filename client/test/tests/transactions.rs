@@ -157,6 +157,63 @@ fn records_are_not_processed_again_if_only_the_response_to_their_commit_was_lost
     check_lost_commit(Outage { message, lasts, is_producer_replaced: true }, 1);
 }
 
+/// Regression: each transaction had all fetched records, took longer than its timeout, and was
+/// repeated with the same records.
+#[test]
+fn a_slow_handler_gets_through_a_backlog() {
+    varve_test::run(async {
+        let client = TestCluster::start(1).await.client().await;
+        send(&client.producer().build().await.unwrap(), 0..100).await;
+        bill_slowly(&client, Duration::from_millis(50), 100).await.unwrap();
+        assert_eq!(receive_all(committed_reader(&client, "bills").await).await.len(), 100);
+    });
+}
+
+#[test]
+fn the_error_of_a_handler_that_is_too_slow_names_the_timeout() {
+    varve_test::run(async {
+        let client = TestCluster::start(1).await.client().await;
+        send(&client.producer().build().await.unwrap(), 0..1).await;
+        let error = bill_slowly(&client, Duration::from_secs(4), 1).await.unwrap_err();
+        let expected = "took 4.0s for 1 record(s), longer than transaction.timeout.ms of 2.0s";
+        assert!(error.to_string().contains(expected), "{error}");
+    });
+}
+
+/// Regression: offsets were committed only together with records, so the lag stayed above 0.
+#[test]
+fn offsets_of_aborted_records_are_committed() {
+    varve_test::run(async {
+        let client = TestCluster::start(1).await.client().await;
+        let producer = transactional_producer(&client).await;
+        let transaction = producer.begin().await.unwrap();
+        transaction.send(ProducerRecord::new("orders", "aborted")).await.unwrap();
+        transaction.abort().await.unwrap();
+        // The record and the marker.
+        bill_slowly(&client, Duration::ZERO, 2).await.unwrap();
+    });
+}
+
+/// Processes orders with a transaction timeout of two seconds, until the group has committed `end`.
+async fn bill_slowly(client: &Client, delay: Duration, end: i64) -> Result<(), ExactlyOnceError> {
+    let committed = async {
+        while committed_offsets(client, "billing").await < end {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    };
+    let billing = client.exactly_once("billing").read(["orders"]);
+    let billing = billing.producer(|producer| producer.transaction_timeout(Duration::from_secs(2)));
+    let billing = billing.run_until(committed, async |orders, transaction| {
+        assert!(!orders.is_empty());
+        for order in orders {
+            transaction.enqueue(order.to_producer_record("bills")).await?;
+            tokio::time::sleep(delay).await;
+        }
+        Ok(())
+    });
+    tokio::time::timeout(Duration::from_secs(120), billing).await.unwrap()
+}
+
 #[test]
 fn the_same_seed_gives_the_same_history() {
     let history = || {

@@ -125,7 +125,9 @@ impl Properties for ConsumerConfig {
         Row(&["key.deserializer", "value.deserializer"], Ignored("records contain bytes")),
         Row(
             &["max.poll.records", "consume.callback.max.messages"],
-            Ignored("`recv` returns one record, and `recv_batch` has an argument for it"),
+            Ignored(
+                "`recv_batch` has an argument for it, and `exactly_once` limits transactions by time",
+            ),
         ),
         Row(
             &["queued.min.messages"],
