@@ -32,8 +32,4 @@ impl ConsumerHandle {
     pub async fn commit(&self) -> Result<CommitReport, CommitError> {
         commit_now(&self.shared).await
     }
-
-    pub(super) fn mark_place(&self, topic: &str, partition: i32, offset: i64) {
-        self.shared.mark(topic, partition, offset);
-    }
 }

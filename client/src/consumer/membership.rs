@@ -16,7 +16,7 @@
 //! `rebalance_grace`, until the returned ones are processed: with `Marked` until they are marked,
 //! with `Polled` until `recv` is called again, with `Manual` until the application has committed
 //! them. It joins only after that, so the coordinator accepts commits of the old generation during
-//! the wait.
+//! the wait. Handlers of `Consumer::run` that are still running then get up to `max_poll_interval`.
 
 use super::events::Event;
 use super::state::State;
@@ -132,11 +132,17 @@ impl<'a> GroupMember<'a> {
                 }
                 Step::Fenced(code) => self.on_partitions_lost(FenceReason::Coordinator(code)),
                 Step::PollTimeout { since, polls } => {
+                    {
+                        // Other members may own the partitions before the response arrives.
+                        let mut state = self.shared.state.lock();
+                        let owned = state.assigned();
+                        state.close_handlers(&owned);
+                    }
                     let deadline = clock::now() + LEAVE_TIMEOUT;
                     self.leave("recv was not called within max_poll_interval", deadline).await;
                     let limit = self.shared.config.max_poll_interval;
                     self.on_partitions_lost(FenceReason::PollInterval { since, limit });
-                    self.wait_for_poll(polls).await;
+                    self.wait_until(|state| state.polls != polls).await;
                 }
                 Step::Fatal(error) => {
                     let lost = self.shared.state.lock().assigned();
@@ -156,11 +162,12 @@ impl<'a> GroupMember<'a> {
         tokio::time::sleep(self.backoff.next(self.shared.cluster.jitter())).await;
     }
 
-    /// Waits until `recv` was called more often than `polls` times.
-    async fn wait_for_poll(&self, polls: u64) {
-        let mut changes = self.shared.changes.subscribe();
-        while self.shared.state.lock().polls == polls {
-            let _ = changes.changed().await;
+    /// The coordinator has accepted a request of this member that was sent at `sent_at`.
+    fn renew_session(&self, sent_at: Instant) {
+        let ends_at = sent_at + self.shared.config.session_timeout;
+        let was_awaited = self.shared.state.lock().renew_session(ends_at, clock::now());
+        if was_awaited {
+            self.shared.bump();
         }
     }
 
@@ -208,15 +215,11 @@ impl<'a> GroupMember<'a> {
             return;
         }
         self.shared.state.lock().mark_pending_revocation(&partitions);
-        let settling = async {
-            tokio::select! {
-                biased;
-                () = self.wait_until_settled(&partitions) => false,
-                () = self.keep_session() => true,
-            }
+        let mut is_lost = tokio::select! {
+            biased;
+            () = self.wait_until_settled(&partitions) => false,
+            () = self.keep_session() => true,
         };
-        let waited = tokio::time::timeout(self.shared.config.rebalance_grace, settling).await;
-        let mut is_lost = matches!(waited, Ok(true));
         let policy = self.shared.config.commit;
         if !is_lost && policy != CommitPolicy::Manual {
             let choose = |state: &State| state.committable(policy, false, Some(&partitions));
@@ -239,9 +242,19 @@ impl<'a> GroupMember<'a> {
     }
 
     async fn wait_until_settled(&self, partitions: &[TopicPartition]) {
-        let policy = self.shared.config.commit;
+        let config = &self.shared.config;
+        let settling = self.wait_until(|state| state.is_settled(partitions, config.commit));
+        let _ = tokio::time::timeout(config.rebalance_grace, settling).await;
+        self.shared.state.lock().close_handlers(partitions);
+        // The next owner would process the same key at the same time as a running handler. The
+        // coordinator waits for this member for `max_poll_interval`.
+        let ending = self.wait_until(|state| !state.has_running_handlers(partitions));
+        let _ = tokio::time::timeout(config.max_poll_interval, ending).await;
+    }
+
+    async fn wait_until(&self, is_reached: impl Fn(&State) -> bool) {
         let mut changes = self.shared.changes.subscribe();
-        while !self.shared.state.lock().is_settled(partitions, policy) {
+        while !is_reached(&self.shared.state.lock()) {
             let _ = changes.changed().await;
         }
     }

@@ -28,12 +28,28 @@ pub(super) enum Phase {
     Failed,
 }
 
+/// The handlers of [`Consumer::run`](crate::Consumer::run) for one partition.
+#[derive(Debug, Default)]
+pub(super) struct Handlers {
+    pub(super) running: usize,
+    /// The offset after the highest record whose handler has begun; 0 before the first one.
+    pub(super) begun_end: i64,
+    /// No more handlers begin.
+    pub(super) is_closed: bool,
+}
+
 /// An assigned partition. A value.
 #[derive(Debug)]
 pub(super) struct Partition {
     /// Changes when the partition is assigned, and with each seek, reset and truncation. Records that
     /// were fetched with another token are dropped.
+    ///
+    /// Invariant: `assignment_token <= position_token <= token`.
     pub(super) token: u64,
+    /// The token when the partition was assigned.
+    pub(super) assignment_token: u64,
+    /// The token when the position was last set.
+    pub(super) position_token: u64,
     pub(super) phase: Phase,
     pub(super) is_paused: bool,
     /// It is being revoked: `recv` returns none of its records.
@@ -50,6 +66,7 @@ pub(super) struct Partition {
     /// The latest call returned a record of this partition.
     pub(super) is_last_returned: bool,
     pub(super) marks: Marks,
+    pub(super) handlers: Handlers,
     /// Starts of leader epochs among returned records, for commits.
     epochs: Vec<(i64, i32)>,
     pub(super) committed: Option<i64>,
@@ -75,6 +92,8 @@ impl Partition {
     pub(super) fn new(token: u64, phase: Phase, now: Instant) -> Self {
         Partition {
             token,
+            assignment_token: token,
+            position_token: token,
             phase,
             is_paused: false,
             is_pending_revocation: false,
@@ -85,6 +104,7 @@ impl Partition {
             polled: -1,
             is_last_returned: false,
             marks: Marks::default(),
+            handlers: Handlers::default(),
             epochs: Vec::new(),
             committed: None,
             chunks: VecDeque::new(),
@@ -117,6 +137,8 @@ impl Partition {
         self.polled = offset;
         self.is_last_returned = false;
         self.marks = Marks::at(offset);
+        self.position_token = self.token;
+        self.handlers.begun_end = 0;
         self.epochs.clear();
         if epoch >= 0 {
             self.epochs.push((offset - 1, epoch));

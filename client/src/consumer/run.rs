@@ -1,6 +1,8 @@
 //! Processes records concurrently, and keeps the order within a partition or a key.
 
-use super::{Consumer, ConsumerHandle};
+use super::state::{Admission, ReturnedRecord};
+use super::{Consumer, Shared};
+use crate::clock;
 use crate::error::{CommitError, ConsumeError};
 use crate::producer::murmur2;
 use crate::record::ConsumerRecord;
@@ -57,7 +59,11 @@ const LANE_WAITING_MAX: usize = 16;
 
 impl Consumer {
     /// Hands every record to `handler`, marks it when the handler is done, and closes the consumer after
-    /// [`stop`](ConsumerHandle::stop).
+    /// [`stop`](super::ConsumerHandle::stop).
+    ///
+    /// A handler begins only while this consumer owns the record's partition. A rebalance waits for
+    /// running handlers, at most `max_poll_interval`, and leaves the waiting records to the next
+    /// owner. A handler can overlap with the next owner only if the group has removed this member.
     ///
     /// # Errors
     /// The first failure of a handler or of [`recv`](Self::recv), after the running handlers have finished.
@@ -72,7 +78,8 @@ impl Consumer {
         E: Send + 'static,
     {
         let handler = Arc::new(handler);
-        let mut workers = Workers::new(concurrency, self.handle(), handler);
+        self.shared.state.lock().has_handlers = true;
+        let mut workers = Workers::new(concurrency, Arc::clone(&self.shared), handler);
         let outcome = loop {
             tokio::select! {
                 biased;
@@ -83,7 +90,10 @@ impl Consumer {
                 }
                 received = self.recv() => match received {
                     Ok(Some(record)) => {
-                        if let Err(error) = workers.take(record).await {
+                        let reading = self.reading.as_ref().expect("it has returned the record");
+                        let (index, token) = (reading.index, reading.token);
+                        let returned = ReturnedRecord { index, token, offset: record.offset };
+                        if let Err(error) = workers.take(Job { record, returned }).await {
                             break Err(error);
                         }
                     }
@@ -92,6 +102,7 @@ impl Consumer {
                 },
             }
         };
+        self.handle().stop();
         let drained = workers.drain().await;
         let closed = self.close().await.map_err(RunError::Commit);
         outcome.and(drained).and(closed)
@@ -100,12 +111,18 @@ impl Consumer {
 
 type Done<E> = Result<(), RunError<E>>;
 
+/// A record that waits for a handler.
+struct Job {
+    record: ConsumerRecord,
+    returned: ReturnedRecord,
+}
+
 /// The tasks that run handlers. A lane processes its records in order. Without an order, each record has a task.
 struct Workers<F, E> {
-    handle: ConsumerHandle,
+    shared: Arc<Shared>,
     handler: Arc<F>,
     tasks: JoinSet<Done<E>>,
-    lanes: Vec<mpsc::Sender<ConsumerRecord>>,
+    lanes: Vec<mpsc::Sender<Job>>,
     by_key: bool,
     /// For single tasks.
     permits: Option<Arc<Semaphore>>,
@@ -117,7 +134,7 @@ where
     Fut: Future<Output = Result<(), E>> + Send + 'static,
     E: Send + 'static,
 {
-    fn new(concurrency: Concurrency, handle: ConsumerHandle, handler: Arc<F>) -> Self {
+    fn new(concurrency: Concurrency, shared: Arc<Shared>, handler: Arc<F>) -> Self {
         let (lane_count, by_key, permits) = match concurrency {
             Concurrency::Serial => (1, false, None),
             Concurrency::PerPartition(count) => (count.max(1), false, None),
@@ -130,23 +147,24 @@ where
         let lanes = (0..lane_count)
             .map(|_| {
                 let (sender, receiver) = mpsc::channel(LANE_WAITING_MAX);
-                spawn_in(&mut tasks, run_lane(receiver, handle.clone(), Arc::clone(&handler)));
+                spawn_in(&mut tasks, run_lane(receiver, Arc::clone(&shared), Arc::clone(&handler)));
                 sender
             })
             .collect();
-        Workers { handle, handler, tasks, lanes, by_key, permits }
+        Workers { shared, handler, tasks, lanes, by_key, permits }
     }
 
     /// Passes a record to a handler. Waits while all are busy.
-    async fn take(&mut self, record: ConsumerRecord) -> Done<E> {
+    async fn take(&mut self, job: Job) -> Done<E> {
+        let record = &job.record;
         // This marks no record, but once marks are used, only marked records are committed. Otherwise `Polled` would
         // commit a record whose handler fails.
-        self.handle.mark_place(&record.topic, record.partition, -1);
+        self.shared.mark(&record.topic, record.partition, -1);
         if let Some(permits) = &self.permits {
             let Ok(permit) = Arc::clone(permits).acquire_owned().await else { return Ok(()) };
-            let (handle, handler) = (self.handle.clone(), Arc::clone(&self.handler));
+            let (shared, handler) = (Arc::clone(&self.shared), Arc::clone(&self.handler));
             spawn_in(&mut self.tasks, async move {
-                let done = process(&handle, &*handler, record).await;
+                let done = process(&shared, &*handler, job).await;
                 drop(permit);
                 done
             });
@@ -157,7 +175,7 @@ where
             _ => murmur2(record.topic.as_bytes()).wrapping_add(record.partition as u32),
         };
         let lane = &self.lanes[lane as usize % self.lanes.len()];
-        if lane.send(record).await.is_err() {
+        if lane.send(job).await.is_err() {
             // The lane has ended with an error, which its task returns.
             while let Some(done) = self.next_done().await {
                 done?;
@@ -195,34 +213,66 @@ fn hash_of_key(key: &[u8]) -> u32 {
 }
 
 async fn run_lane<F, Fut, E>(
-    mut records: mpsc::Receiver<ConsumerRecord>,
-    handle: ConsumerHandle,
+    mut jobs: mpsc::Receiver<Job>,
+    shared: Arc<Shared>,
     handler: Arc<F>,
 ) -> Done<E>
 where
     F: Fn(ConsumerRecord) -> Fut,
     Fut: Future<Output = Result<(), E>>,
 {
-    while let Some(record) = records.recv().await {
-        process(&handle, &*handler, record).await?;
+    while let Some(job) = jobs.recv().await {
+        process(&shared, &*handler, job).await?;
     }
     Ok(())
 }
 
-async fn process<F, Fut, E>(handle: &ConsumerHandle, handler: &F, record: ConsumerRecord) -> Done<E>
+async fn process<F, Fut, E>(shared: &Shared, handler: &F, job: Job) -> Done<E>
 where
     F: Fn(ConsumerRecord) -> Fut,
     Fut: Future<Output = Result<(), E>>,
 {
-    let place = (Arc::clone(&record.topic), record.partition, record.offset);
-    match handler(record).await {
-        Ok(()) => {
-            handle.mark_place(&place.0, place.1, place.2);
-            Ok(())
+    let Job { record, returned } = job;
+    let Some(running) = RunningHandler::begin(shared, returned).await else { return Ok(()) };
+    let (topic, partition, offset) = (Arc::clone(&record.topic), record.partition, record.offset);
+    let handled = handler(record).await;
+    running.end(handled.is_ok());
+    handled.map_err(|source| RunError::Handler { topic, partition, offset, source })
+}
+
+/// Delays the revocation of a partition until it is dropped, also by a panic of the handler.
+struct RunningHandler<'a> {
+    shared: &'a Shared,
+    record: ReturnedRecord,
+    is_processed: bool,
+}
+
+impl<'a> RunningHandler<'a> {
+    /// Returns `None` if the record is left to the next owner of its partition.
+    async fn begin(shared: &'a Shared, record: ReturnedRecord) -> Option<Self> {
+        let mut changes = shared.changes.subscribe();
+        loop {
+            let admission = shared.state.lock().begin_handler(record, clock::now());
+            match admission {
+                Admission::Begin => return Some(Self { shared, record, is_processed: false }),
+                Admission::Skip => return None,
+                Admission::Wait => {
+                    let _ = changes.changed().await;
+                }
+            }
         }
-        Err(source) => {
-            let (topic, partition, offset) = place;
-            Err(RunError::Handler { topic, partition, offset, source })
+    }
+
+    fn end(mut self, is_processed: bool) {
+        self.is_processed = is_processed;
+    }
+}
+
+impl Drop for RunningHandler<'_> {
+    fn drop(&mut self) {
+        let is_awaited = self.shared.state.lock().end_handler(self.record, self.is_processed);
+        if is_awaited {
+            self.shared.bump();
         }
     }
 }

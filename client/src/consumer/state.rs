@@ -3,6 +3,7 @@
 
 mod commits;
 mod fetching;
+mod handlers;
 mod intake;
 mod leaders;
 mod lost;
@@ -15,6 +16,7 @@ pub(super) use commits::Committable;
 pub(super) use fetching::FetchPlan;
 #[cfg(feature = "simulation")]
 pub(super) use fetching::RequestedPartition;
+pub(super) use handlers::{Admission, ReturnedRecord};
 pub(super) use intake::FetchContext;
 pub(super) use positions::PositionRequest;
 
@@ -66,6 +68,11 @@ pub(super) struct State {
     pub(super) is_stopped: bool,
     /// The identity of this consumer in its group.
     pub(super) membership: Membership,
+    /// The coordinator does not remove this member for missing heartbeats before this; `None` if it
+    /// has never joined.
+    session_ends_at: Option<Instant>,
+    /// [`Consumer::run`](crate::Consumer::run) passes the returned records to handlers.
+    pub(super) has_handlers: bool,
     /// Metadata has to be refreshed.
     pub(super) must_refresh: bool,
     /// Topics whose metadata is refreshed regularly.
@@ -126,6 +133,8 @@ impl State {
             next_token: 0,
             is_stopped: false,
             membership: Membership { member_id: String::new(), generation: -1 },
+            session_ends_at: None,
+            has_handlers: false,
             must_refresh: false,
             topics: BTreeSet::new(),
             has_topic_ids: None,

@@ -12,8 +12,8 @@ use std::time::Duration;
 use common::{reader, seeds, send};
 use tokio::task::JoinSet;
 use varve_client::{
-    AssignmentStrategy, CommitPolicy, CommittedOffset, Consumer, ConsumerRecord, NewTopic,
-    OffsetReset, ProducerRecord, TopicPartition,
+    AssignmentStrategy, CommitPolicy, CommittedOffset, Concurrency, Consumer, ConsumerRecord,
+    NewTopic, OffsetReset, ProducerRecord, TopicPartition,
 };
 use varve_test::TestCluster;
 
@@ -94,6 +94,72 @@ fn rebalances_duplicate_no_polled_records() {
 #[test]
 fn rebalances_duplicate_no_records_committed_by_hand() {
     rebalance_with_each_strategy(CommitPolicy::Manual);
+}
+
+/// Regression: `run` began the records in its lanes after their partition had moved, and a
+/// revocation did not wait for a handler that outlasted `rebalance_grace`.
+#[test]
+fn one_member_at_a_time_runs_the_handler_for_a_key() {
+    for strategy in [AssignmentStrategy::Range, AssignmentStrategy::CooperativeSticky] {
+        for concurrency in [Concurrency::Serial, Concurrency::PerKey(8)] {
+            println!("{strategy:?}, {concurrency:?}");
+            varve_test::run(run_two_members(strategy, concurrency));
+        }
+    }
+}
+
+/// A second member joins while the first one has records of two partitions in its lanes.
+async fn run_two_members(strategy: AssignmentStrategy, concurrency: Concurrency) {
+    const COUNT: i64 = 12;
+    let cluster = TestCluster::start(1).await;
+    let client = cluster.client().await;
+    client.admin().create_topic(NewTopic::new("orders").partitions(2)).await.unwrap();
+    let producer = client.producer().build().await.unwrap();
+    for partition in (0..COUNT).flat_map(|_| [0, 1]) {
+        let record = ProducerRecord::new("orders", "").key(format!("key-{partition}"));
+        producer.send(record.partition(partition)).await.unwrap();
+    }
+    /// The member and the offset, at the begin and at the end of each handler of one partition.
+    type Calls = Vec<(i32, i64)>;
+    let calls: Arc<Mutex<[Calls; 2]>> = Arc::default();
+    let count = || calls.lock().unwrap().iter().map(Vec::len).sum::<usize>();
+    let (mut members, mut handles) = (JoinSet::new(), Vec::new());
+    for member in 0..2 {
+        let consumer = client.consumer("billing").subscribe(["orders"]);
+        let consumer = consumer.assignment_strategies([strategy]);
+        let consumer = consumer.heartbeat_interval(Duration::from_millis(300));
+        let consumer = consumer.rebalance_grace(Duration::from_millis(10));
+        let consumer = consumer.auto_offset_reset(OffsetReset::Earliest).build().await.unwrap();
+        handles.push(consumer.handle());
+        let calls = Arc::clone(&calls);
+        members.spawn(consumer.run(concurrency, move |record| {
+            let calls = Arc::clone(&calls);
+            async move {
+                let partition = usize::try_from(record.partition).unwrap();
+                calls.lock().unwrap()[partition].push((member, record.offset));
+                tokio::time::sleep(Duration::from_millis(500)).await;
+                calls.lock().unwrap()[partition].push((member, record.offset));
+                Ok::<(), std::io::Error>(())
+            }
+        }));
+        while count() == 0 {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+    let expected: Vec<i64> = (0..COUNT).flat_map(|offset| [offset, offset]).collect();
+    while count() < 2 * expected.len() {
+        assert!(cluster.now() < Duration::from_secs(60), "{calls:?}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    handles.iter().for_each(|handle| handle.stop());
+    while let Some(ended) = members.join_next().await {
+        ended.unwrap().unwrap();
+    }
+    let calls = calls.lock().unwrap();
+    assert!(calls.iter().flatten().any(|(member, _)| *member == 1), "{calls:?}");
+    for calls in calls.iter() {
+        assert_eq!(calls.iter().map(|(_, offset)| *offset).collect::<Vec<_>>(), expected);
+    }
 }
 
 fn rebalance_with_each_strategy(policy: CommitPolicy) {

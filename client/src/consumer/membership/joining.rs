@@ -40,7 +40,9 @@ impl GroupMember<'_> {
         };
         let joined = self.send_join_group(&coordinator).await?;
         self.backoff.reset();
+        let sent_at = clock::now();
         let (assignment, strategy) = self.sync(&coordinator, joined).await?;
+        self.renew_session(sent_at);
         self.adopt_assignment(assignment, strategy).await
     }
 

@@ -112,8 +112,12 @@ impl GroupMember<'_> {
         };
         // A coordinator that is reachable responds to heartbeats at once.
         let timeout = connection.request_timeout().min(self.shared.config.heartbeat_interval);
+        let sent_at = clock::now();
         let response = self.request(&coordinator, version, &request, timeout).await?;
         let code = ErrorCode::from_code(response.error_code);
+        if matches!(code, ErrorCode::None | ErrorCode::RebalanceInProgress) {
+            self.renew_session(sent_at);
+        }
         match code {
             ErrorCode::None => Ok(()),
             ErrorCode::RebalanceInProgress => Err(Step::Rejoin),

@@ -55,6 +55,7 @@ impl State {
     }
 
     /// Whether all returned records of these partitions are processed, according to the policy.
+    /// Records that wait for a handler, and follow all records that have begun, do not count.
     pub(in crate::consumer) fn is_settled(
         &self,
         partitions: &[TopicPartition],
@@ -63,7 +64,12 @@ impl State {
         partitions.iter().all(|at| {
             let Some(partition) = self.partitions.get(at) else { return true };
             let (marks, is_last_returned) = (&partition.marks, partition.is_last_returned);
+            let begun_end = partition.handlers.begun_end;
             match policy {
+                CommitPolicy::Manual if self.has_handlers => {
+                    begun_end <= partition.committed.unwrap_or(marks.prefix())
+                }
+                _ if self.has_handlers => begun_end <= marks.prefix(),
                 CommitPolicy::Manual => match partition.committed {
                     Some(committed) => marks.delivered_end().is_none_or(|end| end <= committed),
                     // An application that calls `recv` again without a commit stores its offsets elsewhere.
