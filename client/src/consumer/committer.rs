@@ -131,6 +131,7 @@ async fn commit_until(
         let source = Arc::new(timeout_error(deadline - start));
         return Err(CommitError::Transport { source, context: context(0) });
     };
+    shared.check_topic_ids();
     let (offsets, assignments, mut membership) = {
         let state = shared.state.lock();
         let offsets = choose(&state);

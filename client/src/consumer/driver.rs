@@ -81,7 +81,7 @@ async fn run_fetchers(shared: &Arc<Shared>, fetchers: &mut BTreeMap<i32, JoinHan
     loop {
         changes.mark_seen();
         // This does not mark the metadata as seen, so that no change is missed below.
-        let known = shared.cluster.metadata();
+        let known = shared.check_topic_ids();
         let brokers = shared.state.lock().brokers(&known);
         fetchers.retain(|broker, fetcher| {
             let is_needed = brokers.contains(broker) && !fetcher.is_finished();

@@ -45,6 +45,9 @@ pub enum Event {
         /// Its new position.
         diverging_end: i64,
     },
+    /// The topic of these partitions was deleted and created again. The consumer continues at the
+    /// first record of the new topic, unless `auto_offset_reset` is `Error`.
+    TopicRecreated(Vec<TopicPartition>),
     /// A topic does not exist, or has no partitions yet. The consumer reads it once it exists. Emitted
     /// once for each time that the topic is missing.
     TopicMissing {

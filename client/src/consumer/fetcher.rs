@@ -50,7 +50,7 @@ impl Fetcher<'_> {
         loop {
             changes.mark_seen();
             let Some(connection) = self.connect().await else { continue };
-            let metadata = self.shared.cluster.metadata();
+            let metadata = self.shared.check_topic_ids();
             let version = match self.choose_version(&connection, &metadata) {
                 Ok(version) => version,
                 Err(error) => {

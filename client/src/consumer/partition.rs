@@ -12,6 +12,7 @@ use super::marks::Marks;
 use crate::admin::OffsetSpec;
 use crate::clock::Instant;
 use std::collections::VecDeque;
+use varve_protocol::vocabulary::TopicId;
 
 /// What a partition waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +51,8 @@ pub(super) struct Partition {
     pub(super) assignment_token: u64,
     /// The token when the position was last set.
     pub(super) position_token: u64,
+    /// The topic that the offsets belong to; zero until the metadata has its ID.
+    pub(super) topic_id: TopicId,
     pub(super) phase: Phase,
     pub(super) is_paused: bool,
     /// It is being revoked: `recv` returns none of its records.
@@ -94,6 +97,7 @@ impl Partition {
             token,
             assignment_token: token,
             position_token: token,
+            topic_id: TopicId::ZERO,
             phase,
             is_paused: false,
             is_pending_revocation: false,
@@ -146,6 +150,17 @@ impl Partition {
         self.retry_at = None;
         self.progress_at = now;
         self.is_stall_reported = false;
+    }
+
+    /// Drops all offsets, because they belong to a deleted topic. The partition continues in
+    /// `phase`.
+    pub(super) fn clear_offsets(&mut self, phase: Phase, now: Instant) {
+        self.set_position(-1, -1, now);
+        self.phase = phase;
+        self.marks = Marks::default();
+        self.committed = None;
+        (self.high_watermark, self.last_stable, self.log_start) = (-1, -1, -1);
+        self.preferred_replica = None;
     }
 
     /// A record is returned.

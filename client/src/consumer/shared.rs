@@ -6,7 +6,7 @@ use crate::client::Client;
 use crate::clock::{self, Instant};
 use crate::config::ConsumerConfig;
 use crate::error::{CommitError, ConsumeError, ErrorContext, RequestError};
-use crate::net::Cluster;
+use crate::net::{Cluster, MetadataCache};
 use crate::watch;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -61,6 +61,26 @@ impl Shared {
         while !self.is_closing() {
             let _ = changes.changed().await;
         }
+    }
+
+    /// Drops the offsets of topics that were deleted and created again, and returns the metadata
+    /// that the remaining offsets agree with. Call it before offsets are fetched from or committed.
+    pub(super) fn check_topic_ids(&self) -> Arc<MetadataCache> {
+        let mut state = self.state.lock();
+        // Read under the lock, so that the state never receives older metadata than before.
+        let metadata = self.cluster.metadata();
+        let recreated = state.check_topic_ids(&metadata, clock::now());
+        drop(state);
+        if !recreated.is_empty() {
+            tracing::warn!(
+                group = ?self.group, partitions = ?recreated,
+                "topic deleted and created again, dropping its positions"
+            );
+            self.events.emit(Event::TopicRecreated(recreated));
+            self.bump();
+            self.wake();
+        }
+        metadata
     }
 
     /// Notifies all tasks of a change.

@@ -79,6 +79,9 @@ pub(super) struct State {
     pub(super) topics: BTreeSet<Arc<str>>,
     /// Whether all assigned topics have an id according to this metadata; `None` after another assignment.
     has_topic_ids: Option<(Arc<MetadataCache>, bool)>,
+    /// The metadata that the topic IDs of the partitions were compared with; `None` after another
+    /// assignment.
+    checked_metadata: Option<Arc<MetadataCache>>,
     /// A partition is being revoked.
     is_revoking: bool,
     /// Revoked partitions whose returned records were not committed, with the offset after the last one.
@@ -138,6 +141,7 @@ impl State {
             must_refresh: false,
             topics: BTreeSet::new(),
             has_topic_ids: None,
+            checked_metadata: None,
             is_revoking: false,
             lost: BTreeMap::new(),
             has_group,
@@ -364,6 +368,7 @@ impl State {
             self.topics.insert(Arc::clone(&at.topic));
             self.partitions.insert(at.clone(), Partition::new(token, phase, now));
         }
+        self.checked_metadata = None;
         self.has_topic_ids = None;
     }
 

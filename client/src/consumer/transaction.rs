@@ -49,6 +49,7 @@ impl Consumer {
         if self.shared.config.commit != CommitPolicy::Manual {
             return Err(TransactionError::ConsumerCommits);
         }
+        self.shared.check_topic_ids();
         let state = self.shared.state.lock();
         if let Some(partition) = state.first_lost() {
             let reason = format!(

@@ -65,6 +65,15 @@ pub enum ConsumeError {
         /// The partition and the position.
         context: Box<ErrorContext>,
     },
+    /// The topic was deleted and created again, and `auto_offset_reset` is `Error`.
+    #[error(
+        "the position is not valid because the topic was deleted and created again{context}; seek \
+         to continue"
+    )]
+    TopicRecreated {
+        /// The partition.
+        context: Box<ErrorContext>,
+    },
     /// The name of the topic is not valid. A topic that does not exist yet is no error, but an
     /// [`Event::TopicMissing`](crate::Event::TopicMissing).
     #[error("failed to read the topic: {code:?}{context}; check its name")]
@@ -234,6 +243,7 @@ impl ConsumeError {
             | ConsumeError::NoPosition { context }
             | ConsumeError::OffsetOutOfRange { context }
             | ConsumeError::Truncated { context, .. }
+            | ConsumeError::TopicRecreated { context }
             | ConsumeError::Topic { context, .. }
             | ConsumeError::PartitionMissing { context, .. }
             | ConsumeError::Unauthorised { context, .. }

@@ -29,6 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use transaction_state::TransactionState;
+use varve_protocol::vocabulary::TopicId;
 
 /// The batches of one producer.
 #[derive(Debug)]
@@ -48,8 +49,10 @@ pub(super) struct Accumulator {
     next_drain_at: Option<Instant>,
     /// The identity of an idempotent producer; `None` until a broker has returned it.
     identity: Option<Identity>,
-    /// All epochs of the producer ID are used up, so a new ID is needed.
+    /// A new producer ID is needed: all epochs are used up, or a topic has a new ID.
     needs_identity: bool,
+    /// Partitions of topics with a new ID, until their batches in flight have their results.
+    recreated: Vec<QueueKey>,
     next_batch_id: u64,
     rng: Rng,
     signal: Arc<Signal>,
@@ -144,6 +147,7 @@ impl Accumulator {
             next_drain_at: None,
             identity: None,
             needs_identity: false,
+            recreated: Vec::new(),
             next_batch_id: 0,
             rng: Rng::new(seed),
             signal,
@@ -200,6 +204,25 @@ impl Accumulator {
         self.leader_changes += u64::from(!moved.is_empty());
         for partition in moved {
             self.reschedule((index as u32, partition));
+        }
+        if previous.id != metadata.id && ![previous.id, metadata.id].contains(&TopicId::ZERO) {
+            self.on_recreated(index as u32);
+        }
+    }
+
+    /// The topic was created again, so its logs do not know the producer's sequences. They restart
+    /// under a new producer ID. If the whole cluster is new but has the same cluster ID, another
+    /// producer may have the old one, and brokers would take new batches for its duplicates.
+    ///
+    /// A transactional producer needs none of this, because its coordinator checks the producer ID.
+    fn on_recreated(&mut self, index: u32) {
+        if !self.options.is_idempotent || self.transaction.is_transactional {
+            return;
+        }
+        self.needs_identity = true;
+        for (partition, queue) in (0..).zip(&mut self.topics[index as usize].queues) {
+            queue.forget_sequences();
+            self.recreated.push((index, partition));
         }
     }
 

@@ -177,6 +177,12 @@ impl PartitionQueue {
         Some(self.in_flight.remove(index))
     }
 
+    /// Removes the oldest waiting batch that an earlier attempt may have written.
+    pub(super) fn remove_possibly_written(&mut self) -> Option<Batch> {
+        let index = self.waiting.iter().position(|batch| batch.possibly_written)?;
+        self.waiting.remove(index)
+    }
+
     /// Puts a batch back, in order, to be sent again at `retry_at`.
     pub(super) fn retry(&mut self, batch: Batch, retry_at: Instant) {
         self.retry_at = Some(self.retry_at.map_or(retry_at, |other| other.max(retry_at)));
@@ -213,6 +219,13 @@ impl PartitionQueue {
     /// only the first time.
     pub(super) fn restart(&mut self) -> bool {
         !std::mem::replace(&mut self.must_restart, true)
+    }
+
+    /// Restarts the sequences once nothing is in flight, even if the producer's next identity
+    /// equals the current one. A new cluster may return the same producer ID.
+    pub(super) fn forget_sequences(&mut self) {
+        self.identity = None;
+        self.must_restart = true;
     }
 
     /// A batch with a sequence has failed. Returns whether the producer's epoch has to rise.

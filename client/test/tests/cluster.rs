@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use common::{reader, seeds, send};
-use varve_client::{CommitPolicy, Consumer, NewTopic, OffsetReset, ProducerRecord};
+use varve_client::{
+    CommitPolicy, ConsumeError, Consumer, NewTopic, OffsetReset, ProducerRecord, TopicPartition,
+};
 use varve_test::TestCluster;
 
 #[tokio::test(start_paused = true)]
@@ -269,4 +271,39 @@ async fn receive(consumer: &mut Consumer, count: usize) -> Vec<String> {
         values.push(record.value_str().unwrap().to_owned());
     }
     values
+}
+
+/// Regression: the consumer kept its position in the new topic, and skipped the records before it.
+#[test]
+fn a_consumer_notices_that_its_topic_was_created_again() {
+    for reset in [OffsetReset::Earliest, OffsetReset::Latest, OffsetReset::Error] {
+        varve_test::run(async {
+            let client = TestCluster::start(1).await.client().await;
+            let producer = client.producer().build().await.unwrap();
+            send(&producer, 0..2).await;
+            let consumer = client.consumer("billing").assign([("orders", 0)]);
+            let mut consumer = consumer.auto_offset_reset(reset).build().await.unwrap();
+            let at = TopicPartition::new("orders", 0);
+            consumer.seek(&at, 0).unwrap();
+            for _ in 0..2 {
+                let record = consumer.recv().await.unwrap().unwrap();
+                consumer.mark(&record);
+            }
+            // The new log has to grow past the position before the consumer fetches again.
+            consumer.pause(&at).unwrap();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            client.admin().delete_topic("orders").await.unwrap();
+            client.admin().create_topic(NewTopic::new("orders")).await.unwrap();
+            send(&producer, 10..15).await;
+            consumer.resume(&at).unwrap();
+            if reset == OffsetReset::Error {
+                let error = consumer.recv().await.unwrap_err();
+                assert!(matches!(error, ConsumeError::TopicRecreated { .. }), "{error}");
+                assert_eq!(consumer.commit().await.unwrap().offset(&at), None);
+                consumer.seek(&at, 0).unwrap();
+            }
+            assert_eq!(consumer.recv().await.unwrap().unwrap().value_str(), Some("10"));
+            assert_eq!(consumer.commit().await.unwrap().offset(&at), Some(0));
+        });
+    }
 }

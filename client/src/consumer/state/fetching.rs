@@ -123,6 +123,10 @@ impl State {
             return None;
         }
         let topic = metadata.topic(&at.topic)?;
+        if partition.topic_id != TopicId::ZERO && partition.topic_id != topic.id {
+            // Another task has applied newer metadata.
+            return None;
+        }
         let known = topic.partition(at.partition)?;
         let leader = known.leader?;
         if known.leader_epoch != partition.validated_under

@@ -2,10 +2,14 @@
 
 use super::super::partition::{Partition, Phase};
 use super::State;
+use crate::admin::OffsetSpec;
 use crate::clock::Instant;
 use crate::config::OffsetReset;
 use crate::error::{ConsumeError, ErrorContext};
+use crate::net::MetadataCache;
 use crate::record::TopicPartition;
+use std::sync::Arc;
+use varve_protocol::vocabulary::TopicId;
 
 /// A partition that needs a position.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,6 +79,53 @@ impl State {
         self.buffered_bytes -= partition.drop_fetched();
         partition.token = fresh;
         Some(partition)
+    }
+
+    /// Binds the offsets of each partition to the ID of its topic. A topic with another ID was
+    /// deleted and created again, so the offsets mean nothing in it. Returns the partitions of such
+    /// topics.
+    pub(in crate::consumer) fn check_topic_ids(
+        &mut self,
+        metadata: &Arc<MetadataCache>,
+        now: Instant,
+    ) -> Vec<TopicPartition> {
+        if self.checked_metadata.as_ref().is_some_and(|checked| Arc::ptr_eq(checked, metadata)) {
+            return Vec::new();
+        }
+        self.checked_metadata = Some(Arc::clone(metadata));
+        let changed = self.partitions.iter().filter_map(|(at, partition)| {
+            let id = metadata.topic(&at.topic)?.id;
+            (id != TopicId::ZERO && id != partition.topic_id).then(|| (at.clone(), id))
+        });
+        let changed: Vec<(TopicPartition, TopicId)> = changed.collect();
+        let mut recreated = Vec::new();
+        for (at, id) in changed {
+            let Some(partition) = self.partitions.get_mut(&at) else { continue };
+            if std::mem::replace(&mut partition.topic_id, id) != TopicId::ZERO {
+                let token = partition.token;
+                self.on_recreated(&at, token, now);
+                recreated.push(at);
+            }
+        }
+        recreated
+    }
+
+    /// All records of the new topic are newer than the position, so the partition continues at the
+    /// first one. It ignores the group's offset: commits name a topic by its name, so a late commit
+    /// of this consumer may have stored an offset of the deleted topic.
+    fn on_recreated(&mut self, at: &TopicPartition, token: u64, now: Instant) {
+        let resets = self.limits.reset != OffsetReset::Error;
+        let Some(partition) = self.invalidate_fetched(at, token) else { return };
+        if partition.consumed < 0 || partition.phase == Phase::Failed {
+            let phase = partition.phase;
+            partition.clear_offsets(phase, now);
+        } else if resets {
+            partition.clear_offsets(Phase::Reset(OffsetSpec::Earliest), now);
+        } else {
+            partition.clear_offsets(Phase::Failed, now);
+            let context = Box::new(ErrorContext::partition(&at.topic, at.partition));
+            self.report_error(ConsumeError::TopicRecreated { context });
+        }
     }
 
     /// The position is not in the log.

@@ -9,6 +9,7 @@ use crate::error::ProduceError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use varve_protocol::error_code::ErrorCode;
 
 /// A batch to send.
 #[derive(Debug)]
@@ -49,7 +50,7 @@ impl Accumulator {
         mut can_take: impl FnMut(BrokerLane) -> bool,
         now: Instant,
     ) -> DrainResult {
-        let mut released_bytes = self.expire(now);
+        let mut released_bytes = self.expire(now) + self.fail_unresolved_of_recreated(now);
         if std::mem::take(&mut self.transaction.must_fail_waiting)
             && let Some(error) = self.failure.clone()
         {
@@ -133,6 +134,28 @@ impl Accumulator {
             self.reschedule(key);
         }
         batches
+    }
+
+    /// Fails the batches of recreated topics that may have been written. An attempt may have
+    /// reached the new topic, so a retry with new sequences could duplicate them. Returns the
+    /// buffer memory to release.
+    fn fail_unresolved_of_recreated(&mut self, now: Instant) -> usize {
+        let mut released = 0;
+        for key in std::mem::take(&mut self.recreated) {
+            while let Some(batch) = self.queue(key).remove_possibly_written() {
+                let error = ProduceError::Refused {
+                    code: ErrorCode::UnknownTopicId,
+                    message: Some("the topic was deleted and created again".to_owned()),
+                    possibly_written: true,
+                    context: batch.context(&self.topic(key.0).name, key.1, now),
+                };
+                released += self.fail_batch(key, batch, error);
+            }
+            if !self.queue(key).in_flight.is_empty() {
+                self.recreated.push(key);
+            }
+        }
+        released
     }
 
     /// Fails expired batches. Those in flight stay until their response, which no longer changes their result.

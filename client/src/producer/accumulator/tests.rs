@@ -300,3 +300,39 @@ fn a_possibly_written_batch_is_not_sent_under_another_epoch() {
         assert!(runtime.block_on(delivery).unwrap_err().possibly_written());
     }
 }
+
+/// Regression: the producer kept its ID and its sequences. In a new cluster, another producer had
+/// that ID, and the broker acknowledged batches as its duplicates.
+#[test]
+fn sequences_restart_under_a_new_producer_id_in_a_recreated_topic() {
+    let topic =
+        |id| Arc::new(TopicMetadata { id: TopicId(id), ..test_topic("t", &[Some(1), Some(2)]) });
+    for next_id in [1, 2] {
+        let mut accumulator = accumulator(&ProducerConfig::default());
+        accumulator.set_topic(&topic(7));
+        let now = clock::now();
+        append(&mut accumulator, 0, "written", now);
+        let due = check_drain(&mut accumulator, true, now, "1: 0×1");
+        let written = SendResult::Acknowledged { base_offset: 0, append_time_ms: None, size: 9 };
+        accumulator.on_response(&due[0].reference, written, Jitter(0.5), now);
+        append(&mut accumulator, 0, "refused", now);
+        let lost = append(&mut accumulator, 1, "lost", now).delivery;
+        let due = check_drain(&mut accumulator, true, now, "1: 0×1; 2: 1×1");
+        accumulator.set_topic(&topic(8));
+        assert!(accumulator.drain(true, |_| true, now).needs_identity);
+        let codes = [ErrorCode::UnknownTopicId, ErrorCode::RequestTimedOut];
+        for (due, code) in due.into_iter().zip(codes) {
+            let bytes = due.outgoing.build().unwrap();
+            let refused = SendResult::Refused { code, message: None, names_leader: false, bytes };
+            accumulator.on_response(&due.reference, refused, Jitter(0.5), now);
+        }
+        let later = now + Duration::from_secs(1);
+        check_drain(&mut accumulator, true, later, "");
+        accumulator.set_identity(Identity { id: next_id, epoch: 0 });
+        let due = check_drain(&mut accumulator, true, later, "1: 0×1").remove(0);
+        let header = BatchHeader::parse(&due.outgoing.build().unwrap()).unwrap();
+        assert_eq!((header.producer_id.0, header.base_sequence), (next_id, 0));
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        assert!(runtime.block_on(lost).unwrap_err().possibly_written());
+    }
+}

@@ -1,4 +1,5 @@
-//! Gets another producer ID when the epochs of an idempotent producer are used up.
+//! Gets another producer ID for an idempotent producer whose epochs are used up, or whose topic has
+//! a new ID.
 
 use super::Sender;
 use super::event::Event;
