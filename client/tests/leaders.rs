@@ -31,6 +31,8 @@ const LIMIT: Duration = Duration::from_secs(15);
 #[derive(Debug, Default)]
 struct Script {
     addresses: Vec<SocketAddr>,
+    /// The cluster ID of each broker. A change closes its connections at their next request.
+    clusters: [Option<&'static str>; 2],
     leader: i32,
     epoch: i32,
     /// This broker receives requests, but does not respond.
@@ -96,9 +98,10 @@ async fn serve(id: i32, listener: TcpListener, script: Arc<Mutex<Script>>) {
 }
 
 async fn converse(id: i32, mut stream: TcpStream, script: Arc<Mutex<Script>>) {
+    let cluster = script.lock().cluster(id);
     while let Ok(size) = stream.read_i32().await {
         let mut frame = vec![0; usize::try_from(size).unwrap()];
-        if stream.read_exact(&mut frame).await.is_err() {
+        if stream.read_exact(&mut frame).await.is_err() || script.lock().cluster(id) != cluster {
             return;
         }
         let slowness = script.lock().slowness;
@@ -125,7 +128,7 @@ impl Script {
         let correlation_id = header.correlation_id;
         Some(match api {
             ApiKey::ApiVersions => write(correlation_id, api, version, &versions()),
-            ApiKey::Metadata => write(correlation_id, api, version, &self.metadata()),
+            ApiKey::Metadata => write(correlation_id, api, version, &self.metadata(id)),
             ApiKey::InitProducerId => {
                 let identity = InitProducerIdResponse { producer_id: 7, ..Default::default() };
                 write(correlation_id, api, version, &identity)
@@ -142,7 +145,11 @@ impl Script {
         })
     }
 
-    fn metadata(&self) -> MetadataResponse {
+    fn cluster(&self, id: i32) -> Option<&'static str> {
+        self.clusters[usize::try_from(id).unwrap() - 1]
+    }
+
+    fn metadata(&self, id: i32) -> MetadataResponse {
         let brokers = (1..).zip(&self.addresses).map(|(node_id, address)| MetadataResponseBroker {
             node_id,
             host: address.ip().to_string(),
@@ -160,6 +167,7 @@ impl Script {
         let partitions = if self.topic_error.is_none() { vec![partition] } else { Vec::new() };
         MetadataResponse {
             brokers: brokers.collect(),
+            cluster_id: self.cluster(id).map(str::to_owned),
             controller_id: 2,
             topics: vec![MetadataResponseTopic {
                 name: Some("t".to_owned()),
@@ -341,4 +349,48 @@ async fn a_bootstrap_broker_that_refuses_is_passed_over() {
     let producer = brokers.producer().await;
     send(&producer, "first").await;
     assert_eq!(brokers.script.lock().taken_by, [2]);
+}
+
+/// Regression: the producer sent its producer ID to the new cluster, which took the batch for a
+/// duplicate of another producer's batch.
+#[tokio::test]
+async fn a_producer_fails_if_its_cluster_is_replaced() {
+    let brokers = Brokers::start().await;
+    brokers.script.lock().clusters = [Some("old"); 2];
+    let producer = brokers.producer().await;
+    send(&producer, "first").await;
+    brokers.script.lock().clusters = [Some("new"); 2];
+    for value in ["second", "third"] {
+        let sent = tokio::time::timeout(LIMIT, producer.send(ProducerRecord::new("t", value)));
+        let error = sent.await.expect("it fails in time").unwrap_err();
+        assert!(error.is_fatal(), "{error}");
+        assert!(error.to_string().contains("belongs to cluster new"), "{error}");
+    }
+    assert_eq!(brokers.script.lock().taken_by, [1]);
+}
+
+#[tokio::test]
+async fn a_consumer_fails_if_its_cluster_is_replaced() {
+    let brokers = Brokers::start().await;
+    brokers.script.lock().clusters = [Some("old"); 2];
+    brokers.script.lock().topic_error = Some(ErrorCode::UnknownTopicOrPartition);
+    let client = Client::connect(&brokers.addresses()).await.unwrap();
+    let mut consumer = client.consumer("").assign([("t", 0)]).build().await.unwrap();
+    brokers.script.lock().clusters = [Some("new"); 2];
+    let received = tokio::time::timeout(LIMIT, consumer.recv()).await.expect("it fails in time");
+    let error = received.unwrap_err();
+    assert!(error.is_fatal() && error.to_string().contains("belongs to cluster new"), "{error}");
+}
+
+/// A broker of another cluster has got the address of the previous leader.
+#[tokio::test]
+async fn one_broker_of_another_cluster_is_passed_over() {
+    let brokers = Brokers::start().await;
+    brokers.script.lock().clusters = [Some("old"); 2];
+    let producer = brokers.producer().await;
+    send(&producer, "first").await;
+    brokers.script.lock().clusters[0] = Some("new");
+    brokers.move_leader();
+    send(&producer, "second").await;
+    assert_eq!(brokers.script.lock().taken_by, [1, 2]);
 }

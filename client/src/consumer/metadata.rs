@@ -81,6 +81,9 @@ pub(super) async fn refresh(shared: Arc<Shared>) {
                     due_at = now + max_age;
                 }
             }
+            Err(error) if error.is_other_cluster() => {
+                shared.report_transport_error(error, ErrorContext::default());
+            }
             Err(error) => tracing::debug!(%error, "failed to refresh metadata"),
         }
         shared.bump();

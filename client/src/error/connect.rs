@@ -64,6 +64,20 @@ pub enum ConnectError {
         /// What was found.
         reason: String,
     },
+    /// No broker of the client's cluster responds, and a bootstrap address leads to another
+    /// cluster. The client's producer IDs and offsets mean nothing there.
+    #[error(
+        "{address} belongs to cluster {found}, but this client was connected to cluster \
+         {expected}; check the address, or build a new client if the cluster was replaced"
+    )]
+    OtherCluster {
+        /// The broker's address.
+        address: String,
+        /// The cluster ID that the client received first.
+        expected: String,
+        /// The broker's cluster ID.
+        found: String,
+    },
     /// The metadata has no address for the broker.
     #[error("broker {broker} is not in the cluster's metadata; it may be restarting, retry later")]
     UnknownBroker {
@@ -226,6 +240,11 @@ impl RequestError {
             | RequestError::Unwritable { .. }
             | RequestError::Closed => false,
         }
+    }
+
+    /// Whether another cluster has replaced the client's cluster.
+    pub(crate) fn is_other_cluster(&self) -> bool {
+        matches!(self, RequestError::Connect(ConnectError::OtherCluster { .. }))
     }
 
     /// Whether the broker may have processed the request.

@@ -221,13 +221,14 @@ impl ConsumeError {
 
     /// Whether [`recv`](crate::Consumer::recv) returns no more records after this.
     pub fn is_fatal(&self) -> bool {
-        matches!(
-            self,
+        match self {
             ConsumeError::InstanceFenced { .. }
-                | ConsumeError::Closed
-                | ConsumeError::Group { .. }
-                | ConsumeError::Unauthorised { .. }
-        )
+            | ConsumeError::Closed
+            | ConsumeError::Group { .. }
+            | ConsumeError::Unauthorised { .. } => true,
+            ConsumeError::Transport { source, .. } => source.is_other_cluster(),
+            _ => false,
+        }
     }
 
     /// Always false: consuming writes nothing.

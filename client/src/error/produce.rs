@@ -178,12 +178,16 @@ impl ProduceError {
                 | ProduceError::Refused { .. }
                 | ProduceError::TimedOut { .. }
                 | ProduceError::Transport { .. }
-        )
+        ) && !self.is_fatal()
     }
 
     /// Whether this producer can no longer send records.
     pub fn is_fatal(&self) -> bool {
-        matches!(self, ProduceError::Fenced { .. } | ProduceError::Closed { .. })
+        match self {
+            ProduceError::Fenced { .. } | ProduceError::Closed { .. } => true,
+            ProduceError::Transport { source, .. } => source.is_other_cluster(),
+            _ => false,
+        }
     }
 
     /// Whether the record may be in the log although it was not acknowledged. When false, sending

@@ -1,6 +1,7 @@
 //! The connections to all brokers, one for each broker and lane, and the metadata of the cluster.
 
 mod any_broker;
+mod cluster_id;
 mod connections;
 mod lookup;
 mod moved;

@@ -18,6 +18,7 @@ use varve_protocol::vocabulary::TopicId;
 /// The picture of the cluster. Cheap to clone: topics are shared.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MetadataCache {
+    /// Invariant: not empty, and never changes once it is known.
     pub(crate) cluster_id: Option<String>,
     pub(crate) controller: Option<i32>,
     pub(crate) brokers: BTreeMap<i32, Broker>,
@@ -118,7 +119,8 @@ impl MetadataCache {
     /// are missing were deleted.
     pub(crate) fn apply(&mut self, response: MetadataResponse, is_complete: bool, now: Instant) {
         self.generation += 1;
-        self.cluster_id = response.cluster_id.or(self.cluster_id.take());
+        self.cluster_id =
+            self.cluster_id.take().or(response.cluster_id.filter(|id| !id.is_empty()));
         self.controller = Some(response.controller_id).filter(|id| *id >= 0);
         // A broker that has just started returns no brokers. The known ones stay.
         if !response.brokers.is_empty() {

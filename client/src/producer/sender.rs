@@ -14,7 +14,7 @@ use super::request::{Sent, Submitted};
 use super::schedule::BrokerLane;
 use super::shared::Shared;
 use crate::clock::{self, Instant};
-use crate::error::RequestError;
+use crate::error::{ProduceError, RequestError};
 use crate::net::{Backoff, Lane};
 use crate::spawn::spawn;
 use bytes::Bytes;
@@ -194,7 +194,7 @@ impl Sender {
                 };
                 self.settle(answers);
             }
-            Event::Refreshed => self.is_refreshing = false,
+            Event::Refreshed(result) => self.on_refreshed(result),
             Event::PartitionsAdded => self.is_adding_partitions = false,
             Event::Identified(result) => self.on_identified(result),
         }
@@ -342,12 +342,22 @@ impl Sender {
         let events = self.events.clone();
         spawn(async move {
             let topics: BTreeSet<&str> = names.iter().map(|name| &**name).collect();
-            if let Err(error) = cluster.refresh(Some(&topics), false).await {
-                tracing::debug!(%error, "failed to refresh metadata");
-            }
-            let _ = events.send(Event::Refreshed).await;
+            let result = cluster.refresh(Some(&topics), false).await.map(drop);
+            let _ = events.send(Event::Refreshed(result)).await;
         });
         None
+    }
+
+    fn on_refreshed(&mut self, result: Result<(), RequestError>) {
+        self.is_refreshing = false;
+        let Err(error) = result else { return };
+        tracing::debug!(%error, "failed to refresh metadata");
+        if error.is_other_cluster() {
+            let (source, context) = (Arc::new(error), Box::default());
+            let error = ProduceError::Transport { source, possibly_written: false, context };
+            let released = self.shared.accumulator.lock().fail_all(error);
+            self.shared.memory.give_back(released);
+        }
     }
 }
 

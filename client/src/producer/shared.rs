@@ -213,6 +213,14 @@ impl Shared {
                     }
                     None => ("the broker returned no metadata for the topic".to_owned(), None),
                 },
+                Ok(Err(error)) if error.is_other_cluster() => {
+                    let (source, context) = (Arc::new(error), Box::new(ErrorContext::topic(name)));
+                    return Err(ProduceError::Transport {
+                        source,
+                        possibly_written: false,
+                        context,
+                    });
+                }
                 Ok(Err(error)) => (error.to_string(), error.code()),
                 Err(_) => ("no broker responded".to_owned(), None),
             };

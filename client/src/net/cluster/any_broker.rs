@@ -3,7 +3,7 @@
 use super::super::address::Address;
 use super::super::connection::Connection;
 use super::super::race::{ATTEMPT_DELAY, race};
-use super::{Answer, Cluster, Lane, Peer, request_over};
+use super::{Answer, Cluster, Lane, Peer, cluster_id, request_over};
 use crate::clock::{self, Instant};
 use crate::error::{ConnectError, RequestError};
 use std::sync::Arc;
@@ -76,7 +76,8 @@ impl Cluster {
             }
         };
         let delay = attempt_delay(*self.response_time.lock());
-        race(attempts, delay, on_late).await.map_err(|errors| combine_errors(&candidates, errors))
+        let raced = race(attempts, delay, on_late).await;
+        raced.map_err(|errors| combine_errors(&candidates, &self.bootstrap, errors))
     }
 
     /// All brokers, those that are likely to respond soon first, and the bootstrap addresses that
@@ -136,11 +137,20 @@ fn attempt_delay(response_time: Duration) -> Duration {
 }
 
 /// One error for all brokers. The error of a broker that was reached, or of the only one, says more
-/// than a list.
-fn combine_errors(candidates: &[(Peer, Address)], errors: Vec<RequestError>) -> RequestError {
+/// than a list. The cluster counts as replaced only if a bootstrap address leads to another one.
+fn combine_errors(
+    candidates: &[(Peer, Address)],
+    bootstrap: &[Address],
+    errors: Vec<RequestError>,
+) -> RequestError {
     let is_only = errors.len() == 1;
     let mut tried = Vec::with_capacity(errors.len());
     for ((_, address), error) in candidates.iter().zip(errors) {
+        let error = match error {
+            error if error.is_other_cluster() && bootstrap.contains(address) => return error,
+            RequestError::Connect(error) => cluster_id::as_unreachable(error).into(),
+            error => error,
+        };
         let reason = match error {
             RequestError::Connect(ConnectError::Unreachable { reason, .. }) => reason,
             RequestError::Connect(error) if !is_only => error.to_string(),

@@ -4,7 +4,7 @@ use super::super::address::Address;
 use super::super::backoff::Backoff;
 use super::super::connection::Connection;
 use super::slot::{Slot, SlotState};
-use super::{Cluster, Lane, Peer};
+use super::{Cluster, Lane, Peer, cluster_id};
 use crate::clock;
 use crate::error::ConnectError;
 use crate::spawn::spawn;
@@ -19,7 +19,8 @@ impl Cluster {
     ) -> Result<Arc<Connection>, ConnectError> {
         let address = self.metadata().brokers.get(&broker).map(|known| known.address.clone());
         let address = address.ok_or(ConnectError::UnknownBroker { broker })?;
-        self.slot_connection(&Peer::Broker(broker), lane, &address).await
+        let connected = self.slot_connection(&Peer::Broker(broker), lane, &address).await;
+        connected.map_err(cluster_id::as_unreachable)
     }
 
     /// Returns the open connection, or opens one. That continues if the caller stops waiting:
@@ -63,8 +64,16 @@ impl Cluster {
         let config = self.config.clone();
         let address = address.clone();
         let jitter = self.jitter();
+        let expected = self.metadata().cluster_id.clone();
         let opening = spawn(async move {
-            match Connection::open(&connector, &address, broker, &config).await {
+            let deadline = clock::now() + config.connect_timeout;
+            let mut opened = Connection::open(&connector, &address, broker, &config).await;
+            if let (Ok(connection), Some(expected)) = (&opened, &expected) {
+                let left = deadline.saturating_duration_since(clock::now());
+                let verified = cluster_id::verify(connection, expected, left).await;
+                opened = verified.and(opened);
+            }
+            match opened {
                 Ok(connection) => {
                     tracing::debug!(%address, ?broker, ?lane, "connected to broker");
                     state.backoff.reset();

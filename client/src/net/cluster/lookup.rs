@@ -4,7 +4,7 @@ use super::super::address::Address;
 use super::super::backoff::Backoff;
 use super::super::connection::Connection;
 use super::super::metadata::{Broker, MetadataCache, TopicMetadata};
-use super::Cluster;
+use super::{Cluster, cluster_id};
 use crate::clock::{self, Instant};
 use crate::error::{ConnectError, RequestError};
 use std::collections::BTreeSet;
@@ -156,7 +156,12 @@ impl Cluster {
             allow_auto_topic_creation: allow_auto_create,
             ..Default::default()
         };
-        let (response, _, _) = self.ask_any(build, self.request_deadline()).await?;
+        let (response, connection, _) = self.ask_any(build, self.request_deadline()).await?;
+        if let Some(expected) = &metadata.cluster_id {
+            // The connection may be older than the first cluster ID.
+            let compared = cluster_id::compare(&connection, expected, &response);
+            compared.map_err(cluster_id::as_unreachable)?;
+        }
         self.metadata.send_modify(|metadata| {
             Arc::make_mut(metadata).apply(response, topics.is_none(), clock::now());
         });

@@ -331,6 +331,11 @@ impl Accumulator {
                         possibly_written: batch.possibly_written,
                         context: context.clone(),
                     },
+                    ProduceError::Transport { source, context, .. } => ProduceError::Transport {
+                        source: Arc::clone(source),
+                        possibly_written: batch.possibly_written,
+                        context: context.clone(),
+                    },
                     ProduceError::Closed { .. } => {
                         ProduceError::Closed { possibly_written: batch.possibly_written }
                     }

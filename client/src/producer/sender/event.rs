@@ -21,7 +21,7 @@ pub(super) enum Event {
         sent: Sent,
         result: Result<Option<ProduceResponse>, RequestError>,
     },
-    Refreshed,
+    Refreshed(Result<(), RequestError>),
     /// A request to add partitions to the transaction has ended.
     PartitionsAdded,
     Identified(Result<Identity, ConnectError>),

@@ -59,7 +59,7 @@ mod tests {
             });
             respond
         };
-        let first = push(1, Event::Refreshed);
+        let first = push(1, Event::Refreshed(Ok(())));
         let second = push(1, Event::PartitionsAdded);
         let other = push(2, Event::PartitionsAdded);
         second.send(()).unwrap();
@@ -67,6 +67,6 @@ mod tests {
         assert!(matches!(responses.ended().await[..], [Event::PartitionsAdded]), "the other lane");
         first.send(()).unwrap();
         let ended = responses.ended().await;
-        assert!(matches!(ended[..], [Event::Refreshed, Event::PartitionsAdded]));
+        assert!(matches!(ended[..], [Event::Refreshed(_), Event::PartitionsAdded]));
     }
 }

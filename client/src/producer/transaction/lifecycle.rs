@@ -213,6 +213,9 @@ impl Transactions {
             ProduceError::TransactionFailed { code, reason } => {
                 TransactionError::Failed { code: *code, reason: reason.clone() }
             }
+            ProduceError::Transport { source, .. } if source.is_other_cluster() => {
+                TransactionError::Transport { what: "sending records", source: Arc::clone(source) }
+            }
             error => TransactionError::Failed { code: error.code(), reason: error.to_string() },
         })
     }
