@@ -6,6 +6,7 @@
 //! | opening a connection | `net::cluster` | it is open, or has failed within `connect_timeout` |
 //! | watcher for the closed port of a QUIC broker | `net::quic` | the connection ends |
 //! | producer sender | `Producer` | closed, or dropped and drained |
+//! | connecting to a leader, and reporting the end of the connection | producer sender | the attempt has failed, or the connection closes |
 //! | adding partitions to a transaction | producer sender | the coordinator has responded, or after `api_timeout` |
 //! | abort of a dropped transaction | producer sender | the coordinator has responded, or after `api_timeout` |
 //! | topic look-up for `try_enqueue` | `Producer` | its answer, or after 5 seconds |

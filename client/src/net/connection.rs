@@ -103,6 +103,12 @@ impl Connection {
         self.shared.state.lock().closed.is_some()
     }
 
+    /// Returns once the connection is closed. The future does not keep the connection open.
+    pub(crate) fn closed(&self) -> impl Future<Output = ()> + use<> {
+        let shared = Arc::clone(&self.shared);
+        async move { shared.closed().await }
+    }
+
     /// Whether the broker has not responded to an abandoned request yet, which delays all later
     /// responses.
     pub(super) fn has_abandoned_request(&self) -> bool {

@@ -24,7 +24,7 @@ use crate::config::{Partitioner, ProducerConfig};
 use crate::error::{ErrorContext, ProduceError};
 use crate::net::{MetadataCache, TopicMetadata};
 use crate::record::ProducerRecord;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -56,8 +56,11 @@ pub(super) struct Accumulator {
     next_batch_id: u64,
     rng: Rng,
     signal: Arc<Signal>,
-    /// The last error of each broker, for the messages of timeouts.
+    /// The brokers whose connection has closed or failed, with the reason. Records without a key
+    /// avoid their partitions.
     broker_errors: BTreeMap<i32, String>,
+    /// The result of [`poll_sticky_leaders`](Self::poll_sticky_leaders) may have changed.
+    has_new_sticky_leaders: bool,
     /// Fails all later records, and all batches that are not in flight. If the error is not fatal, it ends with the
     /// transaction.
     failure: Option<ProduceError>,
@@ -88,6 +91,8 @@ struct Options {
 struct Topic {
     metadata: Arc<TopicMetadata>,
     sticky: StickyPartition,
+    /// It has received a record that may go to any partition.
+    is_sticky: bool,
     /// The index is the partition.
     queues: Vec<PartitionQueue>,
 }
@@ -152,6 +157,7 @@ impl Accumulator {
             rng: Rng::new(seed),
             signal,
             broker_errors: BTreeMap::new(),
+            has_new_sticky_leaders: false,
             failure: None,
             transaction: TransactionState::new(config.transactional_id.is_some()),
             flushes: 0,
@@ -179,7 +185,12 @@ impl Accumulator {
             self.names.insert(Arc::clone(&metadata.name), index);
             let queues = metadata.partitions.iter().map(|_| PartitionQueue::new()).collect();
             let sticky = StickyPartition::default();
-            self.topics.push(Topic { metadata: Arc::clone(metadata), sticky, queues });
+            self.topics.push(Topic {
+                metadata: Arc::clone(metadata),
+                sticky,
+                is_sticky: false,
+                queues,
+            });
         }
     }
 
@@ -201,7 +212,11 @@ impl Accumulator {
                 moved.push(partition);
             }
         }
-        self.leader_changes += u64::from(!moved.is_empty());
+        if !moved.is_empty() {
+            self.leader_changes += 1;
+            self.has_new_sticky_leaders |= topic.is_sticky;
+            topic.sticky = StickyPartition::default();
+        }
         for partition in moved {
             self.reschedule((index as u32, partition));
         }
@@ -351,7 +366,7 @@ impl Accumulator {
         record_bytes: usize,
     ) -> Result<(i32, bool), ProduceError> {
         let Options { batch, partitioner, is_adaptive, .. } = &self.options;
-        let Topic { metadata, sticky, queues } = &mut self.topics[index as usize];
+        let Topic { metadata, sticky, is_sticky, queues } = &mut self.topics[index as usize];
         let metadata: &TopicMetadata = metadata;
         let count = metadata.partition_count();
         if let Some(partition) = record.partition {
@@ -371,7 +386,9 @@ impl Accumulator {
             let queued = |partition: i32| {
                 if *is_adaptive { queues[partition as usize].waiting.len() } else { 0 }
             };
-            let partition = draw_partition(metadata, queued, &mut self.rng);
+            let is_reachable = |broker: i32| !self.broker_errors.contains_key(&broker);
+            let partition = draw_partition(metadata, is_reachable, queued, &mut self.rng);
+            self.has_new_sticky_leaders |= !std::mem::replace(is_sticky, true);
             sticky.switch_to(partition);
             partition
         });
@@ -382,12 +399,26 @@ impl Accumulator {
         &mut self.topics[key.0 as usize].queues[key.1 as usize]
     }
 
-    /// Stores the last error of a broker, or removes it.
+    /// Stores why a broker cannot be reached, or that it can.
     pub(super) fn note_broker(&mut self, broker: i32, error: Option<String>) {
-        match error {
-            Some(error) => self.broker_errors.insert(broker, error),
-            None => self.broker_errors.remove(&broker),
+        let has_changed = match error {
+            Some(error) => self.broker_errors.insert(broker, error).is_none(),
+            None => self.broker_errors.remove(&broker).is_some(),
         };
+        if has_changed {
+            for topic in &mut self.topics {
+                topic.sticky = StickyPartition::default();
+            }
+        }
+    }
+
+    /// The brokers that records without a key may go to, if they have changed since the last call.
+    pub(super) fn poll_sticky_leaders(&mut self) -> Option<BTreeSet<i32>> {
+        std::mem::take(&mut self.has_new_sticky_leaders).then(|| {
+            let topics = self.topics.iter().filter(|topic| topic.is_sticky);
+            let partitions = topics.flat_map(|topic| &topic.metadata.partitions);
+            partitions.filter_map(|partition| partition.leader).collect()
+        })
     }
 }
 

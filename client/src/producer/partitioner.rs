@@ -94,19 +94,24 @@ impl StickyPartition {
     }
 }
 
-/// Draws a partition with a leader. Its chance falls with the batches that are `queued` for it (KIP-794). The cost
-/// does not grow with the number of partitions, unless most of them have no leader.
+/// Draws a partition with a leader that `is_reachable`, if there is one. Its chance falls with the
+/// batches that are `queued` for it (KIP-794). The cost does not grow with the number of
+/// partitions, unless most of them have no such leader.
 pub(super) fn draw_partition(
     topic: &TopicMetadata,
+    is_reachable: impl Fn(i32) -> bool,
     queued: impl Fn(i32) -> usize,
     rng: &mut Rng,
 ) -> i32 {
     let count = topic.partition_count();
     assert!(count > 0, "a topic has at least one partition");
+    let is_available = |partition: i32| {
+        topic.partition(partition).and_then(|known| known.leader).is_some_and(&is_reachable)
+    };
     let mut shortest: Option<(usize, i32)> = None;
     for _ in 0..DRAWS_MAX {
         let partition = rng.partition(count);
-        if !has_leader(topic, partition) {
+        if !is_available(partition) {
             continue;
         }
         let queued = queued(partition);
@@ -121,8 +126,9 @@ pub(super) fn draw_partition(
         return partition;
     }
     let start = rng.partition(count);
-    let mut all = (start..count).chain(0..start);
-    all.find(|partition| has_leader(topic, *partition)).unwrap_or(start)
+    let all = || (start..count).chain(0..start);
+    let available = all().find(|partition| is_available(*partition));
+    available.or_else(|| all().find(|partition| has_leader(topic, *partition))).unwrap_or(start)
 }
 
 fn has_leader(topic: &TopicMetadata, partition: i32) -> bool {
@@ -161,7 +167,7 @@ mod tests {
         let mut counts = vec![0u32; leaders.len()];
         let queued = |partition: i32| queued[partition as usize];
         for _ in 0..30_000 {
-            let partition = draw_partition(&topic, queued, &mut rng);
+            let partition = draw_partition(&topic, |_| true, queued, &mut rng);
             counts[partition as usize] += 1;
         }
         let are_expected = counts.iter().zip(expected).all(|(count, range)| range.contains(count));
@@ -177,7 +183,17 @@ mod tests {
         let mut leaders = [None; 1_000];
         leaders[700] = Some(1);
         let topic = test_topic("t", &leaders);
-        assert_eq!(draw_partition(&topic, |_| 0, &mut Rng::new(7)), 700);
+        assert_eq!(draw_partition(&topic, |_| true, |_| 0, &mut Rng::new(7)), 700);
+    }
+
+    #[test]
+    fn unreachable_leaders_are_drawn_only_if_there_are_no_others() {
+        let topic = test_topic("t", &[Some(1), None, Some(2)]);
+        let mut rng = Rng::new(42);
+        for _ in 0..100 {
+            assert_eq!(draw_partition(&topic, |broker| broker == 2, |_| 0, &mut rng), 2);
+            assert_ne!(draw_partition(&topic, |_| false, |_| 0, &mut rng), 1);
+        }
     }
 
     #[test]

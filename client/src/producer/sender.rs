@@ -2,6 +2,10 @@
 //!
 //! Requests to one broker are sent in order over one connection, several at a time. The sender waits for their responses
 //! itself. Tasks do everything else that takes time, and send the result here as an [`Event`].
+//!
+//! A record without a key cannot change its partition later. The sender therefore stays connected
+//! to all brokers that such records may go to, so that it notices a dead one before a record goes
+//! there.
 
 mod event;
 mod identity;
@@ -28,7 +32,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The capacity of the queue of events. Each task sends one.
+/// The capacity of the queue of events. A task waits while it is full.
 const EVENTS_MAX: usize = 256;
 /// The wait between two metadata requests while a leader is missing.
 const REFRESH_BACKOFF: Duration = Duration::from_millis(10);
@@ -38,6 +42,8 @@ const REFRESH_BACKOFF_MAX: Duration = Duration::from_millis(200);
 struct Sender {
     shared: Arc<Shared>,
     links: BTreeMap<BrokerLane, Link>,
+    /// The brokers that records without a key may go to.
+    sticky_leaders: BTreeSet<i32>,
     responses: Responses,
     /// Requests so far.
     request_count: u64,
@@ -68,6 +74,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let mut sender = Sender {
         shared,
         links: BTreeMap::new(),
+        sticky_leaders: BTreeSet::new(),
         responses: Responses::default(),
         request_count: 0,
         events,
@@ -133,7 +140,10 @@ impl Sender {
             let can_take = |broker_lane: BrokerLane| {
                 links.get(&broker_lane).is_some_and(|link| link.can_take(in_flight_max))
             };
-            let drained = self.shared.accumulator.lock().drain(must_flush, can_take, now);
+            let (drained, sticky_leaders) = {
+                let mut accumulator = self.shared.accumulator.lock();
+                (accumulator.drain(must_flush, can_take, now), accumulator.poll_sticky_leaders())
+            };
             let DrainResult {
                 requests,
                 wanted,
@@ -150,6 +160,7 @@ impl Sender {
             }
             let connect_at =
                 wanted.iter().filter_map(|broker_lane| self.connect(*broker_lane, now)).min();
+            let reconnect_at = self.connect_sticky_leaders(sticky_leaders, now);
             if needs_identity {
                 self.identify();
             }
@@ -158,7 +169,7 @@ impl Sender {
             let response_check_at = self.check_responses(&wanted, now);
             let refresh_at = self.refresh(leaderless, now);
             if !has_sent {
-                return [next_at, refresh_at, response_check_at, connect_at]
+                return [next_at, refresh_at, response_check_at, connect_at, reconnect_at]
                     .into_iter()
                     .flatten()
                     .min();
@@ -182,6 +193,17 @@ impl Sender {
                 self.shared.accumulator.lock().note_broker(broker, error);
                 let link = self.links.entry(broker_lane).or_default();
                 link.on_connected(result.ok(), clock::now());
+            }
+            Event::Disconnected(broker_lane) => {
+                let link = self.links.entry(broker_lane).or_default();
+                // The lane may have a new connection already.
+                if !link.is_connected() {
+                    link.forget_connection();
+                    self.must_refresh = true;
+                    let broker = broker_lane.broker;
+                    let reason = format!("the connection to broker {broker} closed");
+                    self.shared.accumulator.lock().note_broker(broker, Some(reason));
+                }
             }
             Event::Answered { broker_lane, number, sent, result } => {
                 if let Some(link) = self.links.get_mut(&broker_lane) {
@@ -306,6 +328,26 @@ impl Sender {
         next_at
     }
 
+    /// Opens the missing connections to the brokers that records without a key may go to. `changed`
+    /// replaces these brokers. Returns the time of the next call.
+    fn connect_sticky_leaders(
+        &mut self,
+        changed: Option<BTreeSet<i32>>,
+        now: Instant,
+    ) -> Option<Instant> {
+        if let Some(leaders) = changed {
+            for &broker in &leaders {
+                self.links.entry(BrokerLane { broker, lane: 0 }).or_default();
+            }
+            self.sticky_leaders = leaders;
+        }
+        let missing = self.links.iter().filter(|(lane, link)| {
+            link.connection().is_none() && self.sticky_leaders.contains(&lane.broker)
+        });
+        let missing: Vec<BrokerLane> = missing.map(|(lane, _)| *lane).collect();
+        missing.into_iter().filter_map(|lane| self.connect(lane, now)).min()
+    }
+
     /// Opens a connection, unless there is one. Returns the time of the next call.
     fn connect(&mut self, broker_lane: BrokerLane, now: Instant) -> Option<Instant> {
         let link = self.links.entry(broker_lane).or_default();
@@ -317,7 +359,14 @@ impl Sender {
         let events = self.events.clone();
         spawn(async move {
             let result = cluster.connection(broker_lane.broker, lane).await;
-            let _ = events.send(Event::Connected { broker_lane, result }).await;
+            // The cluster owns the connection. This task must not keep either alive.
+            drop(cluster);
+            let closed = result.as_ref().ok().map(|connection| connection.closed());
+            let is_received = events.send(Event::Connected { broker_lane, result }).await.is_ok();
+            if let Some(closed) = closed.filter(|_| is_received) {
+                closed.await;
+                let _ = events.send(Event::Disconnected(broker_lane)).await;
+            }
         });
         None
     }

@@ -11,7 +11,7 @@ use common::{reader, seeds, send};
 use varve_client::{
     CommitPolicy, ConsumeError, Consumer, NewTopic, OffsetReset, ProducerRecord, TopicPartition,
 };
-use varve_test::TestCluster;
+use varve_test::{BrokerId, TestCluster};
 
 #[tokio::test(start_paused = true)]
 async fn a_consumer_survives_a_crash() {
@@ -304,6 +304,33 @@ fn a_consumer_notices_that_its_topic_was_created_again() {
             }
             assert_eq!(consumer.recv().await.unwrap().unwrap().value_str(), Some("10"));
             assert_eq!(consumer.commit().await.unwrap().offset(&at), Some(0));
+        });
+    }
+}
+
+/// Regression: an idle producer ignored that a connection closed, and sent records without a key to
+/// the partition of a broker that had died seconds ago.
+#[test]
+fn records_without_a_key_avoid_a_dead_broker() {
+    for broker in (1..=3).map(BrokerId) {
+        varve_test::run(async {
+            let cluster = TestCluster::start(1).await;
+            let client = cluster.client().await;
+            let topic = NewTopic::new("orders").partitions(3).replication_factor(1);
+            client.admin().create_topic(topic).await.unwrap();
+            let producer = client.producer().batch_size(1).build().await.unwrap();
+            // Only one of the three brokers receives a record before the crash.
+            send(&producer, 0..1).await;
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            cluster.crash(broker);
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            let mut deliveries = Vec::new();
+            for _ in 0..50 {
+                deliveries.push(producer.enqueue(ProducerRecord::new("orders", "")).await.unwrap());
+            }
+            for delivery in deliveries {
+                tokio::time::timeout(Duration::from_secs(5), delivery).await.unwrap().unwrap();
+            }
         });
     }
 }

@@ -59,6 +59,8 @@ struct Damage {
     outdated_quorum_copies: u32,
     /// The disk was replaced, so that the broker must be in doubt about all its logs.
     is_recognisable: bool,
+    /// An operator has marked the disk as restored.
+    is_marked: bool,
 }
 
 #[derive(Debug)]
@@ -224,6 +226,7 @@ impl World {
             may_hide_records: !is_recognisable,
             outdated_quorum_copies: if is_marked { 0 } else { 2 },
             is_recognisable,
+            is_marked,
             ..Damage::default()
         };
     }

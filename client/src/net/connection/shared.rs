@@ -63,10 +63,10 @@ impl Shared {
         self.closing.notify_one();
     }
 
-    /// Returns once the connection is closed. For the reader and the writer.
+    /// Returns once the connection is closed.
     pub(super) async fn closed(&self) {
         self.closing.notified().await;
-        // There is one permit. The other task may not have waited for it yet.
+        // There is one permit. Other tasks may not have waited for it yet.
         self.closing.notify_one();
     }
 

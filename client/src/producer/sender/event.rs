@@ -13,6 +13,8 @@ pub(super) enum Event {
         broker_lane: BrokerLane,
         result: Result<Arc<Connection>, ConnectError>,
     },
+    /// A connection of the lane has closed.
+    Disconnected(BrokerLane),
     /// A request has ended. With `acks=0` there is no response.
     Answered {
         broker_lane: BrokerLane,

@@ -51,7 +51,7 @@ pub(super) enum ResponseCheck {
 }
 
 impl Link {
-    fn is_connected(&self) -> bool {
+    pub(super) fn is_connected(&self) -> bool {
         self.connection.as_ref().is_some_and(|connection| !connection.is_closed())
     }
 

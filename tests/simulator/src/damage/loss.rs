@@ -87,6 +87,10 @@ impl World {
 
     fn why_metadata_is_lost(&self) -> Option<Branch> {
         let disks = &self.damages.disks;
+        // An operator who marks a majority of the voters as restored accepts their logs.
+        if self.is_quorum_exposed() && disks.values().any(|damage| damage.is_marked) {
+            return Some(Branch::LossBeyondPromise);
+        }
         let mut outdated = disks.iter().filter(|(_, damage)| damage.outdated_quorum_copies >= 2);
         let (index, _) = outdated.next()?;
         let has_all = |id| self.invariants.has_all_metadata(id);
