@@ -237,7 +237,7 @@ fn a_journal_without_a_valid_end_is_corrupt() {
     let disk = world.disk.after_power_cut(4);
     let files = (0..2).map(|number| format!("shard-0/journal-{number}"));
     let mut files = files.map(|path| disk.open(&path, OpenMode::Write).unwrap());
-    let file = files.find(|file| file.has_data_from(4_096).unwrap()).unwrap();
+    let file = files.find(|file| file.has_data_from(4_096 + 80).unwrap()).unwrap();
     let header = file.map(4_096, 12).unwrap();
     let field = |at: usize| u32::from_be_bytes(header[at..at + 4].try_into().unwrap());
     assert_eq!(&header[..4], b"VRVJ");

@@ -3,7 +3,10 @@
 
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::{ShardId, ShardOptions};
-use varve_storage::{Disk, DiskFile, Doubt, LogShard, OpenMode, SimDisk, mark_restored};
+use varve_storage::{
+    Disk, DiskFault, DiskFile, Doubt, LogShard, OpenMode, SimDisk, check, dump_records,
+    list_set_aside, mark_restored,
+};
 
 use crate::world::{Random, World, partition, read_all, run, tiny_config, tiny_options};
 
@@ -109,7 +112,7 @@ fn doubt_survives_a_power_failure_at_every_sync_of_the_start() {
     let (torn_journal, path, end) = journalled();
     let (lost_journal, torn_segment) = (torn_journal.after_kill(), torn_journal.after_kill());
     torn_journal.flip_bit(path, end - 1, 0);
-    lost_journal.remove(path).unwrap();
+    lost_journal.lose_file(path);
     let segment = format!("{}/{:020}.log", first_dir(&torn_segment), 0);
     replace(&torn_segment, &segment, &[content(&torn_segment, &segment), vec![7; 900]].concat());
     let torn = Some(Doubt::TornEnd);
@@ -143,6 +146,7 @@ fn a_kill_raises_no_doubt() {
             run(&mut world, &mut Random(seed * 8 + round), 60).unwrap();
             world.disk = world.disk.after_kill();
             world.reopen().unwrap();
+            world.check(&format!("seed {seed}, round {round}"));
             world.adopt();
             assert_eq!(world.shard().shard_doubt(), None, "seed {seed}");
             assert!(world.shard().logs().all(|log| log.doubt().is_none()), "seed {seed}");
@@ -200,19 +204,40 @@ fn a_start_without_a_checkpoint_recovers_from_the_segments() {
     }
 }
 
-/// Regression: everything after the flipped bit counted as a torn end, and was removed.
+/// Regression: everything after the flipped bit counted as a torn end, and was deleted.
 #[test]
-fn a_start_without_a_checkpoint_keeps_the_segments_after_a_corrupt_one() {
+fn a_start_without_a_checkpoint_sets_aside_what_follows_a_corrupt_batch() {
     let disk = World::filled().disk.after_kill();
     disk.flip_bit(&format!("{}/{:020}.log", first_dir(&disk), 0), 5_000, 0);
-    disk.remove("shard-0").unwrap();
-    let segments = |disk: &SimDisk| {
-        let files = disk.list(&first_dir(disk)).unwrap();
-        files.iter().filter(|file| file.name.ends_with(".log")).count()
-    };
-    let before = segments(&disk);
-    assert_eq!(open(&disk).log(&partition(0)).unwrap().doubt(), DAMAGED);
-    assert!(segments(&disk) >= before);
+    disk.lose_file("shard-0");
+    assert_eq!(state(&open(&disk), 0), (1, DAMAGED));
+    let mut records = 0;
+    for path in list_set_aside(&disk).unwrap().remove(0).files {
+        let dumped = dump_records(&disk, &path, |_, _| {
+            records += 1;
+            true
+        });
+        dumped.unwrap();
+    }
+    assert_eq!(records, 380);
+}
+
+#[test]
+fn an_unreadable_sector_in_any_file_of_the_shard_does_not_prevent_its_start() {
+    let (intact, journal, _) = journalled();
+    for (path, sector, expected) in [
+        (CHECKPOINTS[0], 0, (3, None)),
+        (CHECKPOINTS[1], 0, (3, None)),
+        (journal, 0, (3, DAMAGED)),
+        (journal, 30, (3, DAMAGED)),
+    ] {
+        let disk = intact.after_kill();
+        disk.inject_fault(path, DiskFault::Unreadable { sector }, true);
+        let mut shard = open(&disk);
+        assert_eq!(state(&shard, 1), expected, "{path}, sector {sector}");
+        clear(&mut shard);
+        assert!(check(&disk, 1, |_| {}).unwrap().problems.is_empty(), "{path}, sector {sector}");
+    }
 }
 
 #[test]

@@ -90,7 +90,12 @@ impl<D: Disk> Recovery<'_, D> {
             let void = void_range(&self.identities, record.generation);
             self.live.iter().position(|live| void.contains(live.identity.base_offset))
         });
-        self.start_of(number.unwrap_or(0))
+        // A power failure can bring back some of the segments that retention has removed.
+        let is_deleted = |next: &&LiveFile| {
+            self.is_checkpoint_lost && next.identity.base_offset <= self.lowest_start()
+        };
+        let deleted = self.live.iter().skip(1).take_while(is_deleted).count();
+        self.start_of(number.unwrap_or(deleted))
     }
 
     fn start_of(&self, number: usize) -> ScanStart {
