@@ -2,7 +2,7 @@
 
 use varve_protocol::records::{Batches, DecompressLimits};
 use varve_storage::config::CleanupPolicy;
-use varve_storage::list_set_aside;
+use varve_storage::{Disk, list_set_aside};
 
 use super::*;
 
@@ -126,6 +126,31 @@ fn an_old_copy_of_a_log_is_replaced() {
     assert_eq!(world.node(3).log(), world.node(2).log());
     assert_eq!(world.grant(), "1,2,3");
     assert_eq!(list_set_aside(&world.node(3).disk).unwrap().len(), 1);
+}
+
+/// The old log has the value and its tombstone, but the tombstone is unreadable. The other replicas
+/// have removed both.
+#[test]
+fn a_repair_does_not_drop_a_tombstone_of_an_old_copy() {
+    let mut world = deleted_without_broker_3();
+    run(&mut world, &[2, 3], &[1, 2]);
+    let backup = world.node(3).disk.after_kill();
+    run(&mut world, &[], &[3]);
+    replicate(&mut world, &[2, 3]);
+    maintain(&mut world, 1, 0, true);
+    run(&mut world, &[2], &[1, 2]);
+    assert_eq!(person(&mut world, 1), [""; 0]);
+    world.nodes.insert(3, Node::new(3, backup));
+    configure(&mut world, &compacted());
+    let (now_ms, node) = (world.now_ms, world.node(3));
+    let value_bytes = node.read(Offset(0), 1).unwrap().len() as u64;
+    let path = format!("p/{}/{:020}.log", node.disk.list("p").unwrap()[0].name, 0);
+    node.disk.flip_bit(&path, 4_096 + value_bytes + 65, 1);
+    node.read_and_report(Offset(1), 1, now_ms).unwrap_err();
+    world.elect(1, &[1, 2]);
+    world.run(&[1, 2, 3], 40);
+    assert_eq!(person(&mut world, 3), [""; 0]);
+    assert_eq!(world.node(3).log(), world.node(1).log());
 }
 
 /// A slow copy must not start again whenever the leader compacts or changes.

@@ -11,12 +11,14 @@
 //! A log can still be older than the cleaned end, for example one from a backup. Such a follower
 //! detects this from the leader's response, and copies the log again.
 
-use varve_protocol::vocabulary::{Offset, TopicIdPartition};
-use varve_storage::{Disk, Log, SetAsideReason, TruncateError};
+use varve_protocol::vocabulary::{BrokerId, Offset, TopicIdPartition};
+use varve_replication::FollowerReplica;
+use varve_storage::{Disk, Doubt, Log, LogSetError, SetAsideReason};
 
 use super::{Now, ShardCore};
 use crate::partition::Partition;
 use crate::shard::command::Effect;
+use crate::shard::replica::ReplicaAppendError;
 
 impl<D: Disk, A> ShardCore<D, A> {
     /// Advances the cleaned end of a partition that this broker leads.
@@ -31,42 +33,92 @@ impl<D: Disk, A> ShardCore<D, A> {
             self.effects.push(Effect::LogStartAdvanced { partition: *tp });
         }
     }
-}
 
-/// Compares the log of a follower with the leader's cleaned end, before it appends records. Returns
-/// whether the log can continue. Otherwise it is empty now.
-pub(super) fn follow_cleaned_end<D: Disk>(
-    log: &mut Log<D>,
-    partition: &mut Partition,
-    leader_end: Offset,
-    now: Now,
-) -> Result<bool, TruncateError> {
-    let (own_end, log_start, log_end) = (log.cleaned_end(), log.log_start(), log.log_end());
-    if leader_end == own_end {
-        return Ok(true);
-    }
-    if log_end >= leader_end.max(own_end) {
+    /// Compares the log of a follower with the leader's cleaned end, before it appends records.
+    /// `is_first` is true for the first response that confirms the log in this epoch. Returns whether
+    /// the log can continue. Otherwise it is empty now.
+    pub(super) fn follow_cleaned_end(
+        &mut self,
+        tp: &TopicIdPartition,
+        leader_end: Offset,
+        is_first: bool,
+        now: Now,
+    ) -> Result<bool, ReplicaAppendError> {
+        let (Some(partition), Some(log)) = (self.partitions.get(tp), self.logs.log_mut(tp)) else {
+            return Err(ReplicaAppendError::NotFollower);
+        };
+        let own_end = log.cleaned_end();
+        if leader_end == own_end {
+            return Ok(true);
+        }
+        // One of the two logs may have records whose tombstones the other has removed. This log
+        // lacks committed records, so it is not in sync.
+        let is_too_short = log.log_end() < leader_end.max(own_end);
+        let is_compacted = is_compacted_to(log, leader_end);
+        // A repair could replace tombstones that this log needs by the gaps of another one. The
+        // leader has no progress of this replica yet, so it cannot be about to join the ISR.
+        let is_beyond_repair = !is_compacted
+            && is_first
+            && log.doubt() == Some(Doubt::Damaged)
+            && !partition.is_in_sync(self.settings.broker);
+        if is_too_short || is_beyond_repair {
+            return self.copy_again(tp, leader_end, now).map(|()| false);
+        }
         // This log gets all later tombstones. It keeps the earlier ones until it is compacted.
-        if leader_end > own_end && log.reader().compacted_end() >= leader_end {
+        if leader_end > own_end && is_compacted {
             // After an error, the next response tries again. Appends do not depend on this.
             let _ = log.set_cleaned_end(leader_end);
         }
-        return Ok(true);
+        Ok(true)
     }
-    // One of the two logs may have records whose tombstones the other has removed. This log lacks
-    // committed records, so it is not in sync.
-    if log_start < log_end {
-        log.set_aside_from(log_start, SetAsideReason::Doubt, now.wall)?;
-        tracing::warn!(
-            partition = %log.partition(), %log_end, cleaned_end = %own_end,
-            leader_cleaned_end = %leader_end,
-            "set aside log that may have missed tombstones, copying it again from the leader"
-        );
-    }
-    log.reset_to(log_start, now.wall)?;
-    if let Some(follower) = partition.follower_mut() {
+
+    /// Empties the log of a follower, and gives it the leader's cleaned end.
+    fn copy_again(
+        &mut self,
+        tp: &TopicIdPartition,
+        leader_end: Offset,
+        now: Now,
+    ) -> Result<(), ReplicaAppendError> {
+        if self.logs.log(tp).is_some_and(|log| log.log_start() < log.log_end()) {
+            // The replica may be eligible, and must not lead with an empty log.
+            self.logs.raise_doubt(&[*tp], Doubt::Damaged).map_err(|error| match error {
+                LogSetError::DirectoryFailed(failed) => failed.into(),
+                _ => ReplicaAppendError::DiskFull,
+            })?;
+        }
+        let follower = self.partitions.get_mut(tp).and_then(Partition::follower_mut);
+        let (Some(follower), Some(log)) = (follower, self.logs.log_mut(tp)) else {
+            return Err(ReplicaAppendError::NotFollower);
+        };
+        let (log_start, log_end) = (log.log_start(), log.log_end());
+        if log_start < log_end {
+            log.set_aside_from(log_start, SetAsideReason::Doubt, now.wall)?;
+            tracing::warn!(
+                partition = %tp, %log_end, cleaned_end = %log.cleaned_end(),
+                leader_cleaned_end = %leader_end,
+                "set aside log that may have missed tombstones, copying it again from the leader"
+            );
+        }
+        log.reset_to(log_start, now.wall)?;
         follower.on_reset(log_start);
+        Ok(log.set_cleaned_end(leader_end)?)
     }
-    log.set_cleaned_end(leader_end)?;
-    Ok(false)
+}
+
+/// Whether a repair may use the batches of a replica with this cleaned end. If not, it waits until
+/// [`ShardCore::follow_cleaned_end`] has checked the log. A replica that has passed this check, or
+/// that is in sync, has compacted what the other one has cleaned.
+pub(super) fn accepts_copies<D: Disk>(
+    (partition, log): (&Partition, &Log<D>),
+    broker: BrokerId,
+    source_end: Offset,
+) -> bool {
+    is_compacted_to(log, source_end)
+        || partition.is_in_sync(broker)
+        || partition.follower().is_some_and(FollowerReplica::is_reconciled)
+}
+
+/// Whether a log needs no tombstones and markers below an offset.
+fn is_compacted_to<D: Disk>(log: &Log<D>, offset: Offset) -> bool {
+    log.cleaned_end().max(log.reader().compacted_end()) >= offset
 }

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 use varve_storage::{Corruption, Disk};
 
+use super::cleaning::accepts_copies;
 use super::position::fetch_position;
 use super::{Now, ShardCore};
 use crate::shard::command::Effect;
@@ -79,6 +80,9 @@ impl<D: Disk, A> ShardCore<D, A> {
         it: Fetched,
         now: Now,
     ) {
+        let replica = self.partitions.get(tp).zip(self.logs.log(tp));
+        let is_accepted = matches!((&it, replica), (Fetched::Records { cleaned_end, .. }, Some(replica))
+            if accepts_copies(replica, self.settings.broker, *cleaned_end));
         let repair = self.partitions.get_mut(tp).and_then(|partition| partition.repair.as_mut());
         let (Some(repair), Some(log)) = (repair, self.logs.log_mut(tp)) else { return };
         // Without records, the response has only the replica's positions, and another one follows.
@@ -86,8 +90,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         if is_early || repair.request().is_none_or(|request| request.offset != offset) {
             return;
         }
-        let is_usable =
-            matches!(&it, Fetched::Records { records, .. } if log.add_copies(offset, records));
+        let is_usable = is_accepted
+            && matches!(&it, Fetched::Records { records, .. } if log.add_copies(offset, records));
         repair.on_response(is_usable, now.monotonic_ms);
         self.update_fetcher(tp);
     }

@@ -10,7 +10,6 @@ use varve_replication::{
 };
 use varve_storage::{AppendBatchesError, Disk, Log, LogSetError, TruncateError};
 
-use super::cleaning::follow_cleaned_end;
 use super::position::fetch_position;
 use super::truncation::truncate;
 use super::{Now, ShardCore};
@@ -143,14 +142,15 @@ impl<D: Disk, A> ShardCore<D, A> {
                 log.reset_to(log_start, now.wall)?;
                 partition.follower_mut().ok_or(gone.clone())?.on_reset_to_leader(log_start);
             }
-            Ok(FollowerStep::Append) if !follow_cleaned_end(log, partition, cleaned_end, now)? => {}
             Ok(FollowerStep::Append) => {
-                // Advance the high watermark and the log start even if the append failed. Consumers
-                // can read up to the high watermark, and on a full disk, the deletion frees space.
-                let appended = self.append_fetched(&tp, &records, now);
-                self.advance(&tp);
-                self.follow_log_start(&tp)?;
-                appended?;
+                if self.follow_cleaned_end(&tp, cleaned_end, !was_reconciled, now)? {
+                    // Advance the high watermark and the log start even if the append failed. Consumers
+                    // can read up to the high watermark, and on a full disk, the deletion frees space.
+                    let appended = self.append_fetched(&tp, &records, now);
+                    self.advance(&tp);
+                    self.follow_log_start(&tp)?;
+                    appended?;
+                }
             }
         }
         let partition = self.partitions.get(&tp).ok_or(gone.clone())?;
