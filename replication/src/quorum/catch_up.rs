@@ -43,6 +43,8 @@ pub(super) struct CatchUp {
     ticks: usize,
     /// Brokers that have connected, and the tick at which the wait for each one ends.
     connected: BTreeMap<BrokerId, usize>,
+    /// Brokers that have sent a query before their report.
+    queries: BTreeSet<BrokerId>,
     reports: BTreeMap<BrokerId, Received>,
 }
 
@@ -81,8 +83,8 @@ impl CatchUp {
         is_blank: bool,
         election_ticks: usize,
     ) -> Self {
-        let (connected, reports) = (BTreeMap::new(), BTreeMap::new());
-        Self { id, doubt, is_blank, election_ticks, ticks: 0, connected, reports }
+        let (connected, queries, reports) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
+        Self { id, doubt, is_blank, election_ticks, ticks: 0, connected, queries, reports }
     }
 
     pub(super) fn doubt(&self) -> Option<QuorumDoubt> {
@@ -118,7 +120,12 @@ impl CatchUp {
         self.reports.insert(from, Received { first_term, latest, expiry });
     }
 
-    pub(super) fn has_report(&self, from: BrokerId) -> bool {
+    /// Returns whether to ask the sender now. An earlier query may have had no connection.
+    pub(super) fn on_query(&mut self, from: BrokerId) -> bool {
+        !self.has_report(from) && self.queries.insert(from)
+    }
+
+    fn has_report(&self, from: BrokerId) -> bool {
         self.reports.contains_key(&from)
     }
 

@@ -46,7 +46,7 @@ impl Quorum {
             membership: self.membership(),
         };
         self.outbox.push((from, LogMessage::Report(report).encode()));
-        if self.catch_up.as_ref().is_some_and(|catch_up| !catch_up.has_report(from)) {
+        if self.catch_up.as_mut().is_some_and(|catch_up| catch_up.on_query(from)) {
             self.send_query(from);
         }
     }

@@ -217,9 +217,11 @@ impl World {
     }
 
     fn deliver_all(&mut self) {
-        while !self.wire.is_empty() {
-            let (from, to, bytes) = self.wire.remove(0);
-            self.wire.insert(0, (from, to, bytes));
+        for count in 0.. {
+            if self.wire.is_empty() {
+                return;
+            }
+            assert!(count < 10_000, "the messages never end");
             let last = self.wire.len() - 1;
             self.wire.swap(0, last);
             self.deliver(last);
