@@ -149,7 +149,7 @@ impl CheckpointEncoder {
         EpochCache::encode(&log.epochs, body);
         match &log.producers {
             RecordedProducers::Inline(producers) => {
-                body.u8(1);
+                body.u8(3);
                 producers.encode_body(body);
             }
             RecordedProducers::Snapshot => {
@@ -262,7 +262,7 @@ fn decode_log(reader: &mut FieldReader<'_>, version: u32) -> Result<LogRecord, F
     let has_doubt = version > VERSION_WITHOUT_DOUBT;
     let format = match version {
         ..=VERSION_WITHOUT_MARKERS => ProducersFormat::WithoutMarkers,
-        _ => ProducersFormat::Current,
+        _ => ProducersFormat::WithoutTimestamps,
     };
     Ok(LogRecord {
         tp: reader.partition()?,
@@ -283,6 +283,10 @@ fn decode_log(reader: &mut FieldReader<'_>, version: u32) -> Result<LogRecord, F
         producers: match reader.u8()? {
             1 => RecordedProducers::Inline(ProducerStates::decode_body(reader, format)?),
             2 => RecordedProducers::Snapshot,
+            3 => RecordedProducers::Inline(ProducerStates::decode_body(
+                reader,
+                ProducersFormat::Latest,
+            )?),
             _ => return Err(reader.error()),
         },
     })

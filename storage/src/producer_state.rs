@@ -1,10 +1,10 @@
 //! The state of a log's idempotent producers: the epoch and the last five batches of each.
 //!
 //! A repeated batch is answered with its original offsets instead of being appended again. A batch
-//! after a gap is rejected. The rules are those of Kafka since 2.5 (KIP-98, KIP-360): an unknown
-//! producer may start with any sequence, a new epoch starts with sequence 0, and after sequence
-//! 2³¹−1 comes 0. With `transaction.version` 2, a transaction also starts with sequence 0 if the
-//! producer is unknown.
+//! after a gap is rejected. The rules are those of Kafka (KIP-98, KIP-360): a new epoch starts with
+//! sequence 0, and after sequence 2³¹−1 comes 0. An unknown producer starts with sequence 0 too
+//! (compare KAFKA-15591), unless the log may have forgotten it. With `transaction.version` 2, a
+//! transaction always starts with sequence 0.
 //!
 //! The state results from applying all batches in order. So it can be rebuilt from a snapshot and
 //! the later batches. It is never rebuilt from the existing segments alone, because retention may
@@ -60,6 +60,8 @@ struct ProducerEntry {
     count: u8,
     /// The broker's time of the producer's last write.
     last_write_ms: i64,
+    /// The latest timestamp in the producer's last batch or marker. It is equal on all replicas.
+    last_timestamp: i64,
     /// The first offset of the producer's open transaction; −1 if there is none.
     open_transaction: i64,
     last_marker: Option<LastMarker>,
@@ -134,6 +136,8 @@ pub struct ProducerSummary {
     pub last_sequence: i32,
     /// The broker's time of its last write.
     pub last_write_ms: i64,
+    /// The latest timestamp in its last batch or marker.
+    pub last_timestamp: i64,
     /// The first offset of its open transaction.
     pub open_transaction: Option<Offset>,
     /// The epoch of the transaction coordinator that wrote its last marker.
@@ -144,6 +148,10 @@ pub struct ProducerSummary {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct ProducerStates {
     producers: BTreeMap<i64, ProducerEntry>,
+    /// Invariant: `producers` contains the producer of every batch from offset 0 up to this one. It
+    /// advances only with a batch that starts here. So it stays behind the log end for ever once a
+    /// producer was removed, or a batch was never applied, for whatever reason.
+    complete_end: i64,
     unstable: UnstableTransactions,
     /// `aborted` contains all markers from this offset on.
     aborted_from: i64,
@@ -159,7 +167,17 @@ impl ProducerStates {
         self.producers.len()
     }
 
-    /// Checks the sequence of a client's batch. Batches without a producer id are always accepted.
+    /// Whether a batch cannot be the first of its producer, and this log has never had another one.
+    /// The earlier batches were then refused or lost, and this one must not overtake them.
+    pub(crate) fn lacks_first_batch(&self, header: &BatchHeader, log_end: Offset) -> bool {
+        self.complete_end == log_end.0
+            && header.base_sequence > 0
+            && header.has_producer()
+            && !self.producers.contains_key(&header.producer_id.0)
+    }
+
+    /// Checks the epoch and the sequence of a batch. Batches without a producer id are always
+    /// accepted. Batches of coordinators have no sequence.
     pub(crate) fn validate(
         &self,
         header: &BatchHeader,
@@ -178,7 +196,7 @@ impl ProducerStates {
         if epoch < entry.epoch {
             return Err(SequenceError::OldEpoch { current: entry.epoch, found: epoch });
         }
-        if header.attributes.is_control() {
+        if header.attributes.is_control() || header.base_sequence < 0 {
             return Ok(SequenceOutcome::Append);
         }
         let found = header.base_sequence;
@@ -278,6 +296,7 @@ impl ProducerStates {
             *self = Self::default();
             return;
         }
+        self.complete_end = 0;
         let (gap_start, gap_end) = (gap.start, gap.end);
         let first_offset = first_open.map_or(gap_start, |first| first.min(gap_start));
         let new = UnknownTransactions { first_offset, gap_start, gap_end, end_offset: gap_end };
@@ -338,6 +357,9 @@ impl ProducerStates {
         marker: Option<EndTransactionMarker>,
         now_ms: i64,
     ) -> Option<AbortedTransaction> {
+        if header.base_offset.0 == self.complete_end {
+            self.complete_end = header.next_offset().0;
+        }
         if !header.has_producer() {
             return None;
         }
@@ -346,6 +368,7 @@ impl ProducerStates {
             batches: [BatchMetadata::default(); BATCHES_RETAINED],
             count: 0,
             last_write_ms: now_ms,
+            last_timestamp: -1,
             open_transaction: -1,
             last_marker: None,
         });
@@ -354,6 +377,7 @@ impl ProducerStates {
             entry.count = 0;
         }
         entry.last_write_ms = entry.last_write_ms.max(now_ms);
+        entry.last_timestamp = header.max_timestamp.0;
         if header.attributes.is_control() {
             return self.end_transaction(header, marker?);
         }
@@ -404,10 +428,14 @@ impl ProducerStates {
     /// remain, removes the least recently used ones. Producers with an open transaction stay, and do
     /// not count.
     pub(crate) fn expire(&mut self, now_ms: i64, expiration_ms: i64, producers_max: usize) {
+        let count = self.producers.len();
         self.producers.retain(|_, entry| {
             entry.open_transaction >= 0
                 || now_ms.saturating_sub(entry.last_write_ms) < expiration_ms
         });
+        if self.producers.len() < count {
+            self.complete_end = 0;
+        }
         self.bound(producers_max);
     }
 
@@ -438,6 +466,7 @@ impl ProducerStates {
         for (_, producer) in by_age.into_iter().take(surplus) {
             self.producers.remove(&producer);
         }
+        self.complete_end = 0;
     }
 
     /// See [`UnstableTransactions::first_offset`].
@@ -516,6 +545,7 @@ impl ProducerStates {
             epoch: ProducerEpoch(entry.epoch),
             last_sequence: entry.batches().last().map_or(-1, |batch| batch.last_sequence),
             last_write_ms: entry.last_write_ms,
+            last_timestamp: entry.last_timestamp,
             open_transaction: (entry.open_transaction >= 0)
                 .then_some(Offset(entry.open_transaction)),
             coordinator_epoch: entry.last_marker.map(|last| last.coordinator_epoch),
@@ -524,15 +554,15 @@ impl ProducerStates {
     }
 }
 
-/// Checks the first batch of a producer. Without a transaction, any sequence is valid, because the
-/// producer's state may have expired.
+/// Checks the first batch of a producer whose state may have expired. Any sequence is valid then,
+/// unless each transaction has its own epoch.
 fn check_first(
     header: &BatchHeader,
     check: Option<TransactionCheck>,
 ) -> Result<SequenceOutcome, SequenceError> {
     let found = header.base_sequence;
     let is_in_transaction = header.attributes.is_transactional() && !header.attributes.is_control();
-    if is_in_transaction && found != 0 && check.is_some_and(|check| check.starts_at_zero) {
+    if is_in_transaction && found > 0 && check.is_some_and(|check| check.starts_at_zero) {
         return Err(SequenceError::OutOfOrder { expected: 0, found });
     }
     Ok(SequenceOutcome::Append)

@@ -49,7 +49,8 @@ pub enum AppendOrigin {
     Coordinator,
     /// Like [`Self::Coordinator`], for the marker of a transaction that ends in a new producer
     /// epoch (`transaction.version` 2). Such a marker cannot end a transaction of its own epoch. So
-    /// a delayed repetition of a marker does not end the producer's next transaction.
+    /// a delayed repetition of a marker does not end the producer's next transaction. For other
+    /// batches, there is no difference.
     MarkerInNewEpoch,
 }
 

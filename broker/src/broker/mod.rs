@@ -38,7 +38,6 @@ use crate::config::BrokerConfig;
 use crate::coordinator::groups::GroupCoordinator;
 use crate::coordinator::transactions::TransactionCoordinator;
 use crate::fetch::session::SessionCache;
-use crate::handlers::records::early_batches::EarlyBatches;
 use crate::handlers::topics::ResponseCache;
 use crate::handlers::transactions::VerifiedPartitions;
 use crate::lease::Lease;
@@ -67,7 +66,6 @@ pub struct Broker {
     /// The memory budgets for requests and responses.
     pub memory: Memory,
     pub(crate) fetch_sessions: SessionCache,
-    pub(crate) early_batches: EarlyBatches,
     pub(crate) metadata_responses: ResponseCache,
     pub(crate) marker_writer: MarkerWriter,
     pub(crate) verified_partitions: Arc<VerifiedPartitions>,

@@ -21,7 +21,6 @@ use crate::config::BrokerConfig;
 use crate::coordinator::groups::GroupCoordinator;
 use crate::coordinator::transactions::{MarkerSender, TransactionCoordinator};
 use crate::fetch::session::SessionCache;
-use crate::handlers::records::early_batches::EarlyBatches;
 use crate::handlers::topics::ResponseCache;
 use crate::http::{self, Health, MonitoredBroker};
 use crate::lease::Lease;
@@ -129,7 +128,6 @@ pub fn start(config: Arc<BrokerConfig>) -> Result<RunningBroker, StartError> {
             config.limits.fetch_sessions_max as usize,
             memory.fetch_sessions.clone(),
         ),
-        early_batches: EarlyBatches::default(),
         metadata_responses: ResponseCache::default(),
         config: Arc::clone(&config),
         metadata,

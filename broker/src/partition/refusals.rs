@@ -1,10 +1,10 @@
 //! Retriable refusals of batches from idempotent producers.
 //!
 //! A producer has several requests in flight. If one of its batches is refused for a moment, the
-//! next ones must not be handled before it is repeated. An unknown producer may begin with any
-//! sequence, so the refused batch would be missing and look like a duplicate later. A known one
-//! would get an out-of-order error. After that, librdkafka starts a new epoch and sends batches
-//! again that are already in the log.
+//! next ones must not be handled before it is repeated. A log that has forgotten a producer accepts
+//! an unknown one at any sequence, so the refused batch would be missing and look like a duplicate
+//! later. Otherwise the next batch would get an out-of-order error. After that, librdkafka starts a
+//! new epoch and sends batches again that are already in the log.
 
 use std::collections::BTreeMap;
 

@@ -58,7 +58,9 @@ pub fn produce_error(error: &ProduceError) -> ErrorCode {
 fn append_error(error: &AppendError) -> ErrorCode {
     match error {
         AppendError::UnknownPartition => ErrorCode::UnknownTopicOrPartition,
-        AppendError::OutOfOrderSequence { .. } => ErrorCode::OutOfOrderSequenceNumber,
+        AppendError::OutOfOrderSequence { .. } | AppendError::UnknownProducer { .. } => {
+            ErrorCode::OutOfOrderSequenceNumber
+        }
         AppendError::InvalidProducerEpoch { .. } => ErrorCode::InvalidProducerEpoch,
         AppendError::CoordinatorFenced { .. } => ErrorCode::TransactionCoordinatorFenced,
         AppendError::TransactionNotVerified | AppendError::TransactionMismatch => {

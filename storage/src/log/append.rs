@@ -82,6 +82,9 @@ impl<D: Disk> Log<D> {
                 }
             }
             self.check_transaction(&batch.header, marker, (origin, transaction))?;
+            if self.producers.lacks_first_batch(&batch.header, self.log_end()) {
+                return Err(AppendError::UnknownProducer { found: batch.header.base_sequence });
+            }
         }
         // Checked after the sequences, because a duplicate needs no space.
         if is_space_low {
@@ -116,6 +119,7 @@ impl<D: Disk> Log<D> {
             (AppendOrigin::MarkerInNewEpoch, Some(marker)) => {
                 self.producers.check_marker(header, marker, true)
             }
+            (_, None) if transaction.is_some() => self.producers.check_records(header, transaction),
             _ => Ok(()),
         }
     }

@@ -23,6 +23,12 @@ pub enum AppendError {
         /// The sequence of the batch.
         found: i32,
     },
+    /// The log has never had a batch of the producer, and this one cannot be the first.
+    #[error("out-of-order sequence number {found}, expected 0 from a new producer")]
+    UnknownProducer {
+        /// The sequence of the batch.
+        found: i32,
+    },
     /// A newer epoch of the producer has already written.
     #[error("stale producer epoch {found}, the current one is {current}")]
     InvalidProducerEpoch {

@@ -11,7 +11,9 @@ use crate::fields::{
 use crate::transactions::{AbortedTransaction, UnstableTransactions};
 
 const MAGIC: [u8; 8] = *b"VRVPRODS";
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
+/// See [`ProducersFormat::WithoutTimestamps`].
+const VERSION_WITHOUT_TIMESTAMPS: u32 = 3;
 /// See [`ProducersFormat::WithoutMarkers`].
 const VERSION_WITHOUT_MARKERS: u32 = 2;
 /// The marker offset of a producer without a marker.
@@ -22,7 +24,9 @@ const NO_MARKER: i64 = -1;
 pub(crate) enum ProducersFormat {
     /// Versions of varve without transactions wrote neither markers nor aborted transactions.
     WithoutMarkers,
-    Current,
+    /// It has no last timestamps, and does not show whether the log has forgotten a producer.
+    WithoutTimestamps,
+    Latest,
 }
 
 impl ProducerStates {
@@ -40,12 +44,14 @@ impl ProducerStates {
                 writer.i32(batch.base_sequence).i32(batch.last_sequence);
                 writer.i64(batch.base_offset).i64(batch.last_offset).i64(batch.timestamp);
             }
+            writer.i64(entry.last_timestamp);
         }
         writer.i64(self.aborted_from).count(self.aborted.len());
         for aborted in &self.aborted {
             writer.i64(aborted.producer_id.0);
             writer.i64(aborted.first_offset.0).i64(aborted.last_offset.0);
         }
+        writer.i64(self.complete_end);
     }
 
     pub(crate) fn decode_body(
@@ -61,9 +67,10 @@ impl ProducerStates {
         let unstable = unstable_transactions(&producers);
         let (aborted_from, aborted) = match format {
             ProducersFormat::WithoutMarkers => (0, Vec::new()),
-            ProducersFormat::Current => (reader.i64()?, decode_aborted(reader)?),
+            _ => (reader.i64()?, decode_aborted(reader)?),
         };
-        Ok(Self { producers, unstable, aborted_from, aborted, unknown: None })
+        let complete_end = if format == ProducersFormat::Latest { reader.i64()? } else { 0 };
+        Ok(Self { producers, complete_end, unstable, aborted_from, aborted, unknown: None })
     }
 
     /// Encodes the snapshot file for the state at `offset`.
@@ -83,7 +90,11 @@ impl ProducerStates {
                 let body = open_envelope(MAGIC, VERSION_WITHOUT_MARKERS, file)?;
                 (ProducersFormat::WithoutMarkers, body)
             }
-            body => (ProducersFormat::Current, body?),
+            Err(EnvelopeError::Version { found: VERSION_WITHOUT_TIMESTAMPS, .. }) => {
+                let body = open_envelope(MAGIC, VERSION_WITHOUT_TIMESTAMPS, file)?;
+                (ProducersFormat::WithoutTimestamps, body)
+            }
+            body => (ProducersFormat::Latest, body?),
         };
         let mut reader = FieldReader::new(body);
         if reader.i64()? != offset {
@@ -105,10 +116,11 @@ fn decode_entry(
         batches: [BatchMetadata::default(); BATCHES_RETAINED],
         count: 0,
         last_write_ms: reader.i64()?,
+        last_timestamp: -1,
         open_transaction: reader.i64()?,
         last_marker: None,
     };
-    if format == ProducersFormat::Current {
+    if format != ProducersFormat::WithoutMarkers {
         let last_marker = LastMarker {
             offset: reader.i64()?,
             coordinator_epoch: reader.i32()?,
@@ -129,6 +141,10 @@ fn decode_entry(
             timestamp: reader.i64()?,
         });
     }
+    entry.last_timestamp = match format {
+        ProducersFormat::Latest => reader.i64()?,
+        _ => entry.last_write_ms,
+    };
     Ok(entry)
 }
 

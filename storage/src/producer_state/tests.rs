@@ -60,9 +60,46 @@ fn out_of_order(expected: i32, found: i32) -> Result<SequenceOutcome, SequenceEr
 }
 
 #[test]
-fn an_unknown_producer_may_begin_anywhere() {
-    check(&[], (0, 77, 3), APPEND);
-    check(&[], (5, 0, 1), APPEND);
+fn an_unknown_producer_begins_at_zero_unless_the_log_may_have_forgotten_it() {
+    let is_refused = |states: &ProducerStates, sequence, log_end| {
+        states.lacks_first_batch(&header(9, 0, sequence, 1, -1), Offset(log_end))
+    };
+    let mut states = ProducerStates::default();
+    assert!(is_refused(&states, 3, 0));
+    assert!(!is_refused(&states, 0, 0));
+    // A follower has started at the log start of its leader.
+    assert!(!is_refused(&states, 3, 5));
+    states.apply(&header(1, 0, 0, 2, 0), None, 1);
+    states.apply(&header(-1, -1, -1, 3, 2), None, 1);
+    states.expire(2, 10, 10);
+    assert!(is_refused(&states, 3, 5));
+    assert!(!states.lacks_first_batch(&header(1, 0, 2, 1, -1), Offset(5)));
+    let stored = ProducerStates::decode_snapshot(&states.encode_snapshot(5, 1), 5).unwrap().0;
+    assert!(is_refused(&stored, 3, 5));
+
+    let losses: [fn(&mut ProducerStates); 3] = [
+        |states| states.expire(11, 10, 10),
+        |states| states.bound(0),
+        // Compaction has removed the batch at offset 5 before this replica copied it.
+        |states| assert_eq!(states.apply(&header(1, 0, 2, 1, 6), None, 1), None),
+    ];
+    for (lose, log_end) in losses.into_iter().zip([5, 5, 7]) {
+        let mut states = states.clone();
+        lose(&mut states);
+        assert!(!is_refused(&states, 3, log_end));
+        states.apply(&header(2, 0, 0, 1, log_end), None, 12);
+        assert!(!is_refused(&states, 3, log_end + 1));
+    }
+}
+
+#[test]
+fn the_last_timestamp_comes_from_the_batch() {
+    let mut states = ProducerStates::default();
+    states.apply(&transactional(1, 0, 0, 0), None, 100);
+    assert_eq!(states.summaries()[0].last_timestamp, 7);
+    let marker = BatchHeader { max_timestamp: TimestampMs(8), ..control(1, 0, 1) };
+    states.apply(&marker, Some(COMMIT), 200);
+    assert_eq!(states.summaries()[0].last_timestamp, 8);
 }
 
 #[test]
@@ -255,4 +292,19 @@ fn a_snapshot_without_markers_is_read() {
     let mut expected = ProducerStates::default();
     expected.apply(&header(1, 3, 0, 5, 10), None, 7);
     assert_eq!(ProducerStates::decode_snapshot(&file, 31).unwrap(), (expected, 1));
+}
+
+/// It does not show whether the log has forgotten a producer.
+#[test]
+fn a_snapshot_without_timestamps_is_read() {
+    let mut body = FieldWriter::default();
+    body.i64(5).u32(1).count(1);
+    body.i64(1).i16(3).i64(7).i64(-1).i64(-1).i32(-1).i64(-1).u8(1);
+    body.i32(0).i32(4).i64(0).i64(4).i64(7);
+    body.i64(0).count(0);
+    let file = seal_envelope(*b"VRVPRODS", 3, &body.bytes);
+    let mut expected = ProducerStates::default();
+    expected.apply(&header(1, 3, 0, 5, 0), None, 7);
+    let expected = ProducerStates { complete_end: 0, ..expected };
+    assert_eq!(ProducerStates::decode_snapshot(&file, 5).unwrap(), (expected, 1));
 }

@@ -1,4 +1,5 @@
-//! DescribeProducers (API 61; KIP-664): returns the idempotent producers of partitions.
+//! DescribeProducers (API 61; KIP-664): returns the idempotent producers of partitions. Followers
+//! answer too.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use varve_protocol::messages::describe_producers::{
 use varve_protocol::vocabulary::{PartitionIndex, TopicIdPartition};
 use varve_storage::ProducerSummary;
 
-use super::leadership::leader_partition;
+use super::leadership::hosted_partition;
 use crate::broker::Broker;
 use crate::handlers::RequestContext;
 use crate::metadata::check_topic_name;
@@ -62,9 +63,9 @@ async fn find(
         let image = broker.metadata.load();
         let topic_id = image.topic_id(topic).ok_or_else(|| unknown_topic(topic))?;
         let name = TopicIdPartition { topic_id, partition: PartitionIndex(partition) };
-        leader_partition(&image, &broker.partitions, &name, -1)?
+        hosted_partition(&image, &broker.partitions, &name)?
     };
-    // If no shard responds, this broker no longer leads the partition.
+    // If no shard responds, this broker no longer has the partition.
     handle.producers().await.ok_or(ErrorCode::NotLeaderOrFollower)
 }
 
@@ -81,7 +82,7 @@ fn state(producer: &ProducerSummary) -> ProducerState {
         producer_id: producer.producer_id.0,
         producer_epoch: i32::from(producer.epoch.0),
         last_sequence: producer.last_sequence,
-        last_timestamp: producer.last_write_ms,
+        last_timestamp: producer.last_timestamp,
         coordinator_epoch: producer.coordinator_epoch.unwrap_or(-1),
         current_txn_start_offset: producer.open_transaction.map_or(-1, |offset| offset.0),
     }

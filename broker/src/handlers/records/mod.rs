@@ -2,7 +2,6 @@
 
 pub(crate) mod delete_records;
 pub(crate) mod describe_producers;
-pub(crate) mod early_batches;
 pub(crate) mod fetch;
 pub(crate) mod init_producer_id;
 pub(crate) mod leadership;

@@ -28,7 +28,6 @@ use varve_storage::config::LogConfig;
 use super::leadership::{LeaderHints, leader_partition};
 use crate::broker::Broker;
 use crate::clock;
-use crate::fetch::session::{PartitionKey, TopicKey};
 use crate::handlers::RequestContext;
 use crate::handlers::transactions::{NotAppended, ProducedBatches, StartedBatches};
 use crate::metadata::TopicImage;
@@ -116,27 +115,11 @@ pub(crate) fn start(
             image.topic(&name).ok_or(ErrorCode::UnknownTopicOrPartition)
         };
         for PartitionProduceData { index, records } in partition_data {
-            let requested = || {
-                let is_by_id = context.api_version >= TOPIC_ID_VERSION_MIN;
-                let topic = match is_by_id {
-                    true => TopicKey::Id(topic_id),
-                    false => TopicKey::Name(name.as_str().into()),
-                };
-                PartitionKey { topic, partition: index }
-            };
             let checked = match found {
                 Ok(topic) => validator.check(topic, index, records),
-                Err(code) => {
-                    if let Some(Ok(header)) = records.as_deref().map(BatchHeader::parse) {
-                        broker.early_batches.note(requested(), header, clock::monotonic_ms());
-                    }
-                    Err(PartitionError::new(code, "unknown topic"))
-                }
+                Err(code) => Err(PartitionError::new(code, "unknown topic")),
             };
             let checked = checked.map(|(handle, batch)| {
-                if broker.early_batches.is_used() {
-                    validator.note_early_batches(&requested(), &handle, &batch.header);
-                }
                 let bytes = batch.bytes.len();
                 let records = batch.header.record_count;
                 batches.push(&broker.verified_partitions, handle.clone(), batch);
@@ -332,8 +315,9 @@ impl ProduceValidator<'_> {
         })?;
         let batch = self.validate(records.unwrap_or_default(), &config)?;
         if topic.is_internal && batch.header.attributes.is_transactional() {
-            // The offsets topic gets no markers, so the transaction would never end there.
-            let message = format!("the internal topic {} has no transactions", topic.name);
+            // The coordinator of the partition would not know these records when their marker comes.
+            let message =
+                format!("clients cannot write transactions to the internal topic {}", topic.name);
             return Err(PartitionError::new(ErrorCode::InvalidTopicException, message));
         }
         Ok((handle, batch))
@@ -346,19 +330,6 @@ impl ProduceValidator<'_> {
             && let Some(Ok(header)) = records.map(BatchHeader::parse)
         {
             handle.note_refusal(header, ProduceError::NotLeader);
-        }
-    }
-
-    /// Reports refused batches to the shard: those that this producer sent before the partition
-    /// existed.
-    fn note_early_batches(
-        &self,
-        requested: &PartitionKey,
-        handle: &PartitionHandle,
-        header: &BatchHeader,
-    ) {
-        for early in self.broker.early_batches.take(requested, header, clock::monotonic_ms()) {
-            handle.note_refusal(early, ProduceError::NotLeader);
         }
     }
 

@@ -20,6 +20,10 @@ use crate::handlers::RequestContext;
 use crate::shard::error_codes::produce_error;
 use crate::shard::{AppendResponse, PartitionHandle, ProduceError, StartedAppend, start_append};
 
+/// librdkafka uses versions of Produce up to this one. It continues its sequences in a topic that was
+/// deleted and created again. It then stops for ever after OUT_OF_ORDER_SEQUENCE_NUMBER, but starts
+/// a new epoch after UNKNOWN_PRODUCER_ID.
+const UNKNOWN_PRODUCER_VERSION_MAX: i16 = 10;
 /// The first version of Produce with TRANSACTION_ABORTABLE.
 const ABORTABLE_VERSION_MIN: i16 = 11;
 /// From this version of Produce, the coordinator adds partitions that a producer writes to.
@@ -262,6 +266,11 @@ impl NotAppended {
         match self {
             Self::Failed(error) => produce_error(error),
             Self::Unverified(code) => verification_error(*code, version),
+            Self::Failed(ProduceError::Append(AppendError::UnknownProducer { .. }))
+                if version <= UNKNOWN_PRODUCER_VERSION_MAX =>
+            {
+                ErrorCode::UnknownProducerId
+            }
             Self::Outdated(_) => ErrorCode::NotEnoughReplicas,
             Self::SeveralProducers => ErrorCode::InvalidProducerIdMapping,
         }
@@ -316,3 +325,6 @@ mod tests {
         check(InvalidTxnState, 12, InvalidTxnState);
     }
 }
+        let unknown = NotAppended::Failed(AppendError::UnknownProducer { found: 3 }.into());
+        assert_eq!(unknown.code(10), UnknownProducerId);
+        assert_eq!(unknown.code(11), OutOfOrderSequenceNumber);

@@ -244,7 +244,9 @@ impl World {
                 }
             }
         }
-        if let Err(ProduceError::Append(AppendError::OutOfOrderSequence { .. })) = &result
+        if let Err(ProduceError::Append(
+            AppendError::OutOfOrderSequence { .. } | AppendError::UnknownProducer { .. },
+        )) = &result
             && let Some(request) = self.clients.requests.get(&number)
             // A replica that copies a compacted log learns only the last batch of each producer.
             && request.partition < self.clients.tps.len()

@@ -79,7 +79,9 @@ fn in_transaction(session: &mut Session, topic: &Topic, producer: &Producer) -> 
     }
     session.call("first batch of the next epoch", &topic.produce(id, 0, next_epoch.batch(0)));
     session.call("unknown partition", &topic.produce(id, 7, producer.batch(0)));
-    session.write("first batch with a sequence", producer, topic, 1, 5);
+    // With version 1 of transactions, Kafka 4.3 accepts any first sequence, and varve does not.
+    let sequence = if session.adds_partitions() { 0 } else { 5 };
+    session.write("first batch with a sequence", producer, topic, 1, sequence);
     let request = topic.produce(id, 2, producer.batch(0));
     session.call("another partition that was not added", &request);
     2

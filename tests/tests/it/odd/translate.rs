@@ -1,7 +1,8 @@
 //! Brokers choose some ids themselves. The replay replaces Kafka's ids in the requests with those
 //! of this broker. Brokers 2 and 3 do not exist here, so topics get one replica on broker 1.
+//! Unlike Kafka 4.3, varve requires sequence 0 in the first batch of a producer.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use bytes::Bytes;
 use varve_protocol::messages::{
@@ -28,11 +29,13 @@ pub(super) struct Translation {
     /// Pairs of byte strings with equal length: topic ids, member ids and fetch sessions.
     strings: Vec<(Vec<u8>, Vec<u8>)>,
     producer_ids: HashMap<i64, i64>,
+    /// The topic, the partition and the producer of each batch so far.
+    written: HashSet<(String, i32, ProducerId)>,
 }
 
 impl Translation {
     /// Converts a request for this broker.
-    pub(super) fn apply(&self, request: &Bytes) -> Vec<u8> {
+    pub(super) fn apply(&mut self, request: &Bytes) -> Vec<u8> {
         let mut bytes = request.to_vec();
         for (theirs, ours) in &self.strings {
             let mut from = 0;
@@ -50,7 +53,7 @@ impl Translation {
     }
 
     /// Changes the fields of a request. Returns `None` if no change is necessary.
-    fn rewrite(&self, frame: &Bytes) -> Option<Vec<u8>> {
+    fn rewrite(&mut self, frame: &Bytes) -> Option<Vec<u8>> {
         let mut reader = Reader::new(frame.clone());
         let header = RequestHeader::decode(&mut reader).ok()?;
         match ApiKey::from_code(header.api_key)? {
@@ -72,8 +75,9 @@ impl Translation {
                 for topic in &mut request.topic_data {
                     for partition in &mut topic.partition_data {
                         let batch = partition.records.as_ref()?;
+                        let at = (topic.name.as_str(), partition.index);
                         if let Some(batch) =
-                            in_our_time(batch).or_else(|| self.with_producer(batch))
+                            in_our_time(batch).or_else(|| self.with_producer(at, batch))
                         {
                             partition.records = Some(batch);
                             is_changed = true;
@@ -86,12 +90,17 @@ impl Translation {
         }
     }
 
-    fn with_producer(&self, batch: &Bytes) -> Option<Bytes> {
+    fn with_producer(&mut self, (topic, index): (&str, i32), batch: &Bytes) -> Option<Bytes> {
         let header = BatchHeader::parse(batch.get(..HEADER_BYTES)?).ok()?;
-        let ours = *self.producer_ids.get(&header.producer_id.0)?;
+        let is_first = self.written.insert((topic.to_owned(), index, header.producer_id));
+        let sequence = if is_first { header.base_sequence.min(0) } else { header.base_sequence };
+        let ours = self.producer_ids.get(&header.producer_id.0).copied().map(ProducerId);
+        if ours.is_none() && sequence == header.base_sequence {
+            return None;
+        }
         let mut bytes = batch.to_vec();
-        patch_producer(&mut bytes, ProducerId(ours), header.producer_epoch, header.base_sequence)
-            .ok()?;
+        let id = ours.unwrap_or(header.producer_id);
+        patch_producer(&mut bytes, id, header.producer_epoch, sequence).ok()?;
         Some(bytes.into())
     }
 
