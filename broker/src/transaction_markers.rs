@@ -1,24 +1,18 @@
 //! Writes the markers that end transactions in the partitions that this broker leads.
 //!
-//! A marker is a control batch in the log of a partition. Partitions of the offsets topic get none:
-//! their group coordinator applies or drops the offsets of the transaction. The transaction
-//! coordinator decides which partitions get a marker, and repeats the call until each has one.
+//! A marker is a control batch in the log of a partition. In the offsets topic, the group coordinator
+//! appends it, because it must apply it in the order of the log. The transaction coordinator decides
+//! which partitions get a marker, and repeats the call until each has one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::messages::write_txn_markers::WritableTxnMarker;
-use varve_protocol::records::{
-    BatchOrigin, EndTransactionMarker, ValidatedBatch, ValidationLimits, validate_batch,
-};
-use varve_protocol::vocabulary::{
-    Acks, PartitionIndex, ProducerEpoch, ProducerId, TimestampMs, TopicIdPartition,
-};
-use varve_storage::AppendOrigin;
+use varve_protocol::vocabulary::{Acks, PartitionIndex, TopicIdPartition};
 
 use crate::clock;
+use crate::coordinator::TransactionMarker;
 use crate::coordinator::groups::GroupCoordinator;
 use crate::handlers::records::leadership::leader_partition;
 use crate::handlers::transactions::VerifiedPartitions;
@@ -29,10 +23,6 @@ use crate::shard::{PartitionHandle, Partitions, start_append};
 /// How long an append of markers waits for the in-sync replicas. The transaction coordinator
 /// repeats a marker that timed out, which has no further effect.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// From this `transaction.version` on, the marker has the epoch after that of its transaction
-/// (KIP-890).
-const NEW_EPOCH_VERSION_MIN: i8 = 2;
 
 /// The name of a topic, and the index of a partition.
 pub(crate) type PartitionName = (String, i32);
@@ -53,19 +43,6 @@ pub(crate) struct MarkerWriter {
     pub(crate) partitions: Partitions,
     pub(crate) groups: GroupCoordinator,
     pub(crate) verified: Arc<VerifiedPartitions>,
-}
-
-/// The marker that ends a transaction, the same for all its partitions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct TransactionMarker {
-    pub(crate) producer_id: ProducerId,
-    pub(crate) producer_epoch: ProducerEpoch,
-    /// The leader epoch of the coordinator's partition. A lower epoch than that of the producer's
-    /// last marker is rejected.
-    pub(crate) coordinator_epoch: i32,
-    pub(crate) is_commit: bool,
-    /// The `transaction.version` with which the transaction ended.
-    pub(crate) transaction_version: i8,
 }
 
 impl MarkerWriter {
@@ -137,15 +114,7 @@ impl MarkerWriter {
     ) -> Vec<(PartitionName, ErrorCode)> {
         let mut results = Vec::with_capacity(names.len());
         for name in names {
-            // An offset commit that was verified before the end must be stored before it. Otherwise
-            // its offsets would stay pending.
-            let _no_commits = self.verified.lock_offsets(marker.producer_id).await;
-            let completed = self.groups.complete_transaction(
-                name.1,
-                marker.producer_id,
-                marker.last_ended_epoch(),
-                marker.is_commit,
-            );
+            let completed = self.groups.complete_transaction(name.1, marker);
             let error = match completed.await {
                 Ok(()) => ErrorCode::None,
                 // Transaction coordinators know this code from partitions of other topics.
@@ -159,96 +128,5 @@ impl MarkerWriter {
             results.push((name, error));
         }
         results
-    }
-}
-
-impl TransactionMarker {
-    /// The marker of a request, without its partitions.
-    pub(crate) fn read(marker: &WritableTxnMarker) -> Self {
-        Self {
-            producer_id: ProducerId(marker.producer_id),
-            producer_epoch: ProducerEpoch(marker.producer_epoch),
-            coordinator_epoch: marker.coordinator_epoch,
-            is_commit: marker.transaction_result,
-            transaction_version: marker.transaction_version,
-        }
-    }
-
-    /// Whether the marker names a producer. Requests of administrators may not.
-    fn has_producer(self) -> bool {
-        self.producer_id.0 >= 0 && self.producer_epoch.0 >= 0
-    }
-
-    fn is_in_new_epoch(self) -> bool {
-        self.transaction_version >= NEW_EPOCH_VERSION_MIN
-    }
-
-    pub(crate) fn origin(self) -> AppendOrigin {
-        if self.is_in_new_epoch() {
-            AppendOrigin::MarkerInNewEpoch
-        } else {
-            AppendOrigin::Coordinator
-        }
-    }
-
-    /// The marker ends transactions of this epoch and of lower ones. The producer's next
-    /// transaction may have the epoch of the marker, and a delayed repetition must not end it.
-    pub(crate) fn last_ended_epoch(self) -> ProducerEpoch {
-        let ProducerEpoch(epoch) = self.producer_epoch;
-        ProducerEpoch(if self.is_in_new_epoch() { epoch.saturating_sub(1) } else { epoch })
-    }
-
-    pub(crate) fn to_batch(self, timestamp: TimestampMs) -> Result<ValidatedBatch, ErrorCode> {
-        let TransactionMarker { producer_id, producer_epoch, coordinator_epoch, is_commit, .. } =
-            self;
-        let marker = EndTransactionMarker { is_commit, coordinator_epoch };
-        let bytes = marker.to_batch(producer_id, producer_epoch, timestamp);
-        let bytes = bytes.map_err(|_| ErrorCode::UnknownServerError)?;
-        let limits = ValidationLimits { origin: BatchOrigin::Coordinator, ..Default::default() };
-        validate_batch(bytes, &limits).map_err(|_| ErrorCode::UnknownServerError)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn marker(transaction_version: i8) -> TransactionMarker {
-        TransactionMarker {
-            producer_id: ProducerId(7),
-            producer_epoch: ProducerEpoch(3),
-            coordinator_epoch: 5,
-            is_commit: true,
-            transaction_version,
-        }
-    }
-
-    #[test]
-    fn markers_in_a_new_epoch_end_earlier_epochs_only() {
-        for (version, origin, last_ended) in [
-            (0, AppendOrigin::Coordinator, 3),
-            (1, AppendOrigin::Coordinator, 3),
-            (2, AppendOrigin::MarkerInNewEpoch, 2),
-        ] {
-            let marker = marker(version);
-            let found = (marker.origin(), marker.last_ended_epoch());
-            assert_eq!(found, (origin, ProducerEpoch(last_ended)), "version {version}");
-        }
-    }
-
-    #[test]
-    fn markers_need_a_producer() {
-        let marker = marker(0);
-        assert!(marker.has_producer());
-        assert!(!TransactionMarker { producer_id: ProducerId(-1), ..marker }.has_producer());
-        assert!(!TransactionMarker { producer_epoch: ProducerEpoch(-1), ..marker }.has_producer());
-    }
-
-    #[test]
-    fn marker_is_a_control_batch_of_the_producer() {
-        let header = marker(0).to_batch(TimestampMs(0)).unwrap().header;
-        assert!(header.attributes.is_control());
-        assert!(header.attributes.is_transactional());
-        assert_eq!((header.producer_id, header.producer_epoch), (ProducerId(7), ProducerEpoch(3)));
     }
 }

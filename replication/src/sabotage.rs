@@ -67,6 +67,8 @@ pub enum Sabotage {
     KeepEpochAtInit,
     /// The offsets of a transaction are visible before it is committed.
     ApplyPendingOffsets,
+    /// A group coordinator applies and confirms markers without appending them.
+    KeepMarkersInMemory,
     /// The transaction coordinator confirms partitions that do not belong to the transaction
     /// (KAFKA-14402).
     ConfirmAnyPartition,

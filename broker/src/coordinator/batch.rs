@@ -1,5 +1,5 @@
-//! Batches of records for the log. Each append that a state machine asks for is encoded separately;
-//! many are appended together.
+//! Batches for the log. Each append that a state machine asks for is encoded separately; many are
+//! appended together.
 
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
@@ -8,54 +8,86 @@ use varve_protocol::records::{
     validate_batch,
 };
 use varve_protocol::vocabulary::TimestampMs;
+use varve_storage::{AppendOrigin, TransactionCheck};
 
-use super::state_machine::{AppendId, LogRecord};
+use super::marker::TransactionMarker;
+use super::state_machine::{AppendId, LogRecord, VerifiedTransaction};
 
-/// Bytes of records in one batch. The records of one operation are never divided, even if they
+/// Bytes of records in one append. The records of one operation are never divided, even if they
 /// exceed this.
-const BATCH_BYTES_MAX: usize = 512 << 10;
+const APPEND_BYTES_MAX: usize = 512 << 10;
 /// The maximum size of a record without its key and value.
 const RECORD_OVERHEAD_BYTES: usize = 32;
+/// The size of a control batch, rounded up.
+const MARKER_BYTES: usize = 80;
+/// The log does not check sequences of coordinators, because they never repeat a batch.
+const NO_SEQUENCE: i32 = -1;
 
-/// The records of one append that a state machine has asked for.
+/// One append that a state machine has asked for.
 #[derive(Debug)]
 pub(crate) struct Operation {
     id: AppendId,
+    kind: OperationKind,
     records: Vec<(Bytes, Option<Bytes>)>,
     size: usize,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OperationKind {
+    Plain,
+    InTransaction(VerifiedTransaction),
+    Marker(TransactionMarker),
+}
+
 impl Operation {
-    pub(crate) fn encode<R: LogRecord>(id: AppendId, records: &[R]) -> Self {
+    pub(crate) fn encode<R: LogRecord>(
+        id: AppendId,
+        transaction: Option<VerifiedTransaction>,
+        records: &[R],
+    ) -> Self {
         let records: Vec<_> =
             records.iter().map(|record| (record.encode_key(), record.encode_value())).collect();
         let size = records.iter().map(|(key, value)| {
             key.len() + value.as_ref().map_or(0, Bytes::len) + RECORD_OVERHEAD_BYTES
         });
         let size = size.sum();
-        Self { id, records, size }
+        let kind = transaction.map_or(OperationKind::Plain, OperationKind::InTransaction);
+        Self { id, kind, records, size }
+    }
+
+    pub(crate) fn marker(id: AppendId, marker: TransactionMarker) -> Self {
+        Self { id, kind: OperationKind::Marker(marker), records: Vec::new(), size: MARKER_BYTES }
+    }
+
+    /// The origin that the append must have, if it matters.
+    fn origin(&self) -> Option<AppendOrigin> {
+        match self.kind {
+            OperationKind::Marker(marker) => Some(marker.origin()),
+            OperationKind::Plain | OperationKind::InTransaction(_) => None,
+        }
     }
 }
 
-/// Operations that become durable together or not at all.
-#[derive(Debug)]
-pub(crate) struct OperationBatch {
+/// Operations that are sent to the log together, in order. Consecutive ones outside of transactions
+/// share a batch. Each batch has its own result.
+#[derive(Debug, Default)]
+pub(crate) struct LogAppend {
     operations: Vec<Operation>,
     size: usize,
+    origin: Option<AppendOrigin>,
 }
 
-impl OperationBatch {
-    pub(crate) fn new() -> Self {
-        Self { operations: Vec::new(), size: 0 }
-    }
-
-    /// Whether the operation fits into this batch.
+impl LogAppend {
+    /// Whether the operation can be part of this append.
     pub(crate) fn has_room_for(&self, operation: &Operation) -> bool {
-        self.operations.is_empty() || self.size + operation.size <= BATCH_BYTES_MAX
+        let origins = self.origin.zip(operation.origin());
+        let fits = self.operations.is_empty() || self.size + operation.size <= APPEND_BYTES_MAX;
+        fits && origins.is_none_or(|(own, other)| own == other)
     }
 
     pub(crate) fn push(&mut self, operation: Operation) {
         self.size += operation.size;
+        self.origin = self.origin.or(operation.origin());
         self.operations.push(operation);
     }
 
@@ -63,25 +95,63 @@ impl OperationBatch {
         self.operations.is_empty()
     }
 
+    pub(crate) fn origin(&self) -> AppendOrigin {
+        self.origin.unwrap_or(AppendOrigin::Coordinator)
+    }
+
     /// The IDs of the operations, in order.
     pub(crate) fn ids(&self) -> Vec<AppendId> {
         self.operations.iter().map(|operation| operation.id).collect()
     }
 
-    /// The batch for the log.
+    /// The IDs of the operations of each batch.
+    pub(crate) fn ids_by_batch(&self) -> Vec<Vec<AppendId>> {
+        self.batches().map(|batch| batch.iter().map(|operation| operation.id).collect()).collect()
+    }
+
+    /// The batches for the log, each with the condition under which the log accepts it.
     ///
     /// # Errors
     /// MESSAGE_TOO_LARGE if no batch can be so large. The log has its own limit.
-    pub(crate) fn build(&self, timestamp: TimestampMs) -> Result<ValidatedBatch, ErrorCode> {
-        let mut builder = BatchBuilder::new(Compression::None).with_capacity(self.size);
-        for (key, value) in self.operations.iter().flat_map(|operation| &operation.records) {
-            let value = value.as_deref();
-            builder
-                .push(NewRecord { timestamp, key: Some(key), value, headers: &[] })
-                .map_err(|_| ErrorCode::MessageTooLarge)?;
-        }
-        let bytes = builder.build().map_err(|_| ErrorCode::MessageTooLarge)?;
-        let limits = ValidationLimits { origin: BatchOrigin::Coordinator, ..Default::default() };
-        Ok(validate_batch(bytes, &limits).expect("the builder builds valid batches"))
+    pub(crate) fn build(
+        &self,
+        timestamp: TimestampMs,
+    ) -> Result<Vec<(ValidatedBatch, Option<TransactionCheck>)>, ErrorCode> {
+        self.batches().map(|operations| build_batch(operations, timestamp)).collect()
     }
+
+    fn batches(&self) -> impl Iterator<Item = &[Operation]> {
+        let is_plain = |operation: &Operation| operation.kind == OperationKind::Plain;
+        self.operations.chunk_by(move |earlier, later| is_plain(earlier) && is_plain(later))
+    }
+}
+
+fn build_batch(
+    operations: &[Operation],
+    timestamp: TimestampMs,
+) -> Result<(ValidatedBatch, Option<TransactionCheck>), ErrorCode> {
+    let transaction = match operations[0].kind {
+        OperationKind::Marker(marker) => return Ok((marker.to_batch(timestamp)?, None)),
+        OperationKind::InTransaction(transaction) => Some(transaction),
+        OperationKind::Plain => None,
+    };
+    let size = operations.iter().map(|operation| operation.size).sum();
+    let mut builder = BatchBuilder::new(Compression::None).with_capacity(size);
+    if let Some(VerifiedTransaction { producer_id, producer_epoch, .. }) = transaction {
+        builder.set_producer(producer_id, producer_epoch, NO_SEQUENCE).set_transactional(true);
+    }
+    for (key, value) in operations.iter().flat_map(|operation| &operation.records) {
+        let value = value.as_deref();
+        builder
+            .push(NewRecord { timestamp, key: Some(key), value, headers: &[] })
+            .map_err(|_| ErrorCode::MessageTooLarge)?;
+    }
+    let bytes = builder.build().map_err(|_| ErrorCode::MessageTooLarge)?;
+    let limits = ValidationLimits { origin: BatchOrigin::Coordinator, ..Default::default() };
+    let batch = validate_batch(bytes, &limits).expect("the builder builds valid batches");
+    let check = transaction.map(|VerifiedTransaction { verified_from, .. }| TransactionCheck {
+        verified_from,
+        starts_at_zero: false,
+    });
+    Ok((batch, check))
 }

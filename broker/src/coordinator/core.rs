@@ -8,7 +8,7 @@ use std::collections::{HashMap, VecDeque};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{LeaderEpoch, TopicId};
 
-use super::batch::{Operation, OperationBatch};
+use super::batch::{LogAppend, Operation};
 use super::state_machine::{AppendId, Effect, StateMachine, Token};
 use super::time::Now;
 
@@ -24,8 +24,8 @@ pub(crate) struct CoordinatorCore<M: StateMachine, R> {
     next_token: u64,
     /// Appends in the order of their IDs, without the running one.
     queue: VecDeque<Operation>,
-    /// The running append; empty if there is none. The next one starts after it.
-    running: Vec<AppendId>,
+    /// The batches of the running append; empty if there is none. The next one starts after it.
+    running: Vec<Vec<AppendId>>,
 }
 
 /// What the owner of a [`CoordinatorCore`] has to do.
@@ -143,7 +143,13 @@ impl<M: StateMachine, R> CoordinatorCore<M, R> {
                     }
                 }
                 Effect::Append { id, records } => {
-                    self.queue.push_back(Operation::encode(id, &records));
+                    self.queue.push_back(Operation::encode(id, None, &records));
+                }
+                Effect::AppendInTransaction { id, transaction, records } => {
+                    self.queue.push_back(Operation::encode(id, Some(transaction), &records));
+                }
+                Effect::AppendMarker { id, marker } => {
+                    self.queue.push_back(Operation::marker(id, marker));
                 }
                 Effect::Event(event) => return Some(Output::Event(event)),
             }
@@ -156,36 +162,37 @@ impl<M: StateMachine, R> CoordinatorCore<M, R> {
         !self.queue.is_empty()
     }
 
-    /// Starts the next append, with as many records as fit into one batch, if none is running. The
-    /// batch may be appended only in the returned epoch: another coordinator may have written to the
-    /// log since.
-    pub(crate) fn start_append(&mut self) -> Option<(LeaderEpoch, OperationBatch)> {
+    /// Starts the next append, with as many operations as fit, if none is running. It may be appended
+    /// only in the returned epoch: another coordinator may have written to the log since.
+    pub(crate) fn start_append(&mut self) -> Option<(LeaderEpoch, LogAppend)> {
         let epoch = self.epoch.filter(|_| self.running.is_empty())?;
-        let mut batch = OperationBatch::new();
-        while let Some(operation) = self.queue.pop_front_if(|next| batch.has_room_for(next)) {
-            batch.push(operation);
+        let mut append = LogAppend::default();
+        while let Some(operation) = self.queue.pop_front_if(|next| append.has_room_for(next)) {
+            append.push(operation);
         }
-        if batch.is_empty() {
+        if append.is_empty() {
             return None;
         }
-        self.running = batch.ids();
-        Some((epoch, batch))
+        self.running = append.ids_by_batch();
+        Some((epoch, append))
     }
 
-    /// The append with these operations is durable, or has failed. Has no effect if it belongs to an
-    /// earlier election.
+    /// The append with these operations has ended. `results` says for each of its batches whether it
+    /// is durable. Has no effect if the append belongs to an earlier election.
     pub(crate) fn on_appended(
         &mut self,
         now: Now,
         ids: &[AppendId],
-        result: Result<(), ErrorCode>,
+        results: &[Result<(), ErrorCode>],
     ) {
-        if self.running != ids {
+        if !self.running.iter().flatten().eq(ids) {
             return;
         }
-        self.running.clear();
-        for id in ids {
-            self.machine.on_appended(now, *id, result);
+        assert_eq!(self.running.len(), results.len(), "each batch has a result");
+        for (ids, result) in std::mem::take(&mut self.running).into_iter().zip(results) {
+            for id in ids {
+                self.machine.on_appended(now, id, *result);
+            }
         }
     }
 }

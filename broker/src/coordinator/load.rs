@@ -7,7 +7,9 @@
 use std::io;
 
 use thiserror::Error;
-use varve_protocol::records::{BatchError, Batches, DecompressLimits, RecordBatch};
+use varve_protocol::records::{
+    BatchError, Batches, DecompressLimits, EndTransactionMarker, RecordBatch,
+};
 use varve_protocol::vocabulary::Offset;
 use varve_storage::{Disk, LogReader, ReadError};
 
@@ -78,19 +80,28 @@ pub(crate) fn load<D: Disk, R: LogReplay>(
 
 impl<R: LogReplay> LoadedLog<R> {
     fn apply(&mut self, batch: &RecordBatch, start: Offset) -> Result<(), LoadError> {
-        let offset = batch.header().base_offset;
-        if batch.header().attributes.is_control() {
-            return Ok(());
-        }
+        let header = batch.header();
+        let offset = header.base_offset;
         let failed = |source| LoadError::Batch { offset, source };
         for record in batch.records(&DecompressLimits::STORED).map_err(failed)? {
             let record = record.map_err(failed)?;
+            if header.attributes.is_control() {
+                // Other control records do not change the state.
+                if let Ok(marker) = EndTransactionMarker::parse(&record) {
+                    self.replay.apply_marker(header.producer_id, marker.is_commit);
+                }
+                continue;
+            }
             let at = batch.offset_of(&record);
             let Some(key) = record.key.as_deref().filter(|_| at >= start) else { continue };
             match R::Record::decode(key, record.value.as_deref()) {
                 Ok(Some(record)) => {
                     self.records += 1;
-                    self.replay.apply(record);
+                    if header.attributes.is_transactional() {
+                        self.replay.apply_in_transaction(header.producer_id, record);
+                    } else {
+                        self.replay.apply(record);
+                    }
                 }
                 Ok(None) => {}
                 Err(error) => {

@@ -14,6 +14,7 @@ mod core;
 pub mod groups;
 mod kind;
 mod load;
+mod marker;
 mod placement;
 mod runtime;
 mod shard;
@@ -25,6 +26,9 @@ pub mod transactions;
 
 pub(crate) use self::core::{CoordinatorCore, Output};
 pub(crate) use load::load;
+pub use marker::TransactionMarker;
 pub(crate) use shard::is_live;
-pub use state_machine::{AppendId, Effect, LogRecord, LogReplay, Phase, StateMachine, Token};
+pub use state_machine::{
+    AppendId, Effect, LogRecord, LogReplay, Phase, StateMachine, Token, VerifiedTransaction,
+};
 pub use time::{Millis, Now};

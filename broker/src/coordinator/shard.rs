@@ -16,10 +16,9 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::records::ValidatedBatch;
 use varve_protocol::vocabulary::{Acks, LeaderEpoch, TopicId, TopicIdPartition};
-use varve_storage::AppendOrigin;
 
+use super::batch::LogAppend;
 use super::core::{CoordinatorCore, Output};
 use super::kind::{CoordinatorKind, LogEvent};
 use super::load::{LoadError, LoadedLog, load};
@@ -31,8 +30,11 @@ use crate::shard::error_codes::produce_error;
 use crate::shard::{PartitionHandle, Partitions, Waiter};
 use crate::spawn::AbortOnPanic;
 
-/// How often expired entries are removed, like `offsets.retention.check.interval.ms`.
-const EXPIRY_CHECK_MS: i64 = 600_000;
+/// Entries expire late by at most this fraction of their expiration time.
+const EXPIRY_CHECKS_PER_EXPIRATION: i64 = 20;
+const EXPIRY_CHECK_MS_MIN: i64 = 100;
+/// Like `offsets.retention.check.interval.ms`.
+const EXPIRY_CHECK_MS_MAX: i64 = 600_000;
 /// The longest pause before a log that is not readable yet is checked again.
 const LOG_RETRY: Duration = Duration::from_millis(20);
 /// The pause before a failed load is repeated.
@@ -69,15 +71,30 @@ struct Inner<M: StateMachine> {
     core: CoordinatorCore<M, oneshot::Sender<M::Answer>>,
     /// How many of its entries are included in the shared count.
     counted: usize,
-    expiry_check_at: Millis,
+    expiry_checked_at: Millis,
     is_closing: bool,
+}
+
+impl<M: StateMachine> Inner<M> {
+    fn next_expiry_check(&self) -> Millis {
+        let interval_ms = self.core.machine().expiration_ms() / EXPIRY_CHECKS_PER_EXPIRATION;
+        self.expiry_checked_at.after(interval_ms.clamp(EXPIRY_CHECK_MS_MIN, EXPIRY_CHECK_MS_MAX))
+    }
+
+    /// When the task has to advance the clock of the state machine.
+    fn next_deadline(&self) -> Millis {
+        let check = self.next_expiry_check();
+        self.core.machine().next_deadline().map_or(check, |deadline| deadline.min(check))
+    }
 }
 
 /// A running append.
 struct RunningAppend {
     ids: Vec<AppendId>,
-    result: Pin<Box<dyn Future<Output = Result<(), ErrorCode>> + Send>>,
+    results: Pin<Box<dyn Future<Output = BatchResults> + Send>>,
 }
+
+type BatchResults = Vec<Result<(), ErrorCode>>;
 
 /// The locked state. If the owner panics, the process ends before the lock is released: the state
 /// machine may be inconsistent.
@@ -116,7 +133,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         let inner = Inner {
             core: CoordinatorCore::new(machine),
             counted: 0,
-            expiry_check_at: now().monotonic.after(EXPIRY_CHECK_MS),
+            expiry_checked_at: now().monotonic,
             is_closing: false,
         };
         Arc::new(Self {
@@ -185,7 +202,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
     /// Calls the state machine with a request that it answers at once.
     pub(super) fn step<T>(&self, input: impl FnOnce(&mut K::Machine, Now) -> T) -> T {
         let mut inner = self.lock();
-        let before = inner.core.machine().next_deadline();
+        let before = inner.next_deadline();
         let result = input(inner.core.machine_mut(), now());
         self.after_step(&mut inner, before);
         result
@@ -203,7 +220,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
             let all = self.context.entry_count.load(Ordering::Relaxed);
             let elsewhere = all.saturating_sub(inner.counted);
             inner.core.machine_mut().on_entries_elsewhere(elsewhere);
-            let before = inner.core.machine().next_deadline();
+            let before = inner.next_deadline();
             inner.core.ask(answer, |machine, token| input(machine, now(), token));
             self.after_step(&mut inner, before);
             answered
@@ -211,14 +228,10 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         answered.await.map_err(|_| ErrorCode::NotCoordinator)
     }
 
-    fn after_step(&self, inner: &mut Inner<K::Machine>, deadline_before: Option<Millis>) {
+    fn after_step(&self, inner: &mut Inner<K::Machine>, deadline_before: Millis) {
         let had_appends = inner.core.has_queued_appends();
         self.drain(inner);
-        let is_sooner = match (inner.core.machine().next_deadline(), deadline_before) {
-            (Some(after), Some(before)) => after < before,
-            (Some(_), None) => true,
-            (None, _) => false,
-        };
+        let is_sooner = inner.next_deadline() < deadline_before;
         if is_sooner || (!had_appends && inner.core.has_queued_appends()) {
             self.wake.notify_one();
         }
@@ -268,9 +281,9 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
                 running_append = self.start_append();
             }
             tokio::select! {
-                result = append_result(&mut running_append) => {
+                results = append_results(&mut running_append) => {
                     if let Some(append) = running_append.take() {
-                        self.on_appended(&append.ids, result);
+                        self.on_appended(&append.ids, &results);
                     }
                 }
                 () = self.wake.notified() => {}
@@ -284,8 +297,8 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         let mut inner = self.lock();
         let now = now();
         inner.core.machine_mut().on_tick(now);
-        if now.monotonic >= inner.expiry_check_at {
-            inner.expiry_check_at = now.monotonic.after(EXPIRY_CHECK_MS);
+        if now.monotonic >= inner.next_expiry_check() {
+            inner.expiry_checked_at = now.monotonic;
             let image = self.context.metadata.image();
             let machine = inner.core.machine_mut();
             if self.context.metadata.clock().is_trusted(now.wall, now.monotonic.0) {
@@ -293,8 +306,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
             }
         }
         self.drain(&mut inner);
-        let check = inner.expiry_check_at;
-        inner.core.machine().next_deadline().map_or(check, |deadline| deadline.min(check))
+        inner.next_deadline()
     }
 
     /// The epoch of the election whose log must be read now.
@@ -394,23 +406,18 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
 
     /// Starts the next append, if there is one.
     fn start_append(&self) -> Option<RunningAppend> {
-        let (epoch, batch) = self.lock().core.start_append()?;
-        let ids = batch.ids();
-        let result: Pin<Box<dyn Future<Output = _> + Send>> =
-            match (batch.build(clock::wall()), self.context.partitions.get(&self.partition)) {
-                (Err(error), _) => Box::pin(std::future::ready(Err(error))),
-                (Ok(_), None) => Box::pin(std::future::ready(Err(ErrorCode::NotLeaderOrFollower))),
-                (Ok(built), Some(handle)) => Box::pin(append(handle, built, epoch)),
-            };
-        Some(RunningAppend { ids, result })
+        let (epoch, next) = self.lock().core.start_append()?;
+        let handle = self.context.partitions.get(&self.partition);
+        Some(RunningAppend { ids: next.ids(), results: Box::pin(append(handle, next, epoch)) })
     }
 
-    fn on_appended(&self, ids: &[AppendId], result: Result<(), ErrorCode>) {
-        if let Err(error) = result {
+    fn on_appended(&self, ids: &[AppendId], results: &[Result<(), ErrorCode>]) {
+        let mut errors = results.iter().filter_map(|result| result.err());
+        if let Some(error) = errors.find(|error| !is_outdated(*error)) {
             self.report(&LogEvent::AppendFailed(error));
         }
         let mut inner = self.lock();
-        inner.core.on_appended(now(), ids, result);
+        inner.core.on_appended(now(), ids, results);
         self.drain(&mut inner);
     }
 }
@@ -418,18 +425,34 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
 /// Appends only in the epoch of the election: records that a coordinator decided on before it lost
 /// the partition must not reach a log that another one has written to since.
 async fn append(
-    handle: PartitionHandle,
-    batch: ValidatedBatch,
+    handle: Option<PartitionHandle>,
+    append: LogAppend,
     epoch: LeaderEpoch,
-) -> Result<(), ErrorCode> {
-    let appended = handle.append(batch, epoch, AppendOrigin::Coordinator, Acks::All).await;
-    appended.map(|_| ()).map_err(|error| produce_error(&error))
+) -> BatchResults {
+    let failed = |error| vec![Err(error); append.ids_by_batch().len()];
+    let Some(handle) = handle else { return failed(ErrorCode::NotLeaderOrFollower) };
+    let batches = match append.build(clock::wall()) {
+        Ok(batches) => batches,
+        Err(error) => return failed(error),
+    };
+    let results = handle.append_all(batches, epoch, append.origin(), Acks::All).await.into_iter();
+    results.map(|result| result.map(|_| ()).map_err(|error| produce_error(&error))).collect()
 }
 
-/// The result of the running append; pending forever if there is none.
-async fn append_result(running_append: &mut Option<RunningAppend>) -> Result<(), ErrorCode> {
+/// Whether the log has rejected a late batch of a transaction. That is no fault of the broker.
+fn is_outdated(error: ErrorCode) -> bool {
+    matches!(
+        error,
+        ErrorCode::InvalidProducerEpoch
+            | ErrorCode::InvalidTxnState
+            | ErrorCode::TransactionCoordinatorFenced
+    )
+}
+
+/// The results of the running append; pending forever if there is none.
+async fn append_results(running_append: &mut Option<RunningAppend>) -> BatchResults {
     match running_append {
-        Some(append) => append.result.as_mut().await,
+        Some(append) => append.results.as_mut().await,
         None => std::future::pending().await,
     }
 }

@@ -14,8 +14,9 @@ use std::fmt;
 
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{LeaderEpoch, TopicId};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId};
 
+use super::marker::TransactionMarker;
 use super::time::{Millis, Now};
 use crate::topic_config::ConfigLayers;
 
@@ -70,8 +71,14 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     /// These topics were deleted.
     fn on_topics_deleted(&mut self, _now: Now, _topics: &[(String, TopicId)]) {}
 
-    /// Called every ten minutes, to remove what has expired.
+    /// Called at least every ten minutes, to remove what has expired.
     fn on_expiry_check(&mut self, _now: Now, _is_live: impl Fn(&str, TopicId) -> bool) {}
+
+    /// How long unused entries are kept. If this is short, [`StateMachine::on_expiry_check`] is called
+    /// more often.
+    fn expiration_ms(&self) -> i64 {
+        i64::MAX
+    }
 
     /// The number of its entries, such as groups. All coordinators of one kind on a broker share one
     /// limit.
@@ -127,8 +134,38 @@ pub enum Effect<A, R, E> {
         /// The records.
         records: Vec<R>,
     },
+    /// Like [`Effect::Append`], as a transactional batch. The log rejects an outdated epoch with
+    /// INVALID_PRODUCER_EPOCH, and an outdated verification with INVALID_TXN_STATE.
+    AppendInTransaction {
+        /// Identifies the append.
+        id: AppendId,
+        /// The transaction of the records.
+        transaction: VerifiedTransaction,
+        /// The records.
+        records: Vec<R>,
+    },
+    /// Like [`Effect::Append`], for the control batch that ends a transaction. The log rejects a late
+    /// marker with INVALID_PRODUCER_EPOCH or TRANSACTION_COORDINATOR_FENCED.
+    AppendMarker {
+        /// Identifies the append.
+        id: AppendId,
+        /// The marker.
+        marker: TransactionMarker,
+    },
     /// Something to log, count, or do outside of the state machine.
     Event(E),
+}
+
+/// A transaction to which the partition belongs, as its coordinator has confirmed (KIP-890).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VerifiedTransaction {
+    /// The producer of the transaction.
+    pub producer_id: ProducerId,
+    /// The producer's epoch in the transaction.
+    pub producer_epoch: ProducerEpoch,
+    /// The high watermark of the partition before the coordinator was asked. Whichever broker writes
+    /// the marker of the transaction, its offset is not below this one.
+    pub verified_from: Offset,
 }
 
 /// A request that is answered by an effect. The caller chooses it. Each is answered once.
@@ -167,4 +204,11 @@ pub trait LogReplay: Default + Send + 'static {
 
     /// Applies the next record.
     fn apply(&mut self, record: Self::Record);
+
+    /// Applies the next record, which is in a transactional batch. A state machine without
+    /// transactions ignores it.
+    fn apply_in_transaction(&mut self, _producer_id: ProducerId, _record: Self::Record) {}
+
+    /// Applies a marker, which ends the open transaction of a producer.
+    fn apply_marker(&mut self, _producer_id: ProducerId, _is_commit: bool) {}
 }

@@ -31,20 +31,28 @@ pub(crate) struct StartedAppend {
 }
 
 impl PartitionHandle {
-    /// Appends one batch in the leader epoch `epoch`. Returns when `acks` is satisfied.
-    ///
-    /// # Errors
-    /// [`ProduceError`].
-    pub async fn append(
+    /// Appends batches in their order, in the leader epoch `epoch`. Returns a result for each of
+    /// them when `acks` is satisfied.
+    pub(crate) async fn append_all(
+        &self,
+        batches: Vec<(ValidatedBatch, Option<TransactionCheck>)>,
+        epoch: LeaderEpoch,
+        origin: AppendOrigin,
+        acks: Acks,
+    ) -> AppendResults {
+        let batches = batches.into_iter().map(|(batch, check)| (self.clone(), batch, check));
+        start_append(batches.collect(), Some(epoch), origin, acks, INTERNAL_TIMEOUT).wait().await
+    }
+
+    #[cfg(test)]
+    pub(crate) async fn append(
         &self,
         batch: ValidatedBatch,
         epoch: LeaderEpoch,
         origin: AppendOrigin,
         acks: Acks,
     ) -> Result<AppendResponse, ProduceError> {
-        let batches = vec![(self.clone(), batch, None)];
-        let started = start_append(batches, Some(epoch), origin, acks, INTERNAL_TIMEOUT);
-        let mut results = started.wait().await;
+        let mut results = self.append_all(vec![(batch, None)], epoch, origin, acks).await;
         results.pop().expect("one batch has one result")
     }
 }

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Acks, BrokerId, PartitionIndex, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
-use varve_storage::AppendOrigin;
 
 use super::shard::{SteppedShard, Token};
 use crate::coordinator::groups::partition_of;
@@ -17,7 +16,7 @@ use crate::metadata::MetadataImage;
 use crate::shard::error_codes::produce_error;
 use crate::shard::{self, AppendItem, AppendResponse, Command, ProduceError, ReplicaRole};
 
-/// The timeout for an append of a coordinator. Same as in `PartitionHandle::append`.
+/// The timeout for an append of a coordinator. Same as in `PartitionHandle::append_all`.
 const APPEND_MS_MAX: i64 = 30_000;
 
 /// The coordinators by partition of their internal topic. `R` receives the answer to a request.
@@ -105,12 +104,12 @@ impl<M: StateMachine, R> CoordinatorSet<M, R> {
         &mut self,
         partition: PartitionIndex,
         ids: &[AppendId],
-        result: Result<AppendResponse, ProduceError>,
+        results: &[Result<AppendResponse, ProduceError>],
         now: Now,
     ) {
         if let Some(coordinator) = self.coordinators.get_mut(&partition) {
-            let result = result.map(|_| ()).map_err(|error| produce_error(&error));
-            coordinator.core.on_appended(now, ids, result);
+            let results = results.iter().map(|it| it.as_ref().map(|_| ()).map_err(produce_error));
+            coordinator.core.on_appended(now, ids, &results.collect::<Vec<_>>());
         }
     }
 }
@@ -146,19 +145,20 @@ impl<M: StateMachine, R> SteppedCoordinator<M, R> {
         now: Now,
         answer: impl FnOnce(PartitionIndex, Vec<AppendId>) -> Token,
     ) -> Option<Command<Token>> {
-        let (epoch, batch) = self.core.start_append()?;
-        let built = batch.build(now.wall).expect("the simulated clients send short texts");
+        let (epoch, append) = self.core.start_append()?;
+        let batches = append.build(now.wall).expect("the simulated clients send short texts");
+        let items = batches.into_iter().map(|(batch, transaction)| AppendItem {
+            partition: self.partition,
+            batch,
+            epoch: Some(epoch),
+            transaction,
+        });
         Some(Command::Append {
-            items: vec![AppendItem {
-                partition: self.partition,
-                batch: built,
-                epoch: Some(epoch),
-                transaction: None,
-            }],
-            origin: AppendOrigin::Coordinator,
+            items: items.collect(),
+            origin: append.origin(),
             acks: Acks::All,
             deadline_ms: now.monotonic.0 + APPEND_MS_MAX,
-            answer: answer(self.partition.partition, batch.ids()),
+            answer: answer(self.partition.partition, append.ids()),
         })
     }
 }

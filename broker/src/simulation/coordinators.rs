@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{BrokerId, PartitionIndex};
+use varve_protocol::vocabulary::{BrokerId, Offset, PartitionIndex};
 
 use super::coordinator_set::{CoordinatorSet, SteppedCoordinator};
 use super::shard::{SteppedShard, Token};
 use super::view::{CoordinatorView, GroupView};
 use crate::coordinator::groups::{
     Answer, Commit, Coordinator, Group, GroupSettings, Heartbeat, Join, JoinAnswer, LeavingMember,
-    Sync, SyncAnswer, TransactionEnd, TransactionalCommit,
+    Sync, SyncAnswer, TransactionalCommit,
 };
-use crate::coordinator::{AppendId, Now, Output};
+use crate::coordinator::{AppendId, Now, Output, TransactionMarker};
 use crate::metadata::{CONSUMER_OFFSETS, MetadataImage};
 use crate::shard::{AppendResponse, ProduceError};
 
@@ -140,12 +140,13 @@ impl Coordinators {
     pub(super) fn commit_in_transaction(
         &mut self,
         commit: TransactionalCommit,
+        verified_from: Offset,
         now: Now,
     ) -> Result<oneshot::Receiver<ErrorCode>, ErrorCode> {
         let (answer, answered) = oneshot::channel();
         let coordinator = self.coordinators.coordinator(&commit.commit.group_id)?;
         coordinator.core.ask(Requester::Task(answer), |machine, token| {
-            machine.on_transactional_commit(now, commit, token);
+            machine.on_transactional_commit(now, commit, verified_from, token);
         });
         Ok(answered)
     }
@@ -154,13 +155,13 @@ impl Coordinators {
     pub(super) fn end_transaction(
         &mut self,
         partition: PartitionIndex,
-        end: TransactionEnd,
+        marker: TransactionMarker,
         now: Now,
     ) -> Result<oneshot::Receiver<ErrorCode>, ErrorCode> {
         let (answer, answered) = oneshot::channel();
         let coordinator = self.coordinators.coordinator_of(partition)?;
         coordinator.core.ask(Requester::Task(answer), |machine, token| {
-            machine.on_transaction_end(now, end, token);
+            machine.on_marker(now, marker, token);
         });
         Ok(answered)
     }
@@ -185,10 +186,10 @@ impl Coordinators {
         &mut self,
         partition: PartitionIndex,
         ids: &[AppendId],
-        result: Result<AppendResponse, ProduceError>,
+        results: &[Result<AppendResponse, ProduceError>],
         now: Now,
     ) {
-        self.coordinators.on_appended(partition, ids, result, now);
+        self.coordinators.on_appended(partition, ids, results, now);
     }
 
     /// Advances the time, loads logs and starts appends. Returns the responses, and whether

@@ -138,10 +138,10 @@ impl TransactionCoordinators {
         &mut self,
         partition: PartitionIndex,
         ids: &[AppendId],
-        result: Result<AppendResponse, ProduceError>,
+        results: &[Result<AppendResponse, ProduceError>],
         now: Now,
     ) {
-        self.coordinators.on_appended(partition, ids, result, now);
+        self.coordinators.on_appended(partition, ids, results, now);
     }
 
     /// Advances the time, loads logs and starts appends. Returns the transactions that need

@@ -1,8 +1,10 @@
 //! AddPartitionsToTxn (API key 24). Adds partitions to transactions (KIP-98).
 //!
 //! Clients use versions 0 to 3, with one transaction. Only brokers use later versions, which have
-//! several transactions and can verify partitions without adding them (KIP-890).
+//! several transactions and can verify partitions without adding them (KIP-890). The tagged
+//! field `topic_ids` is varve's own: it has the IDs under which the sender knows the topics.
 
+use crate::vocabulary::TopicId;
 use crate::wire::{ApiKey, Request, message};
 
 message! {
@@ -22,6 +24,8 @@ message! {
         producer_epoch: i16 = 0, 4..;
         verify_only: bool = false, 4..;
         topics: Vec<AddPartitionsToTxnTopic> = Vec::new(), 4..;
+    } tagged {
+        10000 => topic_ids: Vec<TopicId> = Vec::new(), 4..;
     }
 
     /// Part of [`AddPartitionsToTxnRequest`].

@@ -24,7 +24,8 @@ pub enum BatchOrigin {
     /// A produce request of a client: base offset 0, offsets without gaps, and no control records.
     #[default]
     Client,
-    /// A coordinator of this broker: like a client, but control records are allowed.
+    /// A coordinator of this broker: like a client, but control records are allowed, and batches
+    /// need no sequence.
     Coordinator,
     /// The log of the leader: any base offset. Compaction may have left gaps, or no records at all.
     Leader,
@@ -234,8 +235,8 @@ fn check_header(header: &BatchHeader, origin: BatchOrigin) -> Result<(), BatchEr
     if record_count <= 0 || i64::from(last_offset_delta) + 1 != i64::from(record_count) {
         return Err(count_error());
     }
-    // Transaction markers have a producer but no sequence.
-    if header.has_producer() && header.base_sequence < 0 && !header.attributes.is_control() {
+    // Batches of coordinators have a producer but no sequence.
+    if origin == BatchOrigin::Client && header.has_producer() && header.base_sequence < 0 {
         return Err(BatchError::BaseSequence(header.base_sequence));
     }
     Ok(())

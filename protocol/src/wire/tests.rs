@@ -262,6 +262,7 @@ fn messages_between_brokers_return() {
                 name: "orders".to_owned(),
                 partitions: vec![0, 5],
             }],
+            topic_ids: vec![crate::vocabulary::TopicId(9)],
         }],
         ..Default::default()
     });

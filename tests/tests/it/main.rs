@@ -15,6 +15,7 @@ mod memory;
 mod metrics;
 mod module_cycles;
 mod odd;
+mod producer_state;
 mod quorum;
 mod readme;
 mod refused;

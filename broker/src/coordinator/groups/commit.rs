@@ -43,17 +43,6 @@ pub struct TransactionalCommit {
     pub producer_epoch: ProducerEpoch,
 }
 
-/// The end of a transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TransactionEnd {
-    /// The producer.
-    pub producer_id: ProducerId,
-    /// Its epoch in the transaction. Transactions of lower epochs end too.
-    pub producer_epoch: ProducerEpoch,
-    /// Whether the transaction was committed.
-    pub is_commit: bool,
-}
-
 /// One position to commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommitOffset {
@@ -165,6 +154,8 @@ impl Group {
             .offsets
             .iter()
             .filter(|(topic, _, committed)| !self.is_subscribed(topic) && is_expired(committed))
+            // A tombstone would delete the pending offset too.
+            .filter(|(topic, partition, _)| !self.pending_offsets.contains(topic, *partition))
             .map(|(topic, partition, _)| (topic.to_owned(), partition))
             .collect();
         let is_all = expired.len() == self.offsets.len() && self.pending_offsets.is_empty();

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{ProducerId, TopicId};
 
+use super::conversion::Conversion;
 use super::effect::{Answer, Effect, GroupEvent, JoinAnswer, SyncAnswer};
 use super::group::{Group, State, StateName};
 use super::ids::GroupId;
@@ -37,6 +38,8 @@ pub struct Coordinator {
     /// Producers and the groups for which they have pending offsets. An entry may outlive the
     /// offsets until the producer's transaction ends.
     transactions: BTreeSet<(ProducerId, GroupId)>,
+    /// Exists only while the coordinator loads a log with records of earlier versions.
+    conversion: Option<Conversion>,
     /// Groups of the broker's other coordinators, which share the bound with these.
     groups_elsewhere: usize,
     out: Outbox,
@@ -51,6 +54,7 @@ impl Coordinator {
             phase: Phase::Resigned,
             groups: BTreeMap::new(),
             transactions: BTreeSet::new(),
+            conversion: None,
             groups_elsewhere: 0,
             out: Outbox::default(),
         }
@@ -62,6 +66,19 @@ impl Coordinator {
     /// COORDINATOR_LOAD_IN_PROGRESS and NOT_COORDINATOR.
     pub fn require_active(&self) -> Result<(), ErrorCode> {
         self.phase.require_active()
+    }
+
+    fn activate(&mut self, now: Now, replay: Replay) {
+        self.phase = Phase::Active;
+        self.conversion = None;
+        for (id, replayed) in replay.groups {
+            let group =
+                Group::restored(id.into(), replayed, &mut step(&self.settings, &mut self.out, now));
+            for producer_id in group.pending_offsets.producers() {
+                self.transactions.insert((producer_id, group.id.clone()));
+            }
+            self.groups.insert(group.id.clone(), group);
+        }
     }
 
     fn is_full(&self) -> bool {
@@ -130,16 +147,14 @@ impl StateMachine for Coordinator {
 
     fn on_loaded(&mut self, now: Now, replay: Replay, is_live: impl Fn(&str, TopicId) -> bool) {
         assert_eq!(self.phase, Phase::Loading, "a coordinator loads once for each election");
-        self.phase = Phase::Active;
-        for (id, replayed) in replay.groups {
-            let group =
-                Group::restored(id.into(), replayed, &mut step(&self.settings, &mut self.out, now));
-            for producer_id in group.pending_offsets.producers() {
-                self.transactions.insert((producer_id, group.id.clone()));
-            }
-            self.groups.insert(group.id.clone(), group);
+        if replay.old_pending.is_empty() {
+            self.activate(now, replay);
+            self.forget_deleted_topics(now, is_live);
+        } else {
+            // The next expiry check removes the offsets of deleted topics.
+            self.conversion = Some(Conversion::new(replay, now));
+            self.on_tick(now);
         }
-        self.forget_deleted_topics(now, is_live);
     }
 
     fn on_resigned(&mut self) {
@@ -148,9 +163,7 @@ impl StateMachine for Coordinator {
         let mut answers = Vec::new();
         for pending in std::mem::take(&mut self.out.appends).into_values() {
             match pending {
-                Pending::Commit { token, .. }
-                | Pending::TransactionalCommit { token }
-                | Pending::EndTransaction { token, .. } => {
+                Pending::Commit { token, .. } | Pending::Marker { token, .. } => {
                     answers.push((token, Answer::Commit(error)));
                 }
                 Pending::DeleteGroup { token: Some(token), .. }
@@ -172,6 +185,7 @@ impl StateMachine for Coordinator {
             }
         }
         self.transactions.clear();
+        self.conversion = None;
         self.out.timers.clear();
         for (token, answer) in answers {
             self.out.effects.push_back(Effect::Answer { token, answer });
@@ -184,30 +198,29 @@ impl StateMachine for Coordinator {
         assert_eq!(first, id, "appends complete in their order");
         let mut step = step(&self.settings, &mut self.out, now);
         match pending {
-            Pending::Commit { group, offsets, replaced, token } => {
-                if result.is_ok() {
-                    step.event(GroupEvent::OffsetsCommitted { count: offsets.len() });
-                    let group =
-                        self.groups.entry(group.clone()).or_insert_with(|| Group::new(group, now));
-                    for (topic, partition, committed) in offsets {
-                        group.offsets.insert(&topic, partition, committed);
+            Pending::Commit { group, producer_id, offsets, token } => {
+                let error = result.map_or_else(commit_error, |()| ErrorCode::None);
+                step.answer(token, Answer::Commit(error));
+                match (result, producer_id) {
+                    (Ok(()), None) => self.on_committed(now, group, offsets),
+                    (Ok(()), Some(producer_id)) => {
+                        self.on_committed_in_transaction(now, (producer_id, group), offsets);
                     }
-                    for key in &replaced {
-                        group.pending_offsets.on_deleted(key, id);
-                    }
+                    (Err(_), _) => {}
                 }
-                let error = result.map_or_else(commit_error, |()| ErrorCode::None);
-                step.answer(token, Answer::Commit(error));
             }
-            Pending::TransactionalCommit { token } => {
-                let error = result.map_or_else(commit_error, |()| ErrorCode::None);
-                step.answer(token, Answer::Commit(error));
-            }
-            Pending::EndTransaction { producer_id, groups, token } => {
+            Pending::Marker { marker, token } => {
                 let error = result.map_or_else(commit_error, |()| ErrorCode::None);
                 step.answer(token, Answer::Commit(error));
                 if result.is_ok() {
-                    self.on_transaction_ended(now, producer_id, groups, id);
+                    self.on_marker_durable(marker);
+                }
+            }
+            Pending::Conversion => {
+                let conversion = self.conversion.as_mut().expect("it has started the append");
+                match conversion.on_appended(now, result) {
+                    Some(replay) => self.activate(now, replay),
+                    None => conversion.on_tick(&mut step),
                 }
             }
             Pending::Reserve { group: id, generation } => {
@@ -247,13 +260,11 @@ impl StateMachine for Coordinator {
                     step.answer(token, Answer::Delete(error));
                 }
             }
-            Pending::RemoveOffsets { group, offsets, pending, token } => {
+            Pending::RemoveOffsets { group, offsets, token } => {
                 if let (Some(group), Ok(())) = (self.groups.get_mut(&group), result) {
                     for (topic, partition) in &offsets {
                         group.offsets.remove(topic, *partition);
-                    }
-                    for key in &pending {
-                        group.pending_offsets.on_deleted(key, id);
+                        group.pending_offsets.on_replaced(topic, *partition);
                     }
                 }
                 if let Some(token) = token {
@@ -265,10 +276,14 @@ impl StateMachine for Coordinator {
     }
 
     fn next_deadline(&self) -> Option<Millis> {
-        self.out.timers.next()
+        // There are no groups during a conversion, and so no timers.
+        self.conversion.as_ref().map_or(self.out.timers.next(), Conversion::next_deadline)
     }
 
     fn on_tick(&mut self, now: Now) {
+        if let Some(conversion) = &mut self.conversion {
+            conversion.on_tick(&mut step(&self.settings, &mut self.out, now));
+        }
         while let Some((entry, timer)) = self.out.timers.pop_due(now.monotonic) {
             let id = match &timer {
                 Timer::Session(group, _) | Timer::Join(group) | Timer::Sync(group) => group.clone(),

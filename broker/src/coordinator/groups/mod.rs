@@ -9,6 +9,7 @@
 
 mod batch_times;
 mod commit;
+mod conversion;
 mod coordinator;
 mod effect;
 mod group;
@@ -31,7 +32,7 @@ mod sync;
 mod tests;
 mod timer;
 
-pub use commit::{Commit, CommitOffset, TransactionEnd, TransactionalCommit};
+pub use commit::{Commit, CommitOffset, TransactionalCommit};
 pub use coordinator::Coordinator;
 pub use effect::{
     Answer, Effect, GroupEvent, JoinAnswer, JoinedMember, RebalanceCause, SyncAnswer,
@@ -42,7 +43,7 @@ pub use join::Join;
 pub use member::{Member, Protocol};
 pub use membership::{Heartbeat, LeavingMember};
 pub use offsets::{Committed, Offsets};
-pub use pending_offsets::{PendingKey, PendingOffset, PendingOffsets};
+pub use pending_offsets::PendingOffsets;
 pub use replay::Replay;
 pub use service::{GroupCoordinator, GroupSnapshot, OffsetSnapshot};
 pub use settings::GroupSettings;

@@ -9,24 +9,24 @@ use varve_protocol::vocabulary::ProducerId;
 use super::ids::{GroupId, MemberId};
 use super::member::Member;
 use super::offsets::{Committed, Positions};
-use super::pending_offsets::PendingKey;
+use crate::coordinator::marker::TransactionMarker;
 use crate::coordinator::state_machine::Token;
 
 /// The continuation of an append.
 #[derive(Debug)]
 pub(super) enum Pending {
-    /// Offsets become visible and the request is answered. They replace pending offsets of
-    /// transactions that are still open.
+    /// Offsets become visible, or pending if they belong to the transaction of a producer. The
+    /// request is answered.
     Commit {
         group: GroupId,
+        producer_id: Option<ProducerId>,
         offsets: Vec<(String, i32, Committed)>,
-        replaced: Vec<PendingKey>,
         token: Token,
     },
-    /// The request is answered. Its offsets stay pending until the transaction ends.
-    TransactionalCommit { token: Token },
-    /// The offsets of a transaction become visible if it was committed. Otherwise they are deleted.
-    EndTransaction { producer_id: ProducerId, groups: Vec<EndedOffsets>, token: Token },
+    /// The offsets of a transaction become visible if it was committed. Otherwise they are dropped.
+    Marker { marker: TransactionMarker, token: Token },
+    /// The conversion of old records continues.
+    Conversion,
     /// The join phase continues. Generations up to a stride above this one can be assigned.
     Reserve { group: GroupId, generation: i32 },
     /// The group becomes stable with these assignments.
@@ -38,21 +38,7 @@ pub(super) enum Pending {
     /// The group is removed.
     DeleteGroup { group: GroupId, token: Option<Token> },
     /// These offsets are removed.
-    RemoveOffsets {
-        group: GroupId,
-        offsets: Positions,
-        pending: Vec<PendingKey>,
-        token: Option<Token>,
-    },
-}
-
-/// The offsets of one group in a transaction that has ended.
-#[derive(Debug)]
-pub(super) struct EndedOffsets {
-    pub(super) group: GroupId,
-    pub(super) pending: Vec<PendingKey>,
-    /// Empty if the transaction was aborted.
-    pub(super) committed: Vec<(String, i32, Committed)>,
+    RemoveOffsets { group: GroupId, offsets: Positions, token: Option<Token> },
 }
 
 /// A static member that came back under a new member id.

@@ -1,59 +1,38 @@
 //! Offsets that producers have committed for one group in transactions that are still open.
 //!
-//! They are separate records in the offsets topic, so they survive a change of the coordinator. When
-//! a transaction ends, the coordinator deletes its records, and writes its offsets as committed ones
-//! if the transaction was committed. A later commit without a transaction, or the deletion of the
-//! group or the topic, deletes them earlier.
-//!
-//! An offset is pending as soon as its record is sent to the log, even if the append then fails: the
-//! log may contain the record, and the end of the transaction must delete it.
+//! They are ordinary records in transactional batches, and the marker of the transaction commits or
+//! drops them. Of two records for one partition, the later one in the log counts, in whichever order
+//! their transactions end. Compaction decides in the same way.
 
 use std::collections::BTreeMap;
 
-use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
+use varve_protocol::vocabulary::ProducerId;
 
 use super::offsets::{Committed, Offsets};
-use crate::coordinator::state_machine::AppendId;
-
-/// Names a pending offset of a group. A producer has at most one for each partition.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PendingKey {
-    /// The producer.
-    pub producer_id: ProducerId,
-    /// The topic's name.
-    pub topic: String,
-    /// The partition.
-    pub partition: i32,
-}
-
-/// An offset that becomes a committed one if the transaction commits.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PendingOffset {
-    /// The epoch of the producer.
-    pub producer_epoch: ProducerEpoch,
-    /// The offset.
-    pub committed: Committed,
-}
 
 /// The pending offsets of one group.
+///
+/// Invariant: each of them is later in the log than the committed offset of its partition.
 #[derive(Clone, Debug, Default)]
 pub struct PendingOffsets {
     /// Invariant: no producer without offsets.
     producers: BTreeMap<ProducerId, Offsets<Entry>>,
+    /// The number of offsets that were ever inserted.
+    inserted: u64,
 }
 
 #[derive(Clone, Debug)]
 struct Entry {
-    offset: PendingOffset,
-    /// The append that wrote it; `None` if it was loaded from the log.
-    written_by: Option<AppendId>,
+    committed: Committed,
+    /// Increases with the position of the record in the log.
+    order: u64,
 }
 
 impl PendingOffsets {
     /// Whether an open transaction may still change the committed offset of a partition.
     #[must_use]
     pub fn contains(&self, topic: &str, partition: i32) -> bool {
-        self.producers.values().any(|offsets| offsets.get(topic, partition).is_some())
+        self.of_partition(topic, partition).next().is_some()
     }
 
     /// Whether there is none.
@@ -62,31 +41,15 @@ impl PendingOffsets {
         self.producers.is_empty()
     }
 
-    /// Whether an open transaction of this producer has offsets.
-    pub(super) fn has(&self, producer_id: ProducerId) -> bool {
-        self.producers.contains_key(&producer_id)
-    }
-
     /// The producers, ordered by ID.
     pub(super) fn producers(&self) -> impl Iterator<Item = ProducerId> {
         self.producers.keys().copied()
     }
 
     /// All pending offsets, ordered by producer, topic and partition.
-    pub fn iter(&self) -> impl Iterator<Item = (PendingKey, &PendingOffset)> {
-        self.producers.keys().flat_map(move |producer_id| self.of_producer(*producer_id))
-    }
-
-    /// The pending offsets of one producer, ordered by topic and partition.
-    pub(super) fn of_producer(
-        &self,
-        producer_id: ProducerId,
-    ) -> impl Iterator<Item = (PendingKey, &PendingOffset)> {
-        let offsets = self.producers.get(&producer_id).into_iter().flat_map(Offsets::iter);
-        offsets.map(move |(topic, partition, entry)| {
-            let key = PendingKey { producer_id, topic: topic.to_owned(), partition };
-            (key, &entry.offset)
-        })
+    pub fn iter(&self) -> impl Iterator<Item = (&str, i32, &Committed)> {
+        let entries = self.producers.values().flat_map(Offsets::iter);
+        entries.map(|(topic, partition, entry)| (topic, partition, &entry.committed))
     }
 
     /// The pending offsets of all producers for one partition.
@@ -94,98 +57,52 @@ impl PendingOffsets {
         &self,
         topic: &str,
         partition: i32,
-    ) -> impl Iterator<Item = PendingKey> {
-        let producers = self
-            .producers
-            .iter()
-            .filter(move |(_, offsets)| offsets.get(topic, partition).is_some());
-        producers.map(move |(producer_id, _)| PendingKey {
-            producer_id: *producer_id,
-            topic: topic.to_owned(),
-            partition,
-        })
+    ) -> impl Iterator<Item = &Committed> {
+        let entries = self.producers.values().filter_map(move |own| own.get(topic, partition));
+        entries.map(|entry| &entry.committed)
     }
 
     /// Adds an offset, or replaces the producer's earlier one for the partition.
     pub(super) fn insert(
         &mut self,
-        key: &PendingKey,
-        offset: PendingOffset,
-        written_by: Option<AppendId>,
+        producer_id: ProducerId,
+        (topic, partition): (&str, i32),
+        committed: Committed,
     ) {
-        let offsets = self.producers.entry(key.producer_id).or_default();
-        offsets.insert(&key.topic, key.partition, Entry { offset, written_by });
+        let entry = Entry { committed, order: self.inserted };
+        self.inserted += 1;
+        self.producers.entry(producer_id).or_default().insert(topic, partition, entry);
     }
 
-    /// An append has deleted the record of this offset. An offset that a later append wrote stays.
-    pub(super) fn on_deleted(&mut self, key: &PendingKey, deleted_by: AppendId) {
-        let Some(offsets) = self.producers.get(&key.producer_id) else { return };
-        let entry = offsets.get(&key.topic, key.partition);
-        if entry.is_some_and(|entry| entry.written_by < Some(deleted_by)) {
-            self.remove(key);
-        }
+    /// A record outside of a transaction has committed or deleted the offset of a partition.
+    pub(super) fn on_replaced(&mut self, topic: &str, partition: i32) {
+        self.remove_before(self.inserted, topic, partition);
     }
 
-    pub(super) fn remove(&mut self, key: &PendingKey) {
-        if let Some(offsets) = self.producers.get_mut(&key.producer_id) {
-            offsets.remove(&key.topic, key.partition);
-            if offsets.is_empty() {
-                self.producers.remove(&key.producer_id);
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use varve_protocol::vocabulary::{TimestampMs, TopicId};
-
-    use super::*;
-
-    fn key(producer: i64, partition: i32) -> PendingKey {
-        PendingKey { producer_id: ProducerId(producer), topic: "t".to_owned(), partition }
-    }
-
-    fn pending(offset: i64) -> PendingOffset {
-        let committed = Committed {
-            offset,
-            leader_epoch: -1,
-            metadata: String::new(),
-            committed_at: TimestampMs(0),
-            expires_at: None,
-            topic_id: TopicId(1),
+    /// The transaction of a producer has ended. If it was committed, moves its offsets to
+    /// `committed`, and returns their number.
+    pub(super) fn on_marker(
+        &mut self,
+        producer_id: ProducerId,
+        is_commit: bool,
+        committed: &mut Offsets,
+    ) -> usize {
+        let Some(ended) = self.producers.remove(&producer_id).filter(|_| is_commit) else {
+            return 0;
         };
-        PendingOffset { producer_epoch: ProducerEpoch(0), committed }
+        for (topic, partition, entry) in ended.iter() {
+            committed.insert(topic, partition, entry.committed.clone());
+            self.remove_before(entry.order, topic, partition);
+        }
+        ended.len()
     }
 
-    #[test]
-    fn offsets_of_several_producers_are_separate() {
-        let mut offsets = PendingOffsets::default();
-        offsets.insert(&key(1, 0), pending(5), None);
-        offsets.insert(&key(2, 0), pending(6), None);
-        offsets.insert(&key(2, 1), pending(7), None);
-        let of_partition: Vec<PendingKey> = offsets.of_partition("t", 0).collect();
-        assert_eq!(of_partition, [key(1, 0), key(2, 0)]);
-        let found: Vec<(PendingKey, i64)> =
-            offsets.iter().map(|(key, pending)| (key, pending.committed.offset)).collect();
-        assert_eq!(found, [(key(1, 0), 5), (key(2, 0), 6), (key(2, 1), 7)]);
-        offsets.remove(&key(2, 0));
-        assert!(offsets.contains("t", 0) && offsets.contains("t", 1));
-        offsets.remove(&key(1, 0));
-        assert!(!offsets.contains("t", 0));
-        offsets.remove(&key(2, 1));
-        assert!(offsets.is_empty());
-    }
-
-    #[test]
-    fn deletion_spares_what_was_written_after_it() {
-        let mut offsets = PendingOffsets::default();
-        offsets.insert(&key(1, 0), pending(5), None);
-        offsets.insert(&key(1, 1), pending(5), Some(AppendId(3)));
-        offsets.on_deleted(&key(1, 0), AppendId(0));
-        offsets.on_deleted(&key(1, 1), AppendId(2));
-        assert!(!offsets.contains("t", 0) && offsets.contains("t", 1));
-        offsets.on_deleted(&key(1, 1), AppendId(4));
-        assert!(offsets.is_empty());
+    fn remove_before(&mut self, order: u64, topic: &str, partition: i32) {
+        self.producers.retain(|_, offsets| {
+            if offsets.get(topic, partition).is_some_and(|entry| entry.order < order) {
+                offsets.remove(topic, partition);
+            }
+            !offsets.is_empty()
+        });
     }
 }

@@ -4,10 +4,10 @@
 //! |---|---|---|---|---|
 //! | 0, 1 | group, topic, partition | OffsetCommitValue | 0 to 4 | 1 with an expiry, 4 with a topic id, else 3 |
 //! | 2 | group | GroupMetadataValue | 0 to 4 | 3 |
-//! | 10000 | group, producer id, topic, partition | version, producer epoch, OffsetCommitValue | 0 | 0 |
+//! | 10000 | group, producer id, topic, partition | version, producer epoch, OffsetCommitValue | 0 | only deletions |
 //!
-//! Only varve has the last kind. Kafka writes offsets of a transaction as ordinary commits in a
-//! transactional batch instead, and ends it with a control batch.
+//! Offsets of a transaction are ordinary commits in a transactional batch. Earlier versions of varve
+//! wrote the last kind instead. A coordinator converts these records when it loads its log.
 //!
 //! Key and value open with their version, two bytes, big endian. A record without a value takes
 //! back what its key names. Keys of other versions belong to protocols that this coordinator does
@@ -23,7 +23,6 @@ use self::fields::{
     Reader, put_bytes, put_compact_length, put_nullable_string, put_string, put_varint,
 };
 use super::offsets::Committed;
-use super::pending_offsets::{PendingKey, PendingOffset};
 use crate::coordinator::state_machine::LogRecord;
 
 mod error;
@@ -56,7 +55,7 @@ pub enum CoordinatorRecord {
         /// The position; `None` takes it back.
         value: Option<Committed>,
     },
-    /// An offset of an open transaction, or its deletion.
+    /// An offset of an open transaction as earlier versions stored it, or its deletion.
     PendingOffset {
         /// The group.
         group: String,
@@ -72,6 +71,26 @@ pub enum CoordinatorRecord {
         /// The generation; `None` takes the group back.
         value: Option<GroupMetadata>,
     },
+}
+
+/// Names a [`CoordinatorRecord::PendingOffset`] of a group.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PendingKey {
+    /// The producer.
+    pub producer_id: ProducerId,
+    /// The topic's name.
+    pub topic: String,
+    /// The partition.
+    pub partition: i32,
+}
+
+/// The value of a [`CoordinatorRecord::PendingOffset`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PendingOffset {
+    /// The epoch of the producer.
+    pub producer_epoch: ProducerEpoch,
+    /// The offset.
+    pub committed: Committed,
 }
 
 /// A stored generation.

@@ -1,16 +1,22 @@
 //! What the offsets partition's records say, before a coordinator takes it over.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use varve_protocol::vocabulary::ProducerId;
 
 use super::offsets::Offsets;
 use super::pending_offsets::PendingOffsets;
-use super::records::{CoordinatorRecord, GroupMetadata};
+use super::records::{CoordinatorRecord, GroupMetadata, PendingKey, PendingOffset};
 use crate::coordinator::state_machine::LogReplay;
 
 /// The state that a partition's records leave, the later over the earlier.
 #[derive(Debug, Default)]
 pub struct Replay {
     pub(super) groups: BTreeMap<String, ReplayedGroup>,
+    /// The groups for which each open transaction has committed offsets.
+    transactions: BTreeMap<ProducerId, BTreeSet<String>>,
+    /// Pending offsets in the records of earlier versions, by group and key.
+    pub(super) old_pending: BTreeMap<(String, PendingKey), PendingOffset>,
 }
 
 /// One group's share of it.
@@ -27,22 +33,22 @@ impl LogReplay for Replay {
     fn apply(&mut self, record: CoordinatorRecord) {
         match record {
             CoordinatorRecord::OffsetCommit { group, topic, partition, value: Some(value) } => {
-                self.groups.entry(group).or_default().offsets.insert(&topic, partition, value);
+                let known = self.groups.entry(group).or_default();
+                known.offsets.insert(&topic, partition, value);
+                known.pending_offsets.on_replaced(&topic, partition);
             }
             CoordinatorRecord::OffsetCommit { group, topic, partition, value: None } => {
                 if let Some(known) = self.groups.get_mut(&group) {
                     known.offsets.remove(&topic, partition);
+                    known.pending_offsets.on_replaced(&topic, partition);
                     self.remove_if_empty(&group);
                 }
             }
             CoordinatorRecord::PendingOffset { group, key, value: Some(value) } => {
-                self.groups.entry(group).or_default().pending_offsets.insert(&key, value, None);
+                self.old_pending.insert((group, key), value);
             }
             CoordinatorRecord::PendingOffset { group, key, value: None } => {
-                if let Some(known) = self.groups.get_mut(&group) {
-                    known.pending_offsets.remove(&key);
-                    self.remove_if_empty(&group);
-                }
+                self.old_pending.remove(&(group, key));
             }
             CoordinatorRecord::GroupMetadata { group, value: Some(value) } => {
                 self.groups.entry(group).or_default().metadata = Some(value);
@@ -52,6 +58,26 @@ impl LogReplay for Replay {
                     known.metadata = None;
                     self.remove_if_empty(&group);
                 }
+            }
+        }
+    }
+
+    fn apply_in_transaction(&mut self, producer_id: ProducerId, record: CoordinatorRecord) {
+        // Transactions contain no other records.
+        if let CoordinatorRecord::OffsetCommit { group, topic, partition, value: Some(value) } =
+            record
+        {
+            self.transactions.entry(producer_id).or_default().insert(group.clone());
+            let known = self.groups.entry(group).or_default();
+            known.pending_offsets.insert(producer_id, (&topic, partition), value);
+        }
+    }
+
+    fn apply_marker(&mut self, producer_id: ProducerId, is_commit: bool) {
+        for group in self.transactions.remove(&producer_id).unwrap_or_default() {
+            if let Some(known) = self.groups.get_mut(&group) {
+                known.pending_offsets.on_marker(producer_id, is_commit, &mut known.offsets);
+                self.remove_if_empty(&group);
             }
         }
     }

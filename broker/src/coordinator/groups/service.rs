@@ -5,12 +5,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{
-    Offset, PartitionIndex, ProducerEpoch, ProducerId, TimestampMs, TopicId, TopicIdPartition,
-};
+use varve_protocol::vocabulary::{Offset, PartitionIndex, TimestampMs, TopicId, TopicIdPartition};
 
 use super::batch_times::BatchTimes;
-use super::commit::{Commit, TransactionEnd, TransactionalCommit};
+use super::commit::{Commit, TransactionalCommit};
 use super::coordinator::Coordinator;
 use super::effect::{Answer, JoinAnswer, RebalanceCause, SyncAnswer};
 use super::group::StateName;
@@ -20,6 +18,7 @@ use super::settings::{GroupSettings, TEXT_BYTES_MAX};
 use super::sync::Sync;
 use crate::clock;
 use crate::config::BrokerConfig;
+use crate::coordinator::marker::TransactionMarker;
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::coordinator::shard::is_live;
 use crate::coordinator::state_machine::Token;
@@ -189,35 +188,34 @@ impl GroupCoordinator {
     /// durable on return. All offsets share the result.
     ///
     /// # Errors
-    /// Those of OffsetCommit; INVALID_PRODUCER_EPOCH for an epoch that a newer one has replaced.
+    /// Those of OffsetCommit; INVALID_PRODUCER_EPOCH for an epoch that a newer one has replaced;
+    /// INVALID_TXN_STATE if the producer has a marker at or after `verified_from`.
     pub async fn commit_in_transaction(
         &self,
         commit: TransactionalCommit,
+        verified_from: Offset,
     ) -> Result<(), ErrorCode> {
         let group_id = commit.commit.group_id.clone();
         let asked = self.ask(&group_id, |core, now, token| {
-            core.on_transactional_commit(now, commit, token);
+            core.on_transactional_commit(now, commit, verified_from, token);
         });
         into_result(asked.await?)
     }
 
-    /// Commits or drops all offsets that a transaction has stored in one partition of the offsets
-    /// topic. `producer_epoch` is the epoch of the transaction, which can be lower than that of its
-    /// marker. The result is durable on return. Repeated calls have no effect.
+    /// Appends a marker to a partition of the offsets topic, and commits or drops the offsets of its
+    /// transaction. The result is durable on return.
     ///
     /// # Errors
     /// COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS and NOT_COORDINATOR: the caller must
-    /// repeat the call, at the leader of the partition.
+    /// repeat the call, at the leader of the partition. INVALID_PRODUCER_EPOCH and
+    /// TRANSACTION_COORDINATOR_FENCED for a late marker.
     pub async fn complete_transaction(
         &self,
         partition: i32,
-        producer_id: ProducerId,
-        producer_epoch: ProducerEpoch,
-        is_commit: bool,
+        marker: TransactionMarker,
     ) -> Result<(), ErrorCode> {
-        let end = TransactionEnd { producer_id, producer_epoch, is_commit };
         let asked = self.runtime.ask_partition(PartitionIndex(partition), |core, now, token| {
-            core.on_transaction_end(now, end, token);
+            core.on_marker(now, marker, token);
         });
         into_result(ErrorCode::from_answer(asked.await?))
     }

@@ -7,7 +7,8 @@ use super::pending::Pending;
 use super::records::CoordinatorRecord;
 use super::settings::GroupSettings;
 use super::timer::Timer;
-use crate::coordinator::state_machine::{AppendId, Token};
+use crate::coordinator::marker::TransactionMarker;
+use crate::coordinator::state_machine::{AppendId, Token, VerifiedTransaction};
 use crate::coordinator::time::{Now, Timers};
 
 /// The effects, deadlines and pending appends of a coordinator.
@@ -47,10 +48,31 @@ impl Step<'_> {
     /// Requests an append. `pending` is what to do when it completes.
     pub(super) fn append(&mut self, pending: Pending, records: Vec<CoordinatorRecord>) -> AppendId {
         assert!(!records.is_empty(), "an append carries records");
+        let id = self.begin_append(pending);
+        self.out.effects.push_back(Effect::Append { id, records });
+        id
+    }
+
+    pub(super) fn append_in_transaction(
+        &mut self,
+        pending: Pending,
+        transaction: VerifiedTransaction,
+        records: Vec<CoordinatorRecord>,
+    ) {
+        assert!(!records.is_empty(), "an append carries records");
+        let id = self.begin_append(pending);
+        self.out.effects.push_back(Effect::AppendInTransaction { id, transaction, records });
+    }
+
+    pub(super) fn append_marker(&mut self, marker: TransactionMarker, token: Token) {
+        let id = self.begin_append(Pending::Marker { marker, token });
+        self.out.effects.push_back(Effect::AppendMarker { id, marker });
+    }
+
+    fn begin_append(&mut self, pending: Pending) -> AppendId {
         let id = AppendId(self.out.next_append);
         self.out.next_append += 1;
         self.out.appends.insert(id, pending);
-        self.out.effects.push_back(Effect::Append { id, records });
         id
     }
 }

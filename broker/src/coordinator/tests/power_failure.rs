@@ -59,9 +59,9 @@ impl Broker {
     /// Writes the next append to the log, without a sync.
     fn write(&mut self) {
         assert!(self.answers().is_empty());
-        let (epoch, batch) = self.core.start_append().expect("records are queued");
-        let ids = batch.ids();
-        let batch = batch.build(NOW.wall).unwrap();
+        let (epoch, append) = self.core.start_append().expect("records are queued");
+        let ids = append.ids();
+        let (batch, _) = append.build(NOW.wall).unwrap().remove(0);
         let command = Command::Append {
             items: vec![AppendItem {
                 partition: PARTITION,
@@ -89,7 +89,7 @@ impl Broker {
             if let Effect::Answer { to, outcome: Outcome::Appended(results) } = effect {
                 let is_ok = results.iter().all(Result::is_ok);
                 let result = if is_ok { Ok(()) } else { Err(ErrorCode::NotLeaderOrFollower) };
-                self.core.on_appended(NOW, &to, result);
+                self.core.on_appended(NOW, &to, &[result]);
             }
         }
         let mut answers = Vec::new();

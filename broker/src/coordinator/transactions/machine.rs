@@ -392,6 +392,10 @@ impl StateMachine for TransactionMachine {
             settings.broker_integer("transactional.id.expiration.ms");
     }
 
+    fn expiration_ms(&self) -> i64 {
+        self.settings.id_expiration_ms
+    }
+
     fn entry_count(&self) -> usize {
         self.entries.len() - self.removing
     }

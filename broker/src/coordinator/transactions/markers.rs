@@ -17,19 +17,17 @@ use varve_replication::sabotage::{self, Sabotage};
 
 use super::event::MarkerWork;
 use super::kind::Transactions;
+use crate::coordinator::marker::TransactionMarker;
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::metadata::MetadataImage;
 use crate::peers::Peers;
 use crate::spawn::{self, Tasks};
-use crate::transaction_markers::{MarkerWriter, PartitionName, TransactionMarker, group_by_topic};
+use crate::transaction_markers::{MarkerWriter, PartitionName, group_by_topic};
 
 /// How long another broker may take to write markers. It waits for the in-sync replicas.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(20);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// After this many attempts, a topic that is not in the metadata counts as deleted. Until then, the
-/// metadata of this broker may be outdated. The pauses before add up to about a second.
-const MISSING_TOPIC_ATTEMPTS: u32 = 6;
 /// After this many attempts, a warning names the partitions.
 const WARNING_ATTEMPTS: u32 = 12;
 
@@ -130,8 +128,6 @@ pub(crate) struct Destinations {
     pub(crate) leaders: BTreeMap<BrokerId, Vec<PartitionName>>,
     /// Partitions without a leader.
     pub(crate) leaderless: Vec<PartitionName>,
-    /// Partitions that are not in the metadata.
-    pub(crate) missing: Vec<PartitionName>,
 }
 
 impl Destinations {
@@ -143,7 +139,9 @@ impl Destinations {
             match partition.map(|partition| partition.leader) {
                 Some(Some(leader)) => found.leaders.entry(leader).or_default().push(name),
                 Some(None) => found.leaderless.push(name),
-                None => found.missing.push(name),
+                // The topic was deleted, because a partition joins a transaction only if the
+                // coordinator's metadata has it.
+                None => {}
             }
         }
         found
@@ -174,7 +172,7 @@ async fn write_markers(
     let mut pause = RETRY_PAUSE_MIN;
     let mut attempts = 0;
     loop {
-        partitions = attempt(&sender, &work, partitions, attempts).await;
+        partitions = attempt(&sender, &work, partitions).await;
         if partitions.is_empty() {
             // An error means that this broker is no longer the coordinator.
             let _ =
@@ -203,13 +201,9 @@ async fn attempt(
     sender: &MarkerSender,
     work: &MarkerWork,
     partitions: Vec<PartitionName>,
-    attempts: u32,
 ) -> Vec<PartitionName> {
     let found = Destinations::find(&sender.writer.metadata.image(), partitions);
     let mut remaining = found.leaderless;
-    if attempts < MISSING_TOPIC_ATTEMPTS {
-        remaining.extend(found.missing);
-    }
     let mut writing = Vec::with_capacity(found.leaders.len());
     for (leader, partitions) in found.leaders {
         let failed = sender.clone().write(leader, work.clone(), partitions.clone());
@@ -253,10 +247,9 @@ mod tests {
     }
 
     #[test]
-    fn partitions_without_metadata_are_missing() {
+    fn deleted_partitions_need_no_marker() {
         let found = Destinations::find(&MetadataImage::default(), vec![name("a", 0)]);
-        let expected = Destinations { missing: vec![name("a", 0)], ..Destinations::default() };
-        assert_eq!(found, expected);
+        assert_eq!(found, Destinations::default());
     }
 
     #[test]

@@ -11,13 +11,15 @@ use varve_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnResult, AddPartitionsToTxnTopic,
     AddPartitionsToTxnTopicResult, AddPartitionsToTxnTransaction,
 };
-use varve_protocol::vocabulary::{BrokerId, Offset, PartitionIndex, ProducerEpoch, ProducerId};
+use varve_protocol::vocabulary::{
+    BrokerId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId,
+};
 use varve_storage::TransactionCheck;
 
 use crate::broker::Broker;
 use crate::clock;
 use crate::coordinator::transactions::partition_of;
-use crate::metadata::TRANSACTION_STATE;
+use crate::metadata::{MetadataImage, TRANSACTION_STATE};
 use crate::transaction_markers::{PartitionName, group_by_topic};
 
 /// How long a coordinator on another broker may take to answer.
@@ -53,11 +55,13 @@ impl PartitionCheck {
 
 impl TransactionalProducer {
     /// Checks partitions at the coordinator. Returns one code for each partition, in their order.
+    /// `topic_ids` are the IDs of their topics, if these can be deleted.
     pub(crate) async fn check(
         &self,
         broker: &Broker,
         check: PartitionCheck,
         partitions: &[PartitionName],
+        topic_ids: &[TopicId],
     ) -> Vec<ErrorCode> {
         let request = AddPartitionsToTxnTransaction {
             transactional_id: self.transactional_id.clone(),
@@ -65,6 +69,7 @@ impl TransactionalProducer {
             producer_epoch: self.producer.1.0,
             verify_only: check == PartitionCheck::Verify,
             topics: by_topic(partitions),
+            topic_ids: topic_ids.to_vec(),
         };
         let found = match self.coordinator(broker) {
             Ok(leader) if leader == broker.metadata.broker_id() => {
@@ -109,7 +114,10 @@ pub(crate) async fn check_locally(
     let id = request.transactional_id;
     let producer = (ProducerId(request.producer_id), ProducerEpoch(request.producer_epoch));
     let partitions = names(request.topics);
-    let results = if request.verify_only {
+    let results = if !has_partitions(&broker.metadata.image(), &partitions, &request.topic_ids) {
+        // One of the two brokers has old metadata. The sender repeats the request.
+        Err(ErrorCode::CoordinatorNotAvailable)
+    } else if request.verify_only {
         broker.transactions.verify_partitions(&id, producer, partitions.clone()).await
     } else {
         let added = broker.transactions.add_partitions(&id, producer, partitions.clone()).await;
@@ -117,6 +125,21 @@ pub(crate) async fn check_locally(
     };
     let results = results.unwrap_or_else(|error| with_code(partitions, error));
     AddPartitionsToTxnResult { transactional_id: id, topic_results: results_by_topic(results) }
+}
+
+/// Whether the metadata has these partitions, in the topics with these IDs.
+///
+/// A coordinator confirms only such partitions. Its metadata never goes back, and that of a later
+/// coordinator is newer. So if a partition is missing when its marker is due, its topic was deleted.
+pub(crate) fn has_partitions(
+    image: &MetadataImage,
+    partitions: &[PartitionName],
+    topic_ids: &[TopicId],
+) -> bool {
+    let exists = |(topic, index): &PartitionName| {
+        image.topic(topic).is_some_and(|topic| topic.partition(PartitionIndex(*index)).is_some())
+    };
+    partitions.iter().all(exists) && topic_ids.iter().all(|id| image.topic_by_id(*id).is_some())
 }
 
 async fn ask(
@@ -230,6 +253,20 @@ mod tests {
         let name = |topic: &str, index| (topic.to_owned(), index);
         let topics = by_topic(&[name("b", 1), name("a", 2), name("b", 0)]);
         assert_eq!(names(topics), [name("a", 2), name("b", 1), name("b", 0)]);
+    }
+
+    /// Regression: a coordinator with old metadata added a partition that it did not know. It then
+    /// took the topic for deleted, and dropped the marker.
+    #[test]
+    fn a_coordinator_confirms_only_partitions_in_its_metadata() {
+        let image = crate::metadata::tests::image_with(1, &[("a", 2)]);
+        let check = |topic: &str, index, id| {
+            has_partitions(&image, &[(topic.to_owned(), index)], &[TopicId(id)])
+        };
+        assert!(check("a", 1, 1));
+        assert!(!check("new", 0, 2));
+        assert!(!check("a", 2, 1), "the partition was added");
+        assert!(!check("a", 1, 2), "the topic was deleted and created again");
     }
 
     #[tokio::test]

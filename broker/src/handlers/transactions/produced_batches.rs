@@ -194,7 +194,7 @@ impl UnverifiedBatches {
     /// transaction. For each of the others, an error is returned at its index.
     async fn verify(mut self, broker: &Broker) -> (StartedAppend, Vec<Option<ErrorCode>>) {
         let mut refusals = vec![None; self.batches.len()];
-        let (mut indexes, mut names) = (Vec::new(), Vec::new());
+        let (mut indexes, mut names, mut topic_ids) = (Vec::new(), Vec::new(), Vec::new());
         let image = broker.metadata.image();
         for (index, (handle, batch, _)) in self.batches.iter().enumerate() {
             if !batch.header.attributes.is_transactional() {
@@ -204,12 +204,14 @@ impl UnverifiedBatches {
             match image.topic_by_id(topic_id) {
                 Some(topic) => {
                     indexes.push(index);
+                    topic_ids.push(topic_id);
                     names.push((topic.name.to_string(), partition.0));
                 }
                 None => refusals[index] = Some(ErrorCode::UnknownTopicOrPartition),
             }
         }
         drop(image);
+        topic_ids.dedup();
         let (producer_id, producer_epoch) = self.producer.producer;
         let mut retries = CheckRetries::start();
         let (verified, codes) = loop {
@@ -223,7 +225,7 @@ impl UnverifiedBatches {
                     from: handle.log_end(),
                 })
                 .collect();
-            let codes = self.producer.check(broker, self.check, &names).await;
+            let codes = self.producer.check(broker, self.check, &names, &topic_ids).await;
             if !retries.next(&codes).await {
                 break (verified, codes);
             }
@@ -264,13 +266,13 @@ impl NotAppended {
     /// The error code for a version of Produce.
     pub(crate) fn code(&self, version: i16) -> ErrorCode {
         match self {
-            Self::Failed(error) => produce_error(error),
-            Self::Unverified(code) => verification_error(*code, version),
             Self::Failed(ProduceError::Append(AppendError::UnknownProducer { .. }))
                 if version <= UNKNOWN_PRODUCER_VERSION_MAX =>
             {
                 ErrorCode::UnknownProducerId
             }
+            Self::Failed(error) => produce_error(error),
+            Self::Unverified(code) => verification_error(*code, version),
             Self::Outdated(_) => ErrorCode::NotEnoughReplicas,
             Self::SeveralProducers => ErrorCode::InvalidProducerIdMapping,
         }
@@ -323,8 +325,8 @@ mod tests {
         check(ConcurrentTransactions, 12, NotEnoughReplicas);
         check(NotCoordinator, 3, NotEnoughReplicas);
         check(InvalidTxnState, 12, InvalidTxnState);
-    }
-}
         let unknown = NotAppended::Failed(AppendError::UnknownProducer { found: 3 }.into());
         assert_eq!(unknown.code(10), UnknownProducerId);
         assert_eq!(unknown.code(11), OutOfOrderSequenceNumber);
+    }
+}

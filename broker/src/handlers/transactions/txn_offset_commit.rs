@@ -8,7 +8,9 @@ use varve_protocol::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitResponse,
     TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic,
 };
-use varve_protocol::vocabulary::{PartitionIndex, ProducerEpoch, ProducerId};
+use varve_protocol::vocabulary::{
+    Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicIdPartition,
+};
 
 use super::partition_check::{CheckRetries, PartitionCheck, TransactionalProducer, is_not_ready};
 use crate::broker::Broker;
@@ -117,13 +119,15 @@ async fn commit(
     let commit = TransactionalCommit { commit, producer_id, producer_epoch };
     let mut retries = CheckRetries::start();
     loop {
-        let locked = broker.verified_partitions.lock_offsets(producer_id).await;
-        let codes = producer.check(broker, check, &names).await;
+        let verified_from = high_watermark(broker, partition).ok_or(ErrorCode::NotCoordinator)?;
+        let mut codes = producer.check(broker, check, &names, &[]).await;
         if codes == [ErrorCode::None] {
-            return broker.groups.commit_in_transaction(commit).await;
+            match broker.groups.commit_in_transaction(commit.clone(), verified_from).await {
+                // A marker has ended this transaction, or the one before. The next check shows which.
+                Err(ErrorCode::InvalidTxnState) => codes = vec![ErrorCode::ConcurrentTransactions],
+                committed => return committed,
+            }
         }
-        // The coordinator may be waiting for the end of the previous transaction on this broker.
-        drop(locked);
         if !retries.next(&codes).await {
             return Err(codes.first().map_or(ErrorCode::UnknownServerError, |code| {
                 let is_not_ready = is_not_ready(*code);
@@ -133,6 +137,13 @@ async fn commit(
             }));
         }
     }
+}
+
+/// The high watermark of this broker's replica of a partition of the offsets topic.
+fn high_watermark(broker: &Broker, partition: i32) -> Option<Offset> {
+    let topic_id = broker.metadata.load().topic_id(CONSUMER_OFFSETS)?;
+    let partition = TopicIdPartition { topic_id, partition: PartitionIndex(partition) };
+    Some(broker.partitions.get(&partition)?.high_watermark())
 }
 
 fn validate_group_id(group_id: &str) -> Result<(), ErrorCode> {

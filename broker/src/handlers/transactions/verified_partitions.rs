@@ -6,7 +6,6 @@
 use std::collections::HashMap;
 
 use parking_lot::Mutex;
-use tokio::sync::MutexGuard;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
     LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition,
@@ -14,8 +13,6 @@ use varve_protocol::vocabulary::{
 
 /// The entries of one generation. There are two, so this is half of the maximum.
 const GENERATION_MAX: usize = 32_768;
-/// Producers share this many locks for their offset commits.
-const OFFSET_LOCKS: usize = 64;
 
 /// A partition that belongs to the transaction of a producer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,12 +28,10 @@ pub(crate) struct Verified {
 type Entries = HashMap<(TopicIdPartition, ProducerId), Verified>;
 
 /// The verified partitions of this broker.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct VerifiedPartitions {
     /// Guarded for a lookup.
     generations: Mutex<Generations>,
-    /// Held while a producer's offsets are verified and stored, and while its transaction ends.
-    offset_locks: [tokio::sync::Mutex<()>; OFFSET_LOCKS],
 }
 
 /// When `new` is full, it replaces `old`. So entries that are not used disappear first.
@@ -44,15 +39,6 @@ pub(crate) struct VerifiedPartitions {
 struct Generations {
     new: Entries,
     old: Entries,
-}
-
-impl Default for VerifiedPartitions {
-    fn default() -> Self {
-        Self {
-            generations: Mutex::default(),
-            offset_locks: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
-        }
-    }
 }
 
 impl VerifiedPartitions {
@@ -99,14 +85,6 @@ impl VerifiedPartitions {
         let mut generations = self.generations.lock();
         generations.new.remove(&(*partition, producer_id));
         generations.old.remove(&(*partition, producer_id));
-    }
-
-    /// Locks the transactional offset commits of a producer. Without this lock, the transaction
-    /// could end after the verification of an offset commit and before its append, and the offsets
-    /// would stay pending.
-    pub(crate) async fn lock_offsets(&self, producer_id: ProducerId) -> MutexGuard<'_, ()> {
-        let index = producer_id.0.rem_euclid(OFFSET_LOCKS as i64);
-        self.offset_locks[usize::try_from(index).expect("not negative")].lock().await
     }
 }
 

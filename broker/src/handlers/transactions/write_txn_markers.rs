@@ -13,9 +13,10 @@ use varve_protocol::messages::write_txn_markers::{
 use varve_protocol::messages::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
 
 use crate::broker::Broker;
+use crate::coordinator::TransactionMarker;
 use crate::handlers::RequestContext;
 use crate::spawn;
-use crate::transaction_markers::{MarkerWriter, PartitionName, TransactionMarker};
+use crate::transaction_markers::{MarkerWriter, PartitionName};
 
 /// The markers that are written at the same time.
 const CONCURRENT_MAX: usize = 64;

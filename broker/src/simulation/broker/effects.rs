@@ -80,15 +80,13 @@ impl SimulatedBroker {
                 to: Token::Coordinator(partition, ids),
                 outcome: Outcome::Appended(results),
             } => {
-                let result = results.into_iter().next().expect("a request had one batch");
-                self.coordinators.on_appended(partition, &ids, result, coordinator_now(self.now));
+                self.coordinators.on_appended(partition, &ids, &results, coordinator_now(self.now));
             }
             Effect::Answer {
                 to: Token::Transactions(partition, ids),
                 outcome: Outcome::Appended(results),
             } => {
-                let result = results.into_iter().next().expect("a request had one batch");
-                self.transactions.on_appended(partition, &ids, result, coordinator_now(self.now));
+                self.transactions.on_appended(partition, &ids, &results, coordinator_now(self.now));
             }
             Effect::Answer { to: Token::Task(number), outcome: Outcome::Appended(results) } => {
                 let result = results.into_iter().next().expect("a request had one batch");

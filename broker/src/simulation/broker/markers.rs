@@ -1,8 +1,6 @@
 //! Writes the markers that end transactions. The tasks here do the same as those in
 //! `coordinator::transactions::markers` and [`crate::transaction_markers`].
 
-use std::sync::Arc;
-
 use tokio::sync::oneshot;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::WriteTxnMarkersRequest;
@@ -14,14 +12,14 @@ use super::super::tasks::{AppendResult, BrokerRef};
 use super::super::wire::Packet;
 use super::SimulatedBroker;
 use super::pending_call::CallFor;
-use crate::coordinator::groups::TransactionEnd;
+use crate::coordinator::TransactionMarker;
 use crate::coordinator::transactions::{
     Destinations, MarkerWork, PartitionCodes, is_written, marker_request,
 };
 use crate::metadata::CONSUMER_OFFSETS;
 use crate::shard::AppendItem;
 use crate::shard::error_codes::produce_error;
-use crate::transaction_markers::{PartitionName, TransactionMarker};
+use crate::transaction_markers::PartitionName;
 
 /// How long an append of markers waits for the in-sync replicas.
 const APPEND_MS_MAX: i64 = 10_000;
@@ -66,10 +64,7 @@ impl SimulatedBroker {
         work: &MarkerWork,
         partitions: Vec<PartitionName>,
     ) -> (Vec<RequestedMarkers>, Vec<PartitionName>) {
-        let Destinations { leaders, mut leaderless, missing } =
-            Destinations::find(&self.image, partitions);
-        // No topic with transactions is deleted, so this broker does not know it yet.
-        leaderless.extend(missing);
+        let Destinations { leaders, leaderless } = Destinations::find(&self.image, partitions);
         let mut requested = Vec::with_capacity(leaders.len());
         for (leader, partitions) in leaders {
             let request = marker_request(work, &partitions);
@@ -201,17 +196,9 @@ async fn complete_offsets(
     marker: TransactionMarker,
     partition: PartitionIndex,
 ) -> ErrorCode {
-    let verified = broker.with(|broker| Arc::clone(&broker.verified)).await;
-    // An offset commit that was verified before the end must be stored before it.
-    let _no_commits = verified.lock_offsets(marker.producer_id).await;
-    let end = TransactionEnd {
-        producer_id: marker.producer_id,
-        producer_epoch: marker.last_ended_epoch(),
-        is_commit: marker.is_commit,
-    };
     let ending = broker.with(move |broker| {
         let now = coordinator_now(broker.now);
-        broker.coordinators.end_transaction(partition, end, now)
+        broker.coordinators.end_transaction(partition, marker, now)
     });
     match ending.await {
         Ok(ended) => ended.await.unwrap_or(ErrorCode::NotCoordinator),

@@ -2,7 +2,6 @@
 //! [`crate::handlers::transactions`].
 
 use std::future::Future;
-use std::sync::Arc;
 
 use tokio::sync::oneshot;
 use varve_protocol::error_code::ErrorCode;
@@ -11,7 +10,7 @@ use varve_protocol::messages::add_partitions_to_txn::{
 };
 use varve_protocol::records::ValidatedBatch;
 use varve_protocol::vocabulary::{
-    Acks, BrokerId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicIdPartition,
+    Acks, BrokerId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, TopicIdPartition,
 };
 use varve_storage::{AppendError, AppendOrigin, TransactionCheck};
 
@@ -28,7 +27,9 @@ use crate::coordinator::groups::{TransactionalCommit, partition_of};
 use crate::coordinator::transactions::{
     AddPartitions, Answer, End, Init, PartitionCodes, ProducerIdentity, Request,
 };
-use crate::handlers::transactions::{NotAppended, Verified, is_not_ready, names, with_code};
+use crate::handlers::transactions::{
+    NotAppended, Verified, has_partitions, is_not_ready, names, with_code,
+};
 use crate::metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use crate::shard::{AppendItem, Command, ProduceError};
 
@@ -136,6 +137,10 @@ async fn respond(broker: &Broker, request: TransactionRequest) -> TransactionRes
             TransactionResponse::Producer(ask(broker, &transactional_id, init).await)
         }
         TransactionRequest::AddPartitions { transactional_id, producer, partitions } => {
+            let names = partitions.clone();
+            if !broker.with(move |broker| has_partitions(&broker.image, &names, &[])).await {
+                return TransactionResponse::Done(Err(ErrorCode::UnknownTopicOrPartition));
+            }
             let add = Request::AddPartitions(AddPartitions { producer, partitions });
             TransactionResponse::Done(ask(broker, &transactional_id, add).await.map(|_| ()))
         }
@@ -224,7 +229,8 @@ async fn verify(
         topic.map(|topic| topic.name.to_string())
     });
     let name = (topic.await.ok_or(ErrorCode::UnknownTopicOrPartition)?, partition.partition.0);
-    let request = check_request((transactional_id, adds_partition), producer, name);
+    let request =
+        check_request((transactional_id, adds_partition), producer, name, partition.topic_id);
     let mut retries = CheckRetries::default();
     let (verified, code) = loop {
         // Read before the check: a marker above this offset may end the verified transaction.
@@ -257,32 +263,33 @@ async fn commit_offsets(
 ) -> Result<(), ErrorCode> {
     let (producer_id, producer_epoch) = (commit.producer_id, commit.producer_epoch);
     let group = commit.commit.group_id.clone();
-    let (partition, verified) = broker
-        .with(move |broker| {
-            let topic = broker.image.topic(CONSUMER_OFFSETS);
-            let partition = topic.map(|topic| partition_of(&group, topic.partition_count()));
-            (partition, Arc::clone(&broker.verified))
-        })
-        .await;
-    let partition = partition.ok_or(ErrorCode::CoordinatorNotAvailable)?;
-    let name = (CONSUMER_OFFSETS.to_owned(), partition);
-    let request = check_request(transaction, (producer_id, producer_epoch), name);
+    let partition = broker.with(move |broker| {
+        let topic = broker.image.topic(CONSUMER_OFFSETS)?;
+        let partition = PartitionIndex(partition_of(&group, topic.partition_count()));
+        Some(TopicIdPartition { topic_id: topic.id, partition })
+    });
+    let partition = partition.await.ok_or(ErrorCode::CoordinatorNotAvailable)?;
+    let name = (CONSUMER_OFFSETS.to_owned(), partition.partition.0);
+    let request =
+        check_request(transaction, (producer_id, producer_epoch), name, partition.topic_id);
     let mut retries = CheckRetries::default();
     loop {
-        let locked = verified.lock_offsets(producer_id).await;
-        let code = check(broker, &request).await;
+        let replica = broker.with(move |broker| broker.replica(&partition)).await;
+        let verified_from = replica.ok_or(ErrorCode::NotCoordinator)?.positions.high_watermark;
+        let mut code = check(broker, &request).await;
         if code == ErrorCode::None {
+            let commit = commit.clone();
             let committing = broker.with(move |broker| {
                 let now = coordinator_now(broker.now);
-                broker.coordinators.commit_in_transaction(commit, now)
+                broker.coordinators.commit_in_transaction(commit, verified_from, now)
             });
-            return match committing.await?.await.unwrap_or(ErrorCode::NotCoordinator) {
-                ErrorCode::None => Ok(()),
-                error => Err(error),
-            };
+            match committing.await?.await.unwrap_or(ErrorCode::NotCoordinator) {
+                ErrorCode::None => return Ok(()),
+                // A marker has ended this transaction, or the one before. The next check shows which.
+                ErrorCode::InvalidTxnState => code = ErrorCode::ConcurrentTransactions,
+                error => return Err(error),
+            }
         }
-        // The coordinator may be waiting for the end of the previous transaction on this broker.
-        drop(locked);
         if !retries.next(broker, code).await {
             return Err(code);
         }
@@ -293,6 +300,7 @@ fn check_request(
     (transactional_id, adds_partition): (String, bool),
     (ProducerId(producer_id), ProducerEpoch(producer_epoch)): ProducerIdentity,
     (name, partition): (String, i32),
+    topic_id: TopicId,
 ) -> AddPartitionsToTxnTransaction {
     AddPartitionsToTxnTransaction {
         transactional_id,
@@ -300,6 +308,7 @@ fn check_request(
         producer_epoch,
         verify_only: !adds_partition,
         topics: vec![AddPartitionsToTxnTopic { name, partitions: vec![partition] }],
+        topic_ids: vec![topic_id],
     }
 }
 
@@ -328,7 +337,11 @@ async fn check_locally(broker: &Broker, request: AddPartitionsToTxnTransaction) 
     let AddPartitionsToTxnTransaction { transactional_id: id, verify_only, topics, .. } = request;
     let producer = (ProducerId(request.producer_id), ProducerEpoch(request.producer_epoch));
     let partitions = names(topics);
-    let checked = if verify_only {
+    let (names, topic_ids) = (partitions.clone(), request.topic_ids);
+    let is_known = broker.with(move |broker| has_partitions(&broker.image, &names, &topic_ids));
+    let checked = if !is_known.await {
+        Err(ErrorCode::CoordinatorNotAvailable)
+    } else if verify_only {
         let partitions = partitions.clone();
         let verified = broker.with(move |broker| {
             broker.transactions.machine(&id)?.verify(&id, producer, partitions)

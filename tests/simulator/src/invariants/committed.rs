@@ -110,7 +110,8 @@ impl CommittedLog {
         let (epoch, next, end) = *known.unwrap_or(&(batch.producer_epoch, 0, i64::MAX));
         // A producer that raises its epoch restarts its sequences (KIP-360).
         let next = if batch.producer_epoch > epoch { 0 } else { next };
-        if batch.is_marker {
+        // Batches of coordinators have no sequence.
+        if batch.is_marker || batch.sequence < 0 {
             let epoch = epoch.max(batch.producer_epoch);
             self.producers.insert(batch.producer, (epoch, next, batch.next));
             self.batches.push(batch);

@@ -88,7 +88,8 @@ impl World {
                 return Some(format!("a transaction has not ended: {open:?}"));
             }
         }
-        for tp in &self.clients.administrator.transaction_tips {
+        let administrator = &self.clients.administrator;
+        for tp in administrator.transaction_tips.iter().chain(&administrator.group_tips) {
             let leader =
                 self.leader_index(tp).and_then(|leader| self.machines[leader].broker.as_ref());
             let Some(replica) = leader.and_then(|broker| broker.replica(tp)) else {

@@ -239,6 +239,11 @@ static EFFECTS: &[Effect] = &[
     effect(&[("groups.offsets_partitions", "3")], offsets_partitions, ("2", "3")),
     effect(&[("groups.offset_metadata_bytes_max", "\"1KiB\"")], long_metadata, ("0", "12")),
     effect(&[("transactions.timeout_max_ms", "\"1m\"")], long_transaction, ("0", "50")),
+    effect(
+        &[("transactions.id_expiration_ms", "\"500ms\"")],
+        idle_transactional_id,
+        ("remembered", "forgotten"),
+    ),
     effect(&[("transactions.ids_max", "1")], first_transactional_id, ("0", "105")),
     effect(&[("transactions.state_partitions", "3")], state_partitions, ("2", "3")),
     effect(&[("topic_defaults.min_insync_replicas", "2")], produced, ("0", "19")),
@@ -271,12 +276,6 @@ static UNSEEN: &[(&str, &str, &str)] = &[
         "groups.offsets_retention_ms",
         "the broker checks for expired offsets every ten minutes; the scripts of the group \
          coordinator test what the value decides",
-        "broker/src/config/static_config.rs",
-    ),
-    (
-        "transactions.id_expiration_ms",
-        "the broker checks for expired transactional ids every ten minutes; the scripts of the \
-         transaction coordinator test what the value decides",
         "broker/src/config/static_config.rs",
     ),
 ];

@@ -1,12 +1,14 @@
 //! Observations of transactions.
 
+use std::time::Duration;
+
 use varve_protocol::messages::{
     DescribeTransactionsRequest, FindCoordinatorRequest, InitProducerIdRequest,
 };
 use varve_tests::connection::Connection;
 
 use super::topics::describe_topic;
-use super::trial::{PATIENCE, Trial, within};
+use super::trial::{PATIENCE, Trial, outcome, within};
 
 const TRANSACTION_KEY: i8 = 1;
 
@@ -44,6 +46,14 @@ pub(super) fn first_transactional_id(trial: &Trial<'_>) -> String {
     let request = DescribeTransactionsRequest { transactional_ids: vec![trial.name.clone()] };
     let described = connection.call(0, &request).unwrap().transaction_states;
     described[0].error_code.to_string()
+}
+
+pub(super) fn idle_transactional_id(trial: &Trial<'_>) -> String {
+    let mut connection = coordinator(trial);
+    assert_eq!(init(&mut connection, &trial.name), "0");
+    let request = DescribeTransactionsRequest { transactional_ids: vec![trial.name.clone()] };
+    let is_gone = || connection.call(0, &request).unwrap().transaction_states[0].error_code == 105;
+    outcome(trial, Duration::from_secs(5), ("forgotten", "remembered"), is_gone)
 }
 
 pub(super) fn state_partitions(trial: &Trial<'_>) -> String {

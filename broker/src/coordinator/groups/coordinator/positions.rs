@@ -1,18 +1,19 @@
 //! Committed offsets: commits, their deletion, and their end with topics and time.
 
+use std::collections::BTreeSet;
+
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::TopicId;
+use varve_protocol::vocabulary::{ProducerId, TopicId};
 
 use super::super::commit::Commit;
 use super::super::effect::{Answer, Effect, GroupEvent};
-use super::super::group::{State, StateName};
+use super::super::group::{Group, State, StateName};
 use super::super::ids::GroupId;
 use super::super::offsets::{Committed, Positions};
 use super::super::pending::Pending;
-use super::super::pending_offsets::PendingKey;
 use super::super::records::CoordinatorRecord;
 use super::super::settings::TEXT_BYTES_MAX;
-use super::removal::{pending_tombstone, tombstone};
+use super::removal::tombstone;
 use super::{Coordinator, step};
 use crate::coordinator::state_machine::Token;
 use crate::coordinator::time::Now;
@@ -25,42 +26,24 @@ impl Coordinator {
             self.out.effects.push_back(Effect::Answer { token, answer: Answer::Commit(error) });
             return;
         }
-        let retention_ms = commit.retention_ms;
-        let offsets: Vec<(String, i32, Committed)> = commit
-            .offsets
-            .into_iter()
-            .map(|entry| {
-                let committed = entry.committed(retention_ms, now);
-                (entry.topic, entry.partition, committed)
-            })
-            .collect();
-        let records =
-            offsets.iter().map(|(topic, partition, committed)| CoordinatorRecord::OffsetCommit {
-                group: commit.group_id.clone(),
-                topic: topic.clone(),
-                partition: *partition,
-                value: Some(committed.clone()),
-            });
-        let mut records: Vec<CoordinatorRecord> = records.collect();
-        let group: GroupId = commit.group_id.as_str().into();
-        // The latest commit counts, even if the transaction of an earlier one ends after it.
-        let partitions = offsets.iter().map(|(topic, partition, _)| (topic.as_str(), *partition));
-        let replaced = self.pending_keys(&group, partitions);
-        records.extend(replaced.iter().map(|key| pending_tombstone(&group, key.clone())));
-        let pending = Pending::Commit { group, offsets, replaced, token };
+        let (pending, records) = commit_append(commit, None, now, token);
         step(&self.settings, &mut self.out, now).append(pending, records);
     }
 
-    /// The pending offsets of these partitions.
-    fn pending_keys<'a>(
-        &self,
-        id: &GroupId,
-        partitions: impl Iterator<Item = (&'a str, i32)>,
-    ) -> Vec<PendingKey> {
-        let Some(group) = self.groups.get(id) else { return Vec::new() };
-        partitions
-            .flat_map(|(topic, partition)| group.pending_offsets.of_partition(topic, partition))
-            .collect()
+    /// Offsets outside of a transaction are durable.
+    pub(super) fn on_committed(
+        &mut self,
+        now: Now,
+        id: GroupId,
+        offsets: Vec<(String, i32, Committed)>,
+    ) {
+        let event = GroupEvent::OffsetsCommitted { count: offsets.len() };
+        self.out.effects.push_back(Effect::Event(event));
+        let group = self.groups.entry(id.clone()).or_insert_with(|| Group::new(id, now));
+        for (topic, partition, committed) in offsets {
+            group.offsets.insert(&topic, partition, committed);
+            group.pending_offsets.on_replaced(&topic, partition);
+        }
     }
 
     fn accept_commit(&mut self, now: Now, commit: &Commit) -> Result<(), ErrorCode> {
@@ -95,11 +78,7 @@ impl Coordinator {
         offsets: Positions,
         token: Token,
     ) {
-        let group: GroupId = group_id.into();
-        let partitions = offsets.iter().map(|(topic, partition)| (topic.as_str(), *partition));
-        // Otherwise the end of their transaction would restore the deleted offsets.
-        let pending = self.pending_keys(&group, partitions);
-        self.forget_offsets(now, &group, offsets, pending, Some(token));
+        self.forget_offsets(now, &group_id.into(), offsets, Some(token));
     }
 
     /// Whether offsets of the group may be deleted at all.
@@ -129,53 +108,56 @@ impl Coordinator {
         now: Now,
         is_live: impl Fn(&str, TopicId) -> bool,
     ) {
-        let doomed: Vec<(GroupId, Positions, Vec<PendingKey>)> = self
+        let is_gone = |topic: &str, committed: &Committed| !is_live(topic, committed.topic_id);
+        let doomed: Vec<(GroupId, Positions)> = self
             .groups
             .values()
             .map(|group| {
-                let gone = group
-                    .offsets
-                    .iter()
-                    .filter(|(topic, _, committed)| !is_live(topic, committed.topic_id));
-                let keys = gone.map(|(topic, partition, _)| (topic.to_owned(), partition));
-                let pending = group
-                    .pending_offsets
-                    .iter()
-                    .filter(|(key, offset)| !is_live(&key.topic, offset.committed.topic_id));
-                let pending = pending.map(|(key, _)| key).collect();
-                (group.id.clone(), keys.collect(), pending)
+                let all = group.offsets.iter().chain(group.pending_offsets.iter());
+                let gone: BTreeSet<(&str, i32)> = all
+                    .filter(|(topic, _, committed)| is_gone(topic, committed))
+                    .map(|(topic, partition, _)| (topic, partition))
+                    .collect();
+                // A tombstone would also delete an offset of a new topic with the same name.
+                let gone = gone.into_iter().filter(|(topic, partition)| {
+                    let mut pending = group.pending_offsets.of_partition(topic, *partition);
+                    pending.all(|committed| is_gone(topic, committed))
+                });
+                let gone = gone.map(|(topic, partition)| (topic.to_owned(), partition));
+                (group.id.clone(), gone.collect())
             })
             .collect();
-        for (group, offsets, pending) in doomed {
-            self.forget_offsets(now, &group, offsets, pending, None);
+        for (group, mut offsets) in doomed.into_iter().filter(|(_, gone)| !gone.is_empty()) {
+            let running = self.offsets_under_way(&group);
+            let replaced: BTreeSet<(&str, i32)> = running
+                .filter(|(topic, _, committed)| !is_gone(topic, committed))
+                .map(|(topic, partition, _)| (topic.as_str(), *partition))
+                .collect();
+            offsets.retain(|(topic, partition)| !replaced.contains(&(topic.as_str(), *partition)));
+            self.forget_offsets(now, &group, offsets, None);
         }
     }
 
+    /// Deletes committed and pending offsets.
     fn forget_offsets(
         &mut self,
         now: Now,
         group: &GroupId,
-        offsets: Positions,
-        pending: Vec<PendingKey>,
+        mut offsets: Positions,
         token: Option<Token>,
     ) {
         let known = self.groups.get(group);
-        let mut records: Vec<CoordinatorRecord> = offsets
-            .iter()
-            .filter(|(topic, partition)| {
-                // If its transaction is ending, the append that commits a pending offset may be
-                // running.
-                known.is_some_and(|known| {
-                    known.offsets.get(topic, *partition).is_some()
-                        || known.pending_offsets.contains(topic, *partition)
-                })
+        offsets.retain(|(topic, partition)| {
+            known.is_some_and(|known| {
+                known.offsets.get(topic, *partition).is_some()
+                    || known.pending_offsets.contains(topic, *partition)
             })
-            .map(|(topic, partition)| tombstone(group, topic, *partition))
-            .collect();
-        records.extend(pending.iter().map(|key| pending_tombstone(group, key.clone())));
+        });
+        let records: Vec<CoordinatorRecord> =
+            offsets.iter().map(|(topic, partition)| tombstone(group, topic, *partition)).collect();
         let mut step = step(&self.settings, &mut self.out, now);
         if !records.is_empty() {
-            let pending = Pending::RemoveOffsets { group: group.clone(), offsets, pending, token };
+            let pending = Pending::RemoveOffsets { group: group.clone(), offsets, token };
             step.append(pending, records);
         } else if let Some(token) = token {
             step.answer(token, Answer::Delete(ErrorCode::None));
@@ -196,7 +178,7 @@ impl Coordinator {
             })
             .collect();
         for (id, offsets, is_over) in expired {
-            if self.has_commit_under_way(&id) {
+            if self.offsets_under_way(&id).next().is_some() {
                 // It may replace an expired offset. The next check decides.
                 continue;
             }
@@ -207,16 +189,42 @@ impl Coordinator {
             if is_over {
                 self.remove_group(now, &id, None);
             } else {
-                self.forget_offsets(now, &id, offsets, Vec::new(), None);
+                self.forget_offsets(now, &id, offsets, None);
             }
         }
     }
 
-    fn has_commit_under_way(&self, id: &GroupId) -> bool {
-        self.out.appends.values().any(|pending| match pending {
-            Pending::Commit { group, .. } => group == id,
-            Pending::EndTransaction { groups, .. } => groups.iter().any(|ended| ended.group == *id),
-            _ => false,
+    /// The offsets of a group in appends that have not completed.
+    fn offsets_under_way(&self, id: &GroupId) -> impl Iterator<Item = &(String, i32, Committed)> {
+        self.out.appends.values().flat_map(move |pending| match pending {
+            Pending::Commit { group, offsets, .. } if group == id => offsets.as_slice(),
+            _ => &[],
         })
     }
+}
+
+/// The records of a commit, and what follows when they are durable.
+pub(super) fn commit_append(
+    commit: Commit,
+    producer_id: Option<ProducerId>,
+    now: Now,
+    token: Token,
+) -> (Pending, Vec<CoordinatorRecord>) {
+    let Commit { group_id, offsets, retention_ms, .. } = commit;
+    let offsets: Vec<(String, i32, Committed)> = offsets
+        .into_iter()
+        .map(|entry| {
+            let committed = entry.committed(retention_ms, now);
+            (entry.topic, entry.partition, committed)
+        })
+        .collect();
+    let records =
+        offsets.iter().map(|(topic, partition, committed)| CoordinatorRecord::OffsetCommit {
+            group: group_id.clone(),
+            topic: topic.clone(),
+            partition: *partition,
+            value: Some(committed.clone()),
+        });
+    let records = records.collect();
+    (Pending::Commit { group: group_id.into(), producer_id, offsets, token }, records)
 }

@@ -8,7 +8,6 @@ use super::super::effect::{Answer, Effect};
 use super::super::group::{Group, State, StateName};
 use super::super::ids::GroupId;
 use super::super::pending::Pending;
-use super::super::pending_offsets::PendingKey;
 use super::super::records::CoordinatorRecord;
 use super::{Coordinator, step};
 use crate::coordinator::state_machine::Token;
@@ -44,14 +43,12 @@ impl Coordinator {
         });
         let under_way =
             under_way.flatten().map(|(topic, partition, _)| (topic.as_str(), *partition));
-        // If their transaction is ending, the append that commits these offsets may be running.
-        let pending: Vec<PendingKey> = group.pending_offsets.iter().map(|(key, _)| key).collect();
-        let in_transactions = pending.iter().map(|key| (key.topic.as_str(), key.partition));
+        let in_transactions =
+            group.pending_offsets.iter().map(|(topic, partition, _)| (topic, partition));
         let doomed: BTreeSet<(&str, i32)> =
             stored.chain(under_way).chain(in_transactions).collect();
         let mut records: Vec<CoordinatorRecord> =
             doomed.into_iter().map(|(topic, partition)| tombstone(id, topic, partition)).collect();
-        records.extend(pending.into_iter().map(|key| pending_tombstone(id, key)));
         records.push(CoordinatorRecord::GroupMetadata { group: id.to_string(), value: None });
         // The moment since when it is empty stays, in case that the append fails.
         group.state = State::Dead;
@@ -67,8 +64,4 @@ pub(super) fn tombstone(group: &GroupId, topic: &str, partition: i32) -> Coordin
         partition,
         value: None,
     }
-}
-
-pub(super) fn pending_tombstone(group: &GroupId, key: PendingKey) -> CoordinatorRecord {
-    CoordinatorRecord::PendingOffset { group: group.to_string(), key, value: None }
 }

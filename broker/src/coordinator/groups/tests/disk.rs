@@ -14,12 +14,13 @@ use varve_protocol::vocabulary::{
     TopicIdPartition,
 };
 use varve_storage::config::{CleanupPolicy, LogConfig, ShardId, ShardOptions};
-use varve_storage::{AppendOrigin, LogShard, SimDisk};
+use varve_storage::{LogShard, SimDisk};
 
-use crate::coordinator::batch::{Operation, OperationBatch};
+use crate::coordinator::TransactionMarker;
+use crate::coordinator::batch::{LogAppend, Operation};
 use crate::coordinator::groups::{
     Answer, AppendId, Commit, CommitOffset, Coordinator, Effect, GroupSettings, Join, Millis, Now,
-    Protocol, StateName, Sync, Token, TransactionEnd, TransactionalCommit,
+    Protocol, StateName, Sync, Token, TransactionalCommit,
 };
 use crate::coordinator::load::load;
 use crate::coordinator::state_machine::StateMachine;
@@ -186,15 +187,22 @@ impl World {
         if let Some(offset) = self.pending.get(&group).copied() {
             self.registers.entry(group).or_default().under_way.push(Some(offset));
             let token = self.ask(Asked::EndTransaction(group, offset));
-            let end = TransactionEnd { producer_id, producer_epoch, is_commit: true };
-            self.core.on_transaction_end(self.now(), end, token);
+            let marker = TransactionMarker {
+                producer_id,
+                producer_epoch,
+                coordinator_epoch: 0,
+                is_commit: true,
+                transaction_version: 0,
+            };
+            self.core.on_marker(self.now(), marker, token);
             return;
         }
         let offset = i64::try_from(self.token).unwrap() + 1;
         let token = self.ask(Asked::CommitInTransaction(group, offset));
         let commit = commit_request(group, offset);
         let commit = TransactionalCommit { commit, producer_id, producer_epoch };
-        self.core.on_transactional_commit(self.now(), commit, token);
+        let verified_from = self.shard.high_watermark(&PARTITION).unwrap();
+        self.core.on_transactional_commit(self.now(), commit, verified_from, token);
     }
 
     /// Runs the next step of a group with one member.
@@ -242,7 +250,13 @@ impl World {
             while let Some(effect) = self.core.poll_effect() {
                 match effect {
                     Effect::Append { id, records } => {
-                        self.queue.push_back(Operation::encode(id, &records));
+                        self.queue.push_back(Operation::encode(id, None, &records));
+                    }
+                    Effect::AppendInTransaction { id, transaction, records } => {
+                        self.queue.push_back(Operation::encode(id, Some(transaction), &records));
+                    }
+                    Effect::AppendMarker { id, marker } => {
+                        self.queue.push_back(Operation::marker(id, marker));
                     }
                     Effect::Answer { token, answer } => self.on_answer(token, answer),
                     Effect::Event(_) => {}
@@ -269,17 +283,22 @@ impl World {
     }
 
     fn append(&mut self) {
-        let mut batch = OperationBatch::new();
+        let mut batch = LogAppend::default();
         while let Some(next) = self.queue.pop_front() {
             batch.push(next);
         }
-        let built = batch.build(self.now().wall).unwrap();
-        let items =
-            vec![AppendItem { partition: PARTITION, batch: built, epoch: None, transaction: None }];
+        let built = batch.build(self.now().wall).unwrap().into_iter();
+        let item = |(batch, transaction)| AppendItem {
+            partition: PARTITION,
+            batch,
+            epoch: None,
+            transaction,
+        };
+        let items = built.map(item).collect();
         self.in_flight = true;
         let command = Command::Append {
             items,
-            origin: AppendOrigin::Coordinator,
+            origin: batch.origin(),
             acks: Acks::All,
             deadline_ms: i64::MAX,
             answer: batch.ids(),

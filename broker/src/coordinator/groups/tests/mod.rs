@@ -2,6 +2,7 @@
 //! a simulated disk that loses power.
 
 mod disk;
+mod log;
 mod random;
 mod script;
 mod traces;

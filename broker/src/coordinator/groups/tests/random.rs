@@ -14,12 +14,12 @@ use proptest::prelude::*;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{TimestampMs, TopicId};
 
-use crate::coordinator::groups::records::CoordinatorRecord;
+use super::log::{append_id, replay};
 use crate::coordinator::groups::{
     Answer, AppendId, Commit, CommitOffset, Coordinator, Effect, GroupSettings, Heartbeat, Join,
-    JoinAnswer, LeavingMember, Millis, Now, Protocol, Replay, StateName, Sync, Token,
+    JoinAnswer, LeavingMember, Millis, Now, Protocol, StateName, Sync, Token,
 };
-use crate::coordinator::state_machine::{LogRecord, LogReplay, StateMachine};
+use crate::coordinator::state_machine::StateMachine;
 
 mod transactions;
 
@@ -107,8 +107,8 @@ struct World {
     clients: Vec<Client>,
     producers: Vec<Producer>,
     asked: BTreeMap<Token, Asked>,
-    waiting: VecDeque<(AppendId, Vec<CoordinatorRecord>)>,
-    log: Vec<CoordinatorRecord>,
+    waiting: VecDeque<(AppendId, Effect)>,
+    log: Vec<Effect>,
     committed: BTreeMap<usize, i64>,
     /// The highest generation for which a member received its assignment.
     complete: BTreeMap<usize, i32>,
@@ -318,9 +318,9 @@ impl World {
     }
 
     fn complete_append(&mut self, ok: bool) {
-        let Some((id, records)) = self.waiting.pop_front() else { return };
+        let Some((id, append)) = self.waiting.pop_front() else { return };
         if ok {
-            self.log.extend(records);
+            self.log.push(append);
         }
         let result = if ok { Ok(()) } else { Err(ErrorCode::NotEnoughReplicas) };
         self.core.on_appended(self.now(), id, result);
@@ -344,27 +344,20 @@ impl World {
             client.waiting = None;
         }
         self.producers.iter_mut().for_each(Producer::on_disconnected);
-        let mut replay = Replay::default();
-        for record in &self.log {
-            let value = record.encode_value();
-            let read = CoordinatorRecord::decode(&record.encode_key(), value.as_deref());
-            assert_eq!(read.unwrap().as_ref(), Some(record));
-            replay.apply(record.clone());
-        }
         self.core = Coordinator::new(self.settings.clone());
         self.core.on_elected();
-        self.core.on_loaded(self.now(), replay, |_, _| true);
+        self.core.on_loaded(self.now(), replay(&self.log), |_, _| true);
     }
 
     fn drain(&mut self) {
         while let Some(effect) = self.core.poll_effect() {
             match effect {
-                Effect::Append { id, records } => self.waiting.push_back((id, records)),
                 Effect::Event(_) => {}
                 Effect::Answer { token, answer } => {
                     let asked = self.asked.remove(&token).expect("a request is answered once");
                     self.on_answer(token, asked, answer);
                 }
+                append => self.waiting.push_back((append_id(&append).unwrap(), append)),
             }
         }
     }

@@ -6,15 +6,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs, TopicId};
+use varve_protocol::vocabulary::{Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId};
 
-use crate::coordinator::groups::records::CoordinatorRecord;
+use super::log::{append_id, replay};
+use crate::coordinator::TransactionMarker;
+use crate::coordinator::groups::records::{CoordinatorRecord, PendingKey, PendingOffset};
 use crate::coordinator::groups::{
     Answer, AppendId, Commit, CommitOffset, Coordinator, Effect, GroupEvent, GroupSettings,
-    Heartbeat, Join, LeavingMember, Millis, Now, Protocol, Replay, Sync, Token, TransactionEnd,
-    TransactionalCommit,
+    Heartbeat, Join, LeavingMember, Millis, Now, Protocol, Sync, Token, TransactionalCommit,
 };
-use crate::coordinator::state_machine::{LogRecord, LogReplay, StateMachine};
+use crate::coordinator::state_machine::StateMachine;
 
 /// The wall clock runs ahead of the monotonic one by this much, so that no test confuses them.
 const WALL_OFFSET_MS: i64 = 1_000_000;
@@ -26,9 +27,9 @@ pub(super) struct Script {
     now_ms: i64,
     requests: u64,
     /// Appends that were requested and are not durable yet.
-    waiting: VecDeque<(AppendId, Vec<CoordinatorRecord>)>,
-    /// The records in the log.
-    log: Vec<(Bytes, Option<Bytes>)>,
+    waiting: VecDeque<(AppendId, Effect)>,
+    /// The durable appends.
+    log: Vec<Effect>,
     holds_appends: bool,
     out: String,
 }
@@ -138,15 +139,22 @@ impl Script {
                 let (producer_id, producer_epoch) = producer(words.next());
                 let commit = commit_request(words);
                 let commit = TransactionalCommit { commit, producer_id, producer_epoch };
-                self.core.on_transactional_commit(self.now(), commit, token);
+                self.core.on_transactional_commit(self.now(), commit, Offset(0), token);
             }
             "txn-end" => {
                 let token = self.token();
                 let (producer_id, producer_epoch) = producer(words.next());
                 let is_commit = words.next() == "commit";
-                let end = TransactionEnd { producer_id, producer_epoch, is_commit };
-                self.core.on_transaction_end(self.now(), end, token);
+                let marker = TransactionMarker {
+                    producer_id,
+                    producer_epoch,
+                    coordinator_epoch: 0,
+                    is_commit,
+                    transaction_version: 0,
+                };
+                self.core.on_marker(self.now(), marker, token);
             }
+            "old-pending" => self.write_old_pending(words),
             "fetch" => self.fetch(words.next()),
             "delete" => {
                 let token = self.token();
@@ -168,6 +176,7 @@ impl Script {
             "durable" => {
                 self.holds_appends = false;
             }
+            "complete" => self.complete_append(),
             "fail" => self.fail(words.next()),
             "crash" => {
                 self.waiting.clear();
@@ -200,16 +209,32 @@ impl Script {
     }
 
     fn reload(&mut self) {
-        let mut replay = Replay::default();
-        for (key, value) in &self.log {
-            let record = CoordinatorRecord::decode(key, value.as_deref()).unwrap().unwrap();
-            replay.apply(record);
-        }
+        let replay = replay(&self.log);
         self.core.on_elected();
         let now = self.now();
         self.core.on_loaded(now, replay, |topic, id| {
             id == topic_id(topic) && !topic.starts_with("deleted")
         });
+    }
+
+    /// Adds pending offsets to the log, as earlier versions wrote them.
+    fn write_old_pending(&mut self, mut words: Words<'_>) {
+        let (producer_id, producer_epoch) = producer(words.next());
+        let commit = commit_request(words);
+        let records = commit.offsets.iter().map(|offset| CoordinatorRecord::PendingOffset {
+            group: commit.group_id.clone(),
+            key: PendingKey {
+                producer_id,
+                topic: offset.topic.clone(),
+                partition: offset.partition,
+            },
+            value: Some(PendingOffset {
+                producer_epoch,
+                committed: offset.committed(None, self.now()),
+            }),
+        });
+        let records = records.collect();
+        self.log.push(Effect::Append { id: AppendId(0), records });
     }
 
     fn join(&mut self, mut words: Words<'_>) {
@@ -298,9 +323,8 @@ impl Script {
                     let offset = committed.offset;
                     writeln!(self.out, "{topic}:{partition}={offset}@{metadata}").unwrap();
                 }
-                for (key, pending) in group.pending_offsets().iter() {
-                    let (topic, partition) = (key.topic, key.partition);
-                    let offset = pending.committed.offset;
+                for (topic, partition, pending) in group.pending_offsets().iter() {
+                    let offset = pending.offset;
                     writeln!(self.out, "{topic}:{partition} pending={offset}").unwrap();
                 }
             }
@@ -360,6 +384,7 @@ impl Script {
         let error = match error {
             "NotEnoughReplicas" => ErrorCode::NotEnoughReplicas,
             "KafkaStorageError" => ErrorCode::KafkaStorageError,
+            "InvalidProducerEpoch" => ErrorCode::InvalidProducerEpoch,
             "MessageTooLarge" => ErrorCode::MessageTooLarge,
             unknown => panic!("no error {unknown}"),
         };
@@ -372,19 +397,21 @@ impl Script {
         loop {
             while let Some(effect) = self.core.poll_effect() {
                 self.show_effect(&effect);
-                if let Effect::Append { id, records } = effect {
-                    self.waiting.push_back((id, records));
+                if let Some(id) = append_id(&effect) {
+                    self.waiting.push_back((id, effect));
                 }
             }
-            if self.holds_appends {
+            if self.holds_appends || self.waiting.is_empty() {
                 return;
             }
-            let Some((id, records)) = self.waiting.pop_front() else { return };
-            for record in &records {
-                self.log.push((record.encode_key(), record.encode_value()));
-            }
-            self.core.on_appended(self.now(), id, Ok(()));
+            self.complete_append();
         }
+    }
+
+    fn complete_append(&mut self) {
+        let (id, append) = self.waiting.pop_front().expect("an append is under way");
+        self.log.push(append);
+        self.core.on_appended(self.now(), id, Ok(()));
     }
 
     fn show_effect(&mut self, effect: &Effect) {
@@ -393,6 +420,15 @@ impl Script {
             Effect::Append { records, .. } => {
                 let records: Vec<String> = records.iter().map(show_record).collect();
                 format!("append {}", records.join("; "))
+            }
+            Effect::AppendInTransaction { transaction, records, .. } => {
+                let records: Vec<String> = records.iter().map(show_record).collect();
+                let (id, epoch) = (transaction.producer_id, transaction.producer_epoch);
+                format!("append by {id}/{epoch}: {}", records.join("; "))
+            }
+            Effect::AppendMarker { marker, .. } => {
+                let outcome = if marker.is_commit { "commit" } else { "abort" };
+                format!("append by {}/{}: {outcome}", marker.producer_id, marker.producer_epoch)
             }
             Effect::Event(event) => match event {
                 GroupEvent::RebalanceStarted { reason, .. } => format!("rebalance: {reason}"),

@@ -32,6 +32,7 @@ macro_rules! traces {
 traces! {
     admin
     commit
+    conversion
     cooperative
     crash
     expiry

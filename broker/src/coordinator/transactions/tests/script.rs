@@ -238,6 +238,9 @@ impl World {
                 self.appends.push_back((id, records));
                 line
             }
+            Effect::AppendInTransaction { .. } | Effect::AppendMarker { .. } => {
+                panic!("the log of transactions has no transactions")
+            }
             Effect::Event(TransactionEvent::WriteMarkers(work)) => {
                 let outcome = if work.is_commit { "commit" } else { "abort" };
                 let producer = show((work.producer_id, work.producer_epoch));

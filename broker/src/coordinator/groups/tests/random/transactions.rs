@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
+use varve_protocol::vocabulary::{Offset, ProducerEpoch, ProducerId};
 
-use super::{Asked, GROUPS, World, commit_request};
-use crate::coordinator::groups::{Replay, Token, TransactionEnd, TransactionalCommit};
-use crate::coordinator::state_machine::LogReplay;
+use super::{Asked, GROUPS, World, commit_request, replay};
+use crate::coordinator::TransactionMarker;
+use crate::coordinator::groups::{Token, TransactionalCommit};
 
 /// A producer that sends one request at a time.
 #[derive(Clone, Debug, Default)]
@@ -49,7 +49,7 @@ impl World {
             producer_id: producer_id(producer),
             producer_epoch: ProducerEpoch(0),
         };
-        self.core.on_transactional_commit(self.now(), commit, token);
+        self.core.on_transactional_commit(self.now(), commit, Offset(0), token);
     }
 
     pub(super) fn end_transaction(&mut self, producer: usize, is_commit: bool) {
@@ -61,12 +61,14 @@ impl World {
         let is_commit = *state.ending.get_or_insert(is_commit && may_commit);
         state.is_waiting = true;
         let token = self.ask(Asked::EndTransaction { producer });
-        let end = TransactionEnd {
+        let marker = TransactionMarker {
             producer_id: producer_id(producer),
             producer_epoch: ProducerEpoch(0),
+            coordinator_epoch: 0,
             is_commit,
+            transaction_version: 0,
         };
-        self.core.on_transaction_end(self.now(), end, token);
+        self.core.on_marker(self.now(), marker, token);
     }
 
     pub(super) fn on_committed_in_transaction(
@@ -93,8 +95,10 @@ impl World {
         }
         let ended = std::mem::take(state);
         if ended.ending == Some(true) {
-            let offsets = ended.offsets.into_iter().map(|(group, (_, offset))| (group, offset));
-            self.committed.extend(offsets);
+            for (group, (token, offset)) in ended.offsets {
+                self.committed.insert(group, offset);
+                self.producers.iter_mut().for_each(|it| it.on_replaced(group, token));
+            }
         }
     }
 
@@ -112,11 +116,7 @@ impl World {
         for group in self.core.groups() {
             assert!(group.pending_offsets().is_empty(), "{group:?}");
         }
-        let mut replay = Replay::default();
-        for record in &self.log {
-            replay.apply(record.clone());
-        }
-        for group in replay.groups.values() {
+        for group in replay(&self.log).groups.values() {
             assert!(group.pending_offsets.is_empty(), "{group:?}");
         }
     }
