@@ -22,6 +22,8 @@ impl World {
 
     /// Restarts a broker. It has no role afterwards.
     fn restart(&mut self, id: i32) {
+        let now_ms = self.now_ms;
+        self.node(id).maintain(now_ms);
         let disk = self.nodes.remove(&id).unwrap().disk;
         self.nodes.insert(id, Node::new(id, disk));
     }
