@@ -98,6 +98,7 @@ pub(crate) fn sync_segments<D: Disk>(
             Ok(file) => file.sync()?,
             // The segment was deleted or truncated in the meantime, so nothing waits for its sync.
             Err(_) if segment.is_retired() => return Ok(()),
+            Err(error) if segment.is_lost(&error) => return Ok(()),
             Err(error) => return Err(error),
         }
         segment.note_synced(*written);

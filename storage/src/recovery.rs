@@ -388,7 +388,8 @@ fn gather<D: Disk>(
 
 fn highest_generation(evidence: &[(TopicIdPartition, LogEvidence)]) -> u32 {
     let of_log = |log: &LogEvidence| {
-        let entries = log.entries.iter().map(|entry| entry.target.generation).max();
+        let entries = log.entries.iter().map(|entry| entry.target.generation);
+        let entries = entries.chain(log.marks.iter().map(|mark| mark.generation)).max();
         entries.max(log.deleted_generation).max(log.record.as_ref().map(|record| record.generation))
     };
     evidence.iter().filter_map(|(_, log)| of_log(log)).max().unwrap_or(0)

@@ -25,7 +25,7 @@ use crate::layout::{parent, segment_name};
 use crate::max_timestamp::MaxTimestamp;
 use crate::open_files::OpenFiles;
 use crate::published::PublishedEnd;
-use crate::scan::ScannedBatch;
+use crate::scan::{ScannedBatch, is_damage};
 use crate::segment_header::{HEADER_PAGE_BYTES, Seal, SegmentHeader};
 use crate::transactions::SegmentTransactions;
 use crate::write_back::choose_write_back;
@@ -405,6 +405,11 @@ impl<D: Disk> Segment<D> {
 
     pub(crate) fn is_synced(&self) -> bool {
         self.is_name_synced() && self.synced_position() >= self.end_position()
+    }
+
+    /// Whether an error only shows an unreadable range, and leaves no write in doubt.
+    pub(crate) fn is_lost(&self, error: &io::Error) -> bool {
+        is_damage(error) && self.is_synced() && !self.files.disk.latch().is_closed()
     }
 
     /// The size of the index in memory.

@@ -15,6 +15,7 @@ use super::{InstalledSegment, Log, producers_at};
 use crate::corruption::Corruption;
 use crate::file::{Disk, is_full};
 use crate::layout::snapshot_name;
+use crate::producer_state::ProducerStates;
 use crate::reader::ReadError;
 use crate::segment::Segment;
 use crate::small_file::replace_file;
@@ -228,6 +229,10 @@ impl<D: Disk> Log<D> {
             self.active.segment.set_transactions(self.producers.segment_transactions());
             self.segments()[number..].iter().for_each(|it| it.forget_transactions(true));
         }
+        if self.log_start().0 > job.segment.base_offset {
+            // The new file lacks the batches below the log start, which may have ended transactions.
+            self.save_producers(self.log_start().0, now)?;
+        }
         let installed = self.install_rewritten(number, rewritten)?;
         self.context.disk.sync_dir(&self.dir)?;
         // After an error, the states stay unknown, and the repair is repeated.
@@ -236,24 +241,37 @@ impl<D: Disk> Log<D> {
         Ok(Some(installed))
     }
 
+    /// The states at an offset, from the snapshots and the batches.
+    fn replay_producers(&self, end: i64, now: TimestampMs) -> io::Result<ProducerStates> {
+        let offsets = self.log_start().0..end;
+        producers_at(&self.context.disk, (&self.dir, &self.segments()), offsets, now.0)
+    }
+
+    /// Writes the snapshot at an offset. Returns false if the states are incomplete, or if the disk
+    /// is full.
+    fn save_producers(&self, end: i64, now: TimestampMs) -> io::Result<bool> {
+        let snapshot = self.replay_producers(end, now)?.snapshot(end, self.generation);
+        let Some(snapshot) = snapshot else { return Ok(false) };
+        let (_guarded, path) = (self.guard.lock(), format!("{}/{}", self.dir, snapshot_name(end)));
+        match replace_file(&self.context.disk, &path, &[&snapshot]) {
+            Err(error) if is_full(&error) => Ok(false),
+            written => written.map(|()| true),
+        }
+    }
+
     /// Builds everything again that was derived from unreadable batches.
     fn rebuild_producers(&mut self, now: TimestampMs) -> io::Result<()> {
-        let (disk, segments) = (&self.context.disk, self.segments());
+        let segments = self.segments();
         segments.iter().for_each(|segment| segment.forget_transactions(false));
         let Some(unknown) = self.producers.unknown() else { return Ok(()) };
-        let at = |end| producers_at(disk, (&self.dir, &segments), self.log_start().0..end, now.0);
         // Each of these snapshots is the start for the next one.
         let closed = segments.iter().filter(|it| it.is_sealed()).map(|it| it.next_offset());
         for end in closed.filter(|end| *end > unknown.gap_start) {
-            let Some(snapshot) = at(end)?.snapshot(end, self.generation) else { break };
-            let _guarded = self.guard.lock();
-            match replace_file(disk, &format!("{}/{}", self.dir, snapshot_name(end)), &[&snapshot])
-            {
-                Err(error) if is_full(&error) => break,
-                written => written?,
+            if !self.save_producers(end, now)? {
+                break;
             }
         }
-        self.producers = at(self.log_end().0)?;
+        self.producers = self.replay_producers(self.log_end().0, now)?;
         self.producers.on_high_watermark(Offset(self.high_watermark.unwrap_or(0)));
         self.active.segment.set_transactions(self.producers.segment_transactions());
         self.is_changed = true;

@@ -95,7 +95,6 @@ impl Replay {
                 if !self.producers.is_expected(header) && checked.next_batch()?.is_none() {
                     return Err(ScanError::Corrupt { position: batch.position });
                 }
-                self.skip_to(header.base_offset.0.min(self.offsets.start));
                 self.producers.apply_stored((file, base), &batch, self.now_ms)?;
                 self.reached = end;
             }

@@ -79,6 +79,26 @@ fn corruption_after_the_checkpoint_is_set_aside() {
     }
 }
 
+/// Regression: only a mark had the generation of the lost segment. The start used it again for the
+/// segment that cuts the log, and failed.
+#[test]
+fn a_start_cuts_a_log_whose_truncation_is_lost() {
+    let mut world = world();
+    world.options.journal_append_bytes_max = 0;
+    world.options.checkpoint_interval_ms = 60_000;
+    world.reopen().unwrap();
+    world.append(0, 10, 100, None).unwrap();
+    world.truncate(0, 0).unwrap();
+    for _ in 0..3 {
+        world.append(0, 10, 100, None).unwrap();
+        world.commit().unwrap();
+    }
+    let disk = world.disk.after_power_cut(2);
+    disk.flip_bit(&segment_paths(&disk)[0], 35, 0);
+    let (shard, report) = open(&disk);
+    assert_eq!((shard.log(&partition(0)).unwrap().log_end(), report.corrupt.len()), (Offset(0), 1));
+}
+
 /// The last commit gets its mark without another append or a checkpoint.
 #[test]
 fn corruption_of_the_last_commit_is_not_taken_for_a_torn_write() {

@@ -122,6 +122,18 @@ fn an_unreadable_sector_is_repaired_like_a_corrupt_one() {
     }
 }
 
+/// The active segment is among them. The checkpoint cannot write its seal.
+#[test]
+fn files_that_vanish_from_an_open_log_do_not_fail_the_directory() {
+    let world = World::filled();
+    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let disk = world.disk.after_power_cut(1);
+    let mut shard = open(&disk);
+    batches_of(&disk).iter().for_each(|(path, _)| disk.remove(path).unwrap());
+    assert!(repair(&mut shard, &whole).unwrap() > 0);
+    assert!(read_all(&log(&mut open(&disk.after_power_cut(1))).reader()) == whole);
+}
+
 #[test]
 fn a_repair_does_not_write_to_the_file_that_readers_have() {
     let (disk, whole) = damaged();

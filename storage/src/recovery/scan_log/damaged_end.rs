@@ -62,7 +62,9 @@ impl<D: Disk> Recovery<'_, D> {
             }
             end.durable_end = end.durable_end.max(earlier.durable_end);
         }
-        let highest = self.identities.iter().map(|it| it.generation).max().unwrap_or(0);
+        let saved = self.state.iter().map(|state| state.generation);
+        let highest =
+            self.identities.iter().map(|it| it.generation).chain(saved).max().unwrap_or(0);
         self.context.next_generation.fetch_max(highest + 1, Ordering::Relaxed);
         let header =
             SegmentHeader { resets: end.offset == log_start, ..self.new_header(end.offset) };

@@ -154,6 +154,10 @@ impl<D: Disk> Recovery<'_, D> {
             let last_base = self.live.last().map(|last| last.identity.base_offset);
             self.durable_end = self.durable_end.max(last_base);
         }
+        if let Some(first) = self.live.first().filter(|it| !it.is_rolled && !it.identity.resets) {
+            // A truncation has created it, and the segments before it are lost.
+            self.durable_end = self.durable_end.max(Some(first.identity.base_offset));
+        }
         for pair in self.live.windows(2) {
             // A truncation makes the remaining records durable.
             if pair[1].identity.generation > pair[0].identity.generation {

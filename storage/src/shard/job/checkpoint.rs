@@ -112,23 +112,11 @@ impl<D: Disk> SealWork<D> {
     pub(in crate::shard) fn run(&self, disk: &D) -> io::Result<()> {
         let rolled = &self.rolled;
         let segment = &rolled.segment;
-        let file = match segment.file() {
-            Ok(file) => file,
+        let index = match self.write_seal().and_then(|()| segment.encode_index()) {
+            Ok(index) => Some(index),
             Err(_) if segment.is_retired() => return Ok(()),
+            Err(error) if segment.is_lost(&error) => None,
             Err(error) => return Err(error),
-        };
-        file.write_at(SEAL_POSITION, &[&rolled.seal.encode()])?;
-        let len = file.len()?;
-        let page_end = rolled.seal.end_position.next_multiple_of(4096);
-        if page_end < len
-            && !rolled.is_truncated
-            && rolled.seal.end_position == segment.end_position()
-        {
-            file.erase(page_end, len, true)?;
-        }
-        let index = match segment.encode_index() {
-            Err(error) if !segment.is_retired() => return Err(error),
-            index => index.ok(),
         };
         let dir = parent(&segment.path);
         let path = format!("{dir}/{}", snapshot_name(rolled.seal.next_offset));
@@ -144,6 +132,17 @@ impl<D: Disk> SealWork<D> {
         };
         // The earlier batches may be removed before the snapshot is needed, so it must be complete.
         write_derived(disk, &path, snapshot, true)
+    }
+
+    fn write_seal(&self) -> io::Result<()> {
+        let RolledSegment { segment, seal, is_truncated, .. } = &self.rolled;
+        let file = segment.file()?;
+        file.write_at(SEAL_POSITION, &[&seal.encode()])?;
+        let (len, page_end) = (file.len()?, seal.end_position.next_multiple_of(4096));
+        if page_end < len && !is_truncated && seal.end_position == segment.end_position() {
+            file.erase(page_end, len, true)?;
+        }
+        Ok(())
     }
 }
 
