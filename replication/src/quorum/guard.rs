@@ -3,7 +3,7 @@
 //! disk, or may be malicious.
 
 use raft::eraftpb::{ConfState, Message, MessageType};
-use raft::{Raft, Storage};
+use raft::{Raft, StateRole, Storage};
 
 use super::report::Position;
 
@@ -18,7 +18,9 @@ pub(super) fn check_message<S: Storage>(
         MessageType::MsgSnapshot => {
             check_members(message.get_snapshot().get_metadata().get_conf_state())
         }
-        MessageType::MsgAppendResponse if message.term == raft.term => {
+        MessageType::MsgAppendResponse
+            if message.term == raft.term && raft.state == StateRole::Leader =>
+        {
             let last = raft.raft_log.last_index();
             if message.index > last || message.reject_hint > last {
                 return Err("the follower's log ends after the leader's");

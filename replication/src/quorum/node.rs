@@ -22,6 +22,9 @@ const CAMPAIGN_AGAIN_TICKS: usize = 2;
 const CAMPAIGNS_MAX: usize = 5;
 /// A follower that has not acknowledged a snapshot after this many ticks receives it again.
 const SNAPSHOT_TICKS_MAX: usize = 200;
+/// The commit index is stored with the next entries, or else after this many ticks. A broker can
+/// detect only for a stored commit index that the cluster has replaced its entries.
+const COMMIT_TICKS_MAX: usize = 4;
 
 /// The quorum. Steps with [`Self::poll`]; see the module.
 pub struct Quorum {
@@ -47,6 +50,8 @@ pub struct Quorum {
     pub(super) members_as_of: u64,
     /// The hard state has to be made durable with the next step.
     pub(super) has_unsaved_state: bool,
+    /// The durable commit index, and the number of ticks for which it has been out of date.
+    pub(super) saved_commit: (u64, usize),
     /// Ticks since unacknowledged snapshots were last checked.
     pub(super) snapshot_ticks: usize,
 }
@@ -81,6 +86,9 @@ impl Quorum {
             self.tick_without_campaign();
         }
         self.draw_timeout();
+        let (commit, ticks) = &mut self.saved_commit;
+        *ticks += usize::from(*commit < self.node.raft.raft_log.committed);
+        self.has_unsaved_state |= *ticks >= COMMIT_TICKS_MAX;
         self.snapshot_ticks += 1;
         if self.snapshot_ticks >= SNAPSHOT_TICKS_MAX {
             self.snapshot_ticks = 0;

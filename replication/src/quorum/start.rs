@@ -72,6 +72,7 @@ impl Quorum {
             has_diverged: false,
             members_as_of: commit,
             has_unsaved_state: false,
+            saved_commit: (commit, 0),
             snapshot_ticks: 0,
         };
         quorum.finish_catch_up();

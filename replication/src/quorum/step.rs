@@ -30,6 +30,10 @@ impl Quorum {
             return None;
         }
         let is_kept = std::mem::take(&mut self.has_unsaved_state);
+        let is_synced = is_kept || !self.node.raft.raft_log.unstable_entries().is_empty();
+        if is_synced {
+            self.saved_commit = (self.node.raft.raft_log.committed, 0);
+        }
         if !self.node.has_ready() {
             self.open_step = Some(OpenStep::Own);
             let hard_state = Some(self.hard_state());
@@ -42,7 +46,7 @@ impl Quorum {
         messages.append(&mut self.outbox);
         let snapshot = (!ready.snapshot().is_empty()).then(|| snapshot_of(ready.snapshot()));
         let entries: Vec<LogEntry> = ready.entries().iter().map(entry_of).collect();
-        let hard_state = (is_kept || ready.hs().is_some()).then(|| self.hard_state());
+        let hard_state = (is_synced || ready.hs().is_some()).then(|| self.hard_state());
         let has_work = snapshot.is_some() || !entries.is_empty() || hard_state.is_some();
         let persist = has_work.then_some(Persist { snapshot, entries, hard_state, is_kept });
         let rounds = ready.take_read_states().into_iter();

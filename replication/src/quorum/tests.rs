@@ -120,11 +120,6 @@ impl World {
         }
     }
 
-    fn last(&self, id: BrokerId) -> (u64, u64) {
-        let status = self.running[&id].0.status();
-        (status.last, status.commit)
-    }
-
     fn connect(&mut self, one: BrokerId, other: BrokerId) {
         for (id, peer) in [(one, other), (other, one)] {
             if !self.cut.contains(&(peer, id)) {
@@ -211,7 +206,7 @@ impl World {
         }
         if let Some((quorum, _)) = self.running.get_mut(&to) {
             let taken = quorum.on_message(from, bytes);
-            assert!(taken.is_ok() || self.may_diverge, "{taken:?}");
+            assert!(taken.is_ok() || self.may_diverge, "seed {}: {taken:?}", self.seed);
             self.drain(to, true);
         }
     }

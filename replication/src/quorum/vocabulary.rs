@@ -54,8 +54,8 @@ pub struct Persist {
     /// The hard state.
     pub hard_state: Option<HardState>,
     /// Whether the hard state needs a sync of its own: a newly committed entry has changed the
-    /// members, who decide elections, or the doubt has changed. Otherwise the commit index need
-    /// not be durable.
+    /// members, who decide elections, the doubt has changed, or no entries have followed a commit.
+    /// Otherwise the commit index need not be durable.
     pub is_kept: bool,
 }
 

@@ -26,10 +26,8 @@ impl World {
         world.crash(behind);
         let copy = world.disks[&old].clone();
         // The next term is one that only these two know.
-        for id in [first, old] {
-            world.crash(id);
-            world.disks.get_mut(&id).unwrap().hard_state.as_mut().unwrap().commit = 2;
-        }
+        world.crash(first);
+        world.crash(old);
         for id in [first, old, behind] {
             world.start(id);
         }
@@ -37,9 +35,7 @@ impl World {
         world.crash(behind);
         let leader = world.tick_until_led();
         world.propose(leader, "b").unwrap();
-        world.turn(3);
-        world.propose(leader, "").unwrap();
-        world.turn(3);
+        world.turn(8);
         world.crash(first);
         world.crash(old);
         world.disks.insert(old, copy);

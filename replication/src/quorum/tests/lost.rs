@@ -135,7 +135,7 @@ fn a_new_cluster_outlives_its_first_leader() {
     assert_ne!(leader, late);
     world.wire.retain(|(from, to, bytes)| *from == leader && *to == late && bytes[0] == 1);
     world.deliver_all();
-    assert_eq!(world.last(late), (1, 1));
+    assert_eq!(world.running[&late].0.last(), 1);
     assert!(world.running[&late].0.doubt().is_some());
     world.crash(leader);
     let disk = world.disks.get_mut(&leader).unwrap();
