@@ -270,6 +270,11 @@ impl SimulatedBroker {
         Ok(broker)
     }
 
+    /// Sets [`BrokerOptions::has_disk_fault`] after the start.
+    pub fn expect_disk_faults(&mut self) {
+        self.options.has_disk_fault = true;
+    }
+
     /// Returns the next output of the broker, in order.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()

@@ -15,7 +15,6 @@ mod loss;
 mod repair;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU32;
 
 use varve_storage::{SimDisk, mark_restored};
 
@@ -24,9 +23,8 @@ use self::loss::Aftermath;
 use super::coverage::Branch;
 use super::world::{Event, FaultStep, World, index_of};
 
-/// The kinds of damage that are enabled, as bits.
-pub static ENABLED: AtomicU32 = AtomicU32::new(0);
-
+/// Repeated damage begins after this time, so that there are records to lose.
+const QUIET_US: u64 = 2_000_000;
 /// The number of backups that each machine keeps.
 const BACKUPS_MAX: usize = 3;
 
@@ -76,10 +74,6 @@ impl Damages {
         self.disks.contains_key(&index)
     }
 
-    pub(super) fn is_repaired(&self) -> bool {
-        self.disks.is_empty()
-    }
-
     /// Whether the cluster has lost records or metadata in a way that no design can prevent.
     pub(super) fn has_lost(&self) -> bool {
         self.aftermath.is_some()
@@ -87,14 +81,33 @@ impl Damages {
 }
 
 impl World {
-    /// Copies the disk of a machine, whether its broker runs or not.
-    pub(super) fn take_backup(&mut self) {
+    pub(super) fn begin_damage(&mut self) {
+        if self.profile.has_damage() {
+            self.after(0, Event::FaultStep(FaultStep::Backup));
+        }
+        self.schedule_next_damage(QUIET_US);
+    }
+
+    /// In some runs, the next damage follows soon after each repair.
+    fn schedule_next_damage(&mut self, least_us: u64) {
+        if self.profile.repeats_damage {
+            let delay_us = least_us + self.random.skewed(self.profile.faults_us / 30);
+            self.after(delay_us, Event::FaultStep(FaultStep::PrepareDamage));
+        }
+    }
+
+    pub(super) fn take_next_backup(&mut self) {
         if self.is_healed {
             return;
         }
-        let delay_us = self.random.skewed(self.profile.faults_us / 30);
+        let delay_us = self.random.skewed(self.profile.faults_us / 15);
         self.after(delay_us, Event::FaultStep(FaultStep::Backup));
         let index = self.random.index(self.machines.len());
+        self.take_backup(index);
+    }
+
+    /// Copies the disk of a machine, whether its broker runs or not.
+    fn take_backup(&mut self, index: usize) {
         let machine = &self.machines[index];
         // A snapshot of the device lacks data that was not synced.
         let disk = match self.random.one_in(2) {
@@ -103,47 +116,67 @@ impl World {
         };
         self.trace.line(self.now_us, format_args!("{}'s disk is copied", machine.id));
         let backups = self.damages.backups.entry(index).or_default();
-        backups.push(Backup { disk, run: machine.run });
-        if backups.len() > BACKUPS_MAX {
+        if backups.len() == BACKUPS_MAX {
             backups.remove(self.random.index(BACKUPS_MAX));
         }
+        backups.push(Backup { disk, run: machine.run });
     }
 
-    /// Damages a disk, often right after another fault.
-    pub(super) fn begin_damage(&mut self) {
-        let delay_us = match self.random.index(4) {
-            0 => {
-                self.kill_leader();
-                self.random.skewed(200_000)
-            }
+    /// Schedules damage, often right after another fault.
+    pub(super) fn prepare_damage(&mut self) {
+        if self.is_healed {
+            return;
+        }
+        let (delay_us, behind) = match self.random.index(3) {
+            0 => (0, None),
             1 => {
-                // The others commit records and metadata that this broker lacks.
-                let (index, down_us) = (self.random.index(self.machines.len()), 1_500_000);
-                self.crash(index);
-                self.machines[index].down_until_us = self.now_us + self.random.skewed(down_us);
-                self.random.below(down_us)
+                self.kill_leader();
+                (self.random.skewed(200_000), None)
             }
-            _ => 0,
+            _ => {
+                // The others commit records and metadata that this broker and the backups lack.
+                (0..self.machines.len()).for_each(|index| self.take_backup(index));
+                let (index, delay_us) =
+                    (self.random.index(self.machines.len()), self.random.skewed(700_000));
+                self.crash(index);
+                self.machines[index].down_until_us = self.now_us + delay_us;
+                (delay_us, Some(index))
+            }
         };
-        self.after(delay_us, Event::FaultStep(FaultStep::Damage));
+        self.after(delay_us, Event::FaultStep(FaultStep::Damage { behind }));
     }
 
-    pub(super) fn damage_disk(&mut self) {
+    /// Damages disks, and often crashes brokers. The broker `behind` has just been down.
+    pub(super) fn damage_disks(&mut self, behind: Option<usize>) {
         if self.is_healed {
             return;
         }
         let index = self.choose_disk();
+        self.damage_disk(index);
+        if self.profile.damaged_disks_max > 1 && self.random.one_in(2) {
+            let other = self.choose_disk();
+            self.damage_disk(other);
+        }
+        match self.random.index(4) {
+            0 => {}
+            1 if behind.is_none() => {}
+            2 if behind.is_none() => self.crash(index),
+            _ => self.crash_all_and_delay_one([Some(index), behind]),
+        }
+    }
+
+    fn damage_disk(&mut self, index: usize) {
         self.count_situation(index);
-        let crashes = self.random.index(6);
         let is_first = !self.damages.has(index);
         let mut damage = self.damages.disks.remove(&index).unwrap_or_default();
-        match self.random.index(10) {
-            0 if is_enabled(1) => self.replace_disk(index, &mut damage),
-            1 | 2 if is_enabled(2) => self.restore_backup(index, &mut damage),
+        match self.random.index(12) {
+            0 => self.replace_disk(index, &mut damage),
+            1..4 => self.restore_backup(index, &mut damage),
+            4..6 => (0..4).for_each(|_| self.damage_file(index, &mut damage)),
             _ => self.damage_file(index, &mut damage),
         }
         let machine = &mut self.machines[index];
-        machine.was_damaged = true;
+        machine.on_damaged();
         damage.run = machine.run;
         damage.cached_until_us = self.now_us + self.random.skewed(500_000);
         self.invariants.on_damaged(machine.id, damage.may_hide_records);
@@ -156,11 +189,6 @@ impl World {
         }
         self.note_exposure();
         self.list_last_copies();
-        match crashes {
-            0 => self.crash(index),
-            1 | 2 => self.crash_all_and_delay_one(index),
-            _ => {}
-        }
     }
 
     /// Prefers the leaders of partitions, because damage does the most harm there.
@@ -190,12 +218,13 @@ impl World {
         }
     }
 
-    /// All brokers crash. One with an intact disk returns much later than the others.
-    fn crash_all_and_delay_one(&mut self, damaged: usize) {
+    /// All brokers crash. One that is not among the `early` ones returns much later than the others.
+    fn crash_all_and_delay_one(&mut self, early: [Option<usize>; 2]) {
         self.coverage.hit(Branch::DamageWithAllDown);
-        let count = self.machines.len();
-        (0..count).for_each(|index| self.crash(index));
-        let late = (damaged + 1 + self.random.index(count - 1)) % count;
+        let all = 0..self.machines.len();
+        all.clone().for_each(|index| self.crash(index));
+        let others: Vec<_> = all.filter(|index| !early.contains(&Some(*index))).collect();
+        let late = others[self.random.index(others.len())];
         self.machines[late].down_until_us = self.now_us + self.random.skewed(2_000_000);
     }
 
@@ -210,7 +239,8 @@ impl World {
         let Some(backups) = self.damages.backups.get(&index) else {
             return self.replace_disk(index, damage);
         };
-        let backup = &backups[self.random.index(backups.len())];
+        // The newest backup is the hardest to recognise.
+        let backup = &backups[self.random.index(2 * backups.len()).min(backups.len() - 1)];
         let (disk, run) = (backup.disk.copy(), backup.run);
         let is_marked = self.random.one_in(2);
         if is_marked {
@@ -236,8 +266,4 @@ impl World {
         let machine = &mut self.machines[index];
         machine.disk = machine.disk.restored_from(backup);
     }
-}
-
-fn is_enabled(bit: u32) -> bool {
-    ENABLED.load(std::sync::atomic::Ordering::Relaxed) & bit != 0
 }

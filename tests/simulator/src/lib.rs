@@ -34,7 +34,7 @@ mod clients;
 mod consumers;
 mod convergence;
 mod crate_producer;
-pub mod damage;
+mod damage;
 mod event_queue;
 mod frame_order;
 mod full_disks;

@@ -5,7 +5,7 @@ use varve_protocol::vocabulary::BrokerId;
 use varve_storage::config::{CompactionMemory, ShardOptions};
 use varve_storage::{Disk, SimDisk, SpaceLimits};
 
-use super::profile::{Fault, Profile};
+use super::profile::Profile;
 use super::random::Random;
 
 /// The initial time of the wall clocks, in milliseconds: a day in 2026.
@@ -36,7 +36,7 @@ pub(super) struct Machine {
     /// Whether a write or sync has failed in this run.
     pub(super) has_failed: bool,
     /// Whether the disk has ever been damaged.
-    pub(super) was_damaged: bool,
+    was_damaged: bool,
     /// Whether the disk is full.
     pub(super) is_full: bool,
     /// When the broker must be woken.
@@ -93,6 +93,14 @@ impl Machine {
     /// The broker, if its process is running and not paused.
     pub(super) fn responding_broker(&self, now_us: u64) -> Option<&SimulatedBroker> {
         self.broker.as_ref().filter(|_| self.paused_until_us <= now_us)
+    }
+
+    /// From now on, the broker may find corrupt logs when it opens them.
+    pub(super) fn on_damaged(&mut self) {
+        self.was_damaged = true;
+        if let Some(broker) = &mut self.broker {
+            broker.expect_disk_faults();
+        }
     }
 
     /// Whether the broker has run without a fault since this time.
@@ -153,7 +161,7 @@ impl Machine {
             seed: seed ^ number << 56 ^ self.run << 40,
             snapshot_bytes: 4_096,
             lag_ms_max: profile.lag_ms_max,
-            scrub_ms: profile.has(Fault::DiskDamage).then_some(profile.scrub_ms),
+            scrub_ms: profile.has_damage().then_some(profile.scrub_ms),
             has_disk_fault: self.was_damaged,
             space: SPACE,
             shard: self.storage.clone(),

@@ -71,8 +71,6 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
                 let number: u64 = words.next()?.parse().ok()?;
                 match word.as_str() {
                     "--seeds" => arguments.seeds = Some(number),
-                    "--damage" => varve_simulator::damage::ENABLED
-                        .store(u32::try_from(number).ok()?, Ordering::Relaxed),
                     "--from" => arguments.from = number,
                     "--brokers" => arguments.brokers = Some(i32::try_from(number).ok()?),
                     "--threads" => arguments.threads = Some(number),
@@ -141,12 +139,7 @@ fn run_many(arguments: &Arguments) -> ExitCode {
     if !summary.failed.is_empty() {
         return ExitCode::FAILURE;
     }
-    let is_damage = |branch: &Branch| {
-        (Branch::EmptyDisk as usize..=Branch::LastCopySetAside as usize)
-            .contains(&(*branch as usize))
-    };
-    let missing = summary.coverage.missing().filter(|branch| !is_damage(branch));
-    let missing: Vec<_> = missing.map(Branch::name).collect();
+    let missing: Vec<_> = summary.coverage.missing().map(Branch::name).collect();
     // Few seeds do not cover every situation. Long runs, and runs with one cluster size, do not
     // have to.
     let has_all = length == Length::Short && arguments.brokers.is_none();

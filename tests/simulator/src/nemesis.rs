@@ -17,9 +17,7 @@ impl World {
         self.after(self.profile.faults_us, Event::Heal);
         let delay_us = 500_000 + self.random.skewed(self.profile.fault_every_us);
         self.after(delay_us, Event::InjectFault);
-        if self.profile.has(Fault::DiskDamage) {
-            self.after(0, Event::FaultStep(FaultStep::Backup));
-        }
+        self.begin_damage();
         // In a third of all seeds, one broker is silent for so long that others replace it.
         if self.seed.is_multiple_of(3) {
             let delay_us = self.random.between(2_000_000, self.profile.faults_us / 2);
@@ -128,7 +126,7 @@ impl World {
                 let between = pairs.filter(|(from, to)| sides[*from] != sides[*to]);
                 self.stall(&between.collect::<Vec<_>>());
             }
-            Fault::DiskDamage => self.begin_damage(),
+            Fault::DiskDamage => self.prepare_damage(),
             Fault::BackToBack => {
                 self.kill_leader();
                 let delay_us = self.random.skewed(400_000);
@@ -161,8 +159,9 @@ impl World {
                 self.trace.line(self.now_us, format_args!("FAULT {id} is silent"));
                 self.pause(index, 3_000_000);
             }
-            FaultStep::Backup => self.take_backup(),
-            FaultStep::Damage => self.damage_disk(),
+            FaultStep::Backup => self.take_next_backup(),
+            FaultStep::PrepareDamage => self.prepare_damage(),
+            FaultStep::Damage { behind } => self.damage_disks(behind),
         }
         Ok(())
     }

@@ -87,6 +87,8 @@ pub struct Profile {
     pub timestamps: Timestamps,
     /// The interval of the corruption check of all logs on a broker, in runs with damaged disks.
     pub scrub_ms: i64,
+    /// Whether a disk is damaged soon after each repair, besides the random faults.
+    pub repeats_damage: bool,
     /// The number of disks that may be damaged at the same time.
     pub damaged_disks_max: usize,
     /// `leader.election.wait.ms`.
@@ -240,6 +242,7 @@ impl Profile {
             changes_addresses: pick(&[0, 0, 1]) == 1,
             fills_disks: pick(&[0, 0, 0, 0, 1]) == 1,
             transactions: false,
+            repeats_damage: pick(&[0, 1]) == 1,
             election_wait_ms: pick(&[300, 2_000, 10_000, u64::MAX]).try_into().unwrap_or(-1),
             damaged_disks_max: usize::try_from(pick(&[1, 1, 1, 1, 2])).expect("it is small"),
             timestamps: match pick(&[0, 1, 2, 3]) {
@@ -254,13 +257,7 @@ impl Profile {
         }
         for fault in FAULTS {
             // Some runs lack some faults, so that the other ones occur more often.
-            let is_enabled = super::damage::ENABLED.load(std::sync::atomic::Ordering::Relaxed) != 0;
-            let weights = match fault {
-                Fault::DiskDamage if !is_enabled => [0; 4],
-                Fault::DiskDamage => [0, 1, 6, 24],
-                _ => [0, 1, 1, 4],
-            };
-            let weight = weights[random.index(4)];
+            let weight = [0, 1, 1, 4][random.index(4)];
             profile.weights.push((fault, weight));
         }
         if profile.weights.iter().all(|(_, weight)| *weight == 0) {
@@ -278,11 +275,16 @@ impl Profile {
         self.deletes || self.retains
     }
 
+    /// Whether disks are damaged.
+    #[must_use]
+    pub fn has_damage(&self) -> bool {
+        self.repeats_damage || self.has(Fault::DiskDamage)
+    }
+
     /// Whether one disk at a time is damaged often, and the topics must survive that.
     #[must_use]
     pub fn tests_one_disk(&self) -> bool {
-        let is_frequent = |(fault, weight): &(_, u64)| *fault == Fault::DiskDamage && *weight > 1;
-        self.weights.iter().any(is_frequent) && self.damaged_disks_max == 1 && self.min_insync > 1
+        self.repeats_damage && self.damaged_disks_max == 1 && self.min_insync > 1
     }
 
     /// Whether this fault can occur.

@@ -91,8 +91,12 @@ pub(super) enum FaultStep {
     Silence,
     /// A disk is copied.
     Backup,
-    /// A disk is damaged.
-    Damage,
+    /// The faults that precede damage.
+    PrepareDamage,
+    /// A disk is damaged. The broker `behind` has missed the last records.
+    Damage {
+        behind: Option<usize>,
+    },
 }
 
 /// The state of the simulation.

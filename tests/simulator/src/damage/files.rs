@@ -2,11 +2,12 @@
 
 use varve_storage::DiskFault;
 
-use super::{Damage, is_enabled};
+use super::Damage;
 use crate::coverage::Branch;
 use crate::world::World;
 
 const SECTOR_BYTES: u64 = 512;
+const ATTEMPTS_MAX: usize = 10;
 
 /// The kinds of files. The more often a kind is listed, the more often it is damaged.
 const KINDS: [Branch; 13] = [
@@ -39,21 +40,16 @@ const FAULTS: [Branch; 9] = [
 
 impl World {
     pub(super) fn damage_file(&mut self, index: usize, damage: &mut Damage) {
+        // Not every fault is possible in every file.
+        let _ = (0..ATTEMPTS_MAX).any(|_| self.try_to_damage_file(index, damage));
+    }
+
+    fn try_to_damage_file(&mut self, index: usize, damage: &mut Damage) -> bool {
         let files = self.machines[index].disk.files();
         let exists = |kind: &Branch| files.iter().any(|path| kind_of(path) == *kind);
-        let kinds: Vec<_> = KINDS
-            .into_iter()
-            .filter(exists)
-            .filter(|kind| {
-                is_enabled(match kind {
-                    Branch::DamagedSegment | Branch::DamagedIndex | Branch::DamagedSnapshot => 4,
-                    Branch::DamagedMetadata => 16,
-                    _ => 8,
-                })
-            })
-            .collect();
+        let kinds: Vec<_> = KINDS.into_iter().filter(exists).collect();
         if kinds.is_empty() {
-            return;
+            return false;
         }
         let kind = kinds[self.random.index(kinds.len())];
         let of_kind: Vec<_> = files.iter().filter(|path| kind_of(path) == kind).collect();
@@ -64,7 +60,7 @@ impl World {
         }
         // A misdirected write comes from a similar file, so that it looks as valid as possible.
         let source = of_kind[self.random.index(of_kind.len())];
-        let Some(detail) = self.apply(index, fault, (path, source)) else { return };
+        let Some(detail) = self.apply(index, fault, (path, source)) else { return false };
         self.coverage.hit(kind);
         self.coverage.hit(fault);
         self.trace.note(&[kind as u64, fault as u64]);
@@ -83,6 +79,7 @@ impl World {
             Branch::DamagedMetadata => damage.outdated_quorum_copies += 1,
             _ => {}
         }
+        true
     }
 
     /// Returns the details for the trace, or `None` if the file has no synced data to damage.

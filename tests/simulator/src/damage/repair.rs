@@ -36,7 +36,10 @@ impl World {
         self.trace.line(self.now_us, format_args!("REPAIRED {}", machine.id));
         self.invariants.on_repaired(machine.id);
         self.damages.disks.remove(&index);
-        self.damages.is_exposed &= !self.damages.is_repaired();
+        if self.damages.disks.is_empty() {
+            self.damages.is_exposed = false;
+            self.schedule_next_damage(0);
+        }
     }
 
     /// Returns a disk that is not repaired yet, with the reason.
