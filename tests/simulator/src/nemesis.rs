@@ -157,7 +157,9 @@ impl World {
                 let index = self.random.index(self.machines.len());
                 let id = self.machines[index].id;
                 self.trace.line(self.now_us, format_args!("FAULT {id} is silent"));
-                self.pause(index, 3_000_000);
+                // The others need this long to compact twice and to remove a tombstone.
+                let is_long = self.profile.compacts && self.profile.faults_us >= 15_000_000;
+                self.pause(index, if is_long { 10_000_000 } else { 3_000_000 });
             }
             FaultStep::Backup => self.take_next_backup(),
             FaultStep::PrepareDamage => self.prepare_damage(),

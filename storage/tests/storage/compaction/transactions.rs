@@ -129,8 +129,9 @@ fn an_old_snapshot_opens_no_compacted_transaction() {
     let batch = transactional_batch(PRODUCER, 0, 0, now);
     let _ =
         run.shard().append(&tp(), &batch, epoch, AppendOrigin::Leader, Some(check), now).unwrap();
-    // Different keys, so that the segments are not merged.
-    for number in 0..10 {
+    // Different keys, so that the segments are not merged. Each has two records, and the marker
+    // comes between two, because the last batch of a segment stays.
+    for number in 0..9 {
         run.put(&format!("key-{number}"), ".".repeat(1_500));
     }
     let (end, inside) = (marker(PRODUCER, 0, (true, 0), now), run.reader().log_end());
