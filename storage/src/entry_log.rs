@@ -18,13 +18,13 @@ mod tests;
 
 pub use recover::SalvagedEntries;
 pub(crate) use recover::{inspect as inspect_entries, is_own as is_entry_log_file};
+pub(crate) use synced::{SYNCED_FILE, SyncedEnd};
 
 use std::collections::VecDeque;
 use std::io;
 
 use bytes::Bytes;
 
-use self::synced::SyncedEnd;
 use crate::fields::FieldWriter;
 use crate::file::{DirectoryFailed, Disk, DiskFile, OpenMode, is_full};
 use crate::reserve::with_reserve;

@@ -53,6 +53,8 @@ struct Received {
     /// The term of the first report. Later terms began after this broker's start.
     first_term: u64,
     latest: Report,
+    /// This broker's log lacked an entry that the sender has committed.
+    is_ahead: bool,
     /// The sender counts as running before this tick.
     expiry: usize,
 }
@@ -96,6 +98,19 @@ impl CatchUp {
         self.doubt.get_or_insert(QuorumDoubt::Lost);
     }
 
+    /// There is no cluster yet, so the log has lost nothing.
+    pub(super) fn clear_doubt(&mut self) {
+        self.doubt = None;
+    }
+
+    /// Whether all other voters have reported that they have no doubt. The first election of a
+    /// cluster waits for this. Otherwise a voter that is still new and one that loses its disk could
+    /// be a majority in doubt.
+    pub(super) fn are_others_intact(&self, own: OwnLog<'_>) -> bool {
+        let mut reports = self.reports_of(&self.membership(own).voters);
+        self.missing_voters(own).next().is_none() && reports.all(|report| report.doubt.is_none())
+    }
+
     /// Returns the number of ticks so far.
     pub(super) fn on_tick(&mut self) -> usize {
         self.ticks += 1;
@@ -114,10 +129,10 @@ impl CatchUp {
         }
     }
 
-    pub(super) fn on_report(&mut self, from: BrokerId, latest: Report) {
+    pub(super) fn on_report(&mut self, from: BrokerId, latest: Report, is_ahead: bool) {
         let first_term = self.reports.get(&from).map_or(latest.term, |known| known.first_term);
         let expiry = self.ticks + self.election_ticks;
-        self.reports.insert(from, Received { first_term, latest, expiry });
+        self.reports.insert(from, Received { first_term, latest, is_ahead, expiry });
     }
 
     /// Returns whether to ask the sender now. An earlier query may have had no connection.
@@ -140,6 +155,13 @@ impl CatchUp {
     pub(super) fn has_diverged(&self, own: OwnLog<'_>) -> bool {
         let voters = &own.membership.voters;
         self.reports_of(voters).filter(|report| report.has_diverged).count() > voters.len() / 2
+    }
+
+    /// Whether a running voter has committed an entry that this broker lacks. In plain Raft such a
+    /// broker cannot win an election. After a divergence it can, if its terms are later.
+    pub(super) fn lacks_committed(&self, own: OwnLog<'_>) -> bool {
+        let mut received = own.membership.voters.iter().filter_map(|voter| self.reports.get(voter));
+        received.any(|received| received.is_ahead && self.ticks < received.expiry)
     }
 
     /// Whether this broker's log may be an old copy, as far as the reports show.

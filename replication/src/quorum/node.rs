@@ -7,7 +7,7 @@ use varve_protocol::vocabulary::BrokerId;
 
 use super::catch_up::CatchUp;
 use super::convert::conf_change;
-use super::entry::{MembershipChange, QuorumSnapshot};
+use super::entry::{MembershipChange, QuorumDoubt, QuorumSnapshot};
 use super::guard::{check_message, is_between_brokers, shows_divergence};
 use super::message;
 use super::raft_ids::raft_id;
@@ -52,6 +52,8 @@ pub struct Quorum {
     pub(super) has_unsaved_state: bool,
     /// The durable commit index, and the number of ticks for which it has been out of date.
     pub(super) saved_commit: (u64, usize),
+    /// The durable doubt. Other brokers learn that a doubt has ended only when that is durable.
+    pub(super) saved_doubt: Option<QuorumDoubt>,
     /// Ticks since unacknowledged snapshots were last checked.
     pub(super) snapshot_ticks: usize,
 }

@@ -41,7 +41,7 @@ impl Quorum {
             last: position(raft, raft.raft_log.last_index()),
             committed: position(raft, raft.raft_log.committed),
             acknowledged,
-            doubt: self.doubt(),
+            doubt: self.doubt().or(self.saved_doubt),
             has_diverged: contradicts_committed(raft, query.committed),
             membership: self.membership(),
         };
@@ -77,7 +77,11 @@ impl Quorum {
         };
         report.has_diverged |= contradicts_committed(&self.node.raft, report.committed);
         let (term, acknowledged) = (report.term, report.acknowledged);
-        catch_up.on_report(from, report);
+        let Position { term: committed_term, index } = report.committed;
+        let is_ahead = report.has_diverged
+            || index > self.node.raft.raft_log.last_index()
+            || ![0, committed_term].contains(&position(&self.node.raft, index).term);
+        catch_up.on_report(from, report, is_ahead);
         if term > self.node.raft.term {
             self.node.raft.become_follower(term, INVALID_ID);
         }
@@ -147,15 +151,24 @@ impl Quorum {
         let is_current = raft.leader_id != INVALID_ID
             && raft.commit_to_current_term()
             && durable.term == raft.term;
-        if durable >= bound.log && (is_current || bound.is_new_cluster) {
-            self.has_unsaved_state |= self.doubt().is_some();
-            self.catch_up = None;
+        if durable < bound.log || !(is_current || bound.is_new_cluster) {
+            return;
+        }
+        self.has_unsaved_state |= self.doubt().is_some();
+        match &mut self.catch_up {
+            Some(catch_up) if !is_current => catch_up.clear_doubt(),
+            _ => self.catch_up = None,
         }
     }
 
     pub(super) fn may_campaign(&self) -> bool {
         let raft = &self.node.raft;
-        self.may_vote_for(position(raft, raft.raft_log.last_index()), raft.term + 1)
+        let own = self.own_log();
+        let is_ready = |catch_up: &CatchUp| {
+            (raft.term > 0 || catch_up.are_others_intact(own)) && !catch_up.lacks_committed(own)
+        };
+        self.catch_up.as_ref().is_none_or(is_ready)
+            && self.may_vote_for(position(raft, raft.raft_log.last_index()), raft.term + 1)
     }
 
     fn may_vote_for(&self, last: Position, term: u64) -> bool {

@@ -65,6 +65,7 @@ impl Quorum {
             applied_term,
             timeouts: ElectionTimeouts::new(options.seed, options.id),
             next_campaign: None,
+            saved_doubt: catch_up.as_ref().and_then(CatchUp::doubt),
             catch_up,
             nonce: options.seed,
             outbox: Vec::new(),

@@ -33,6 +33,7 @@ impl Quorum {
         let is_synced = is_kept || !self.node.raft.raft_log.unstable_entries().is_empty();
         if is_synced {
             self.saved_commit = (self.node.raft.raft_log.committed, 0);
+            self.saved_doubt = self.doubt();
         }
         if !self.node.has_ready() {
             self.open_step = Some(OpenStep::Own);

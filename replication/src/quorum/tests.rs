@@ -443,6 +443,7 @@ fn members_come_and_go_one_at_a_time() {
 fn foreign_messages_are_refused() {
     let mut world = World::new(&[1, 2, 3], 6);
     world.tick_until_led();
+    world.turn(4);
     for _ in 0..2 {
         world.tick();
     }

@@ -17,7 +17,7 @@ use crate::fields::{FieldReader, FieldWriter, open_envelope, seal_envelope};
 use crate::file::{Disk, DiskFile, OpenMode, is_unreadable};
 use crate::small_file::replace_file;
 
-pub(super) const SYNCED_FILE: &str = "synced";
+pub(crate) const SYNCED_FILE: &str = "synced";
 const MAGIC: [u8; 8] = *b"VRVESYNC";
 const VERSION: u32 = 1;
 const COPY_BYTES: usize = 512;
@@ -27,17 +27,17 @@ const _: () = assert!(HARD_STATE_BYTES_MAX + 64 <= COPY_BYTES);
 
 /// The end of a log at its last sync.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct SyncedEnd {
+pub(crate) struct SyncedEnd {
     /// The number of the log file, and the sequence of its last record.
-    pub(super) record: (u64, u64),
+    pub(crate) record: (u64, u64),
     /// Index and term of the last entry.
-    pub(super) last: (u64, u64),
+    pub(crate) last: (u64, u64),
     pub(super) hard_state: Option<Bytes>,
 }
 
 impl SyncedEnd {
     /// Reads the valid copies, the newest one last.
-    pub(super) fn read<D: Disk>(disk: &D, dir: &str) -> io::Result<Vec<Self>> {
+    pub(crate) fn read<D: Disk>(disk: &D, dir: &str) -> io::Result<Vec<Self>> {
         let is_damage =
             |error: &io::Error| error.kind() == io::ErrorKind::NotFound || is_unreadable(error);
         let mut copies = Vec::new();

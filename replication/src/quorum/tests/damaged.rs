@@ -188,6 +188,26 @@ fn a_broker_with_replaced_entries_discards_its_log_and_joins() {
     }
 }
 
+/// Regression: the returning broker had later terms, and did not know that its entries were
+/// committed. It won an election, and the two running voters discarded their logs.
+#[test]
+fn a_broker_with_replaced_entries_does_not_overrule_the_majority() {
+    for seed in 0..20 {
+        let (mut world, intact, old, behind) = World::with_old_copy(seed);
+        world.may_diverge = true;
+        let disk = world.disks.get_mut(&intact).unwrap();
+        disk.entries.last_mut().unwrap().term = 1 << 20;
+        disk.hard_state = Some(HardState { term: 1 << 20, ..HardState::default() });
+        world.start(old);
+        world.start(behind);
+        let leader = world.tick_until_led();
+        world.propose(leader, "c").unwrap();
+        world.turn(3);
+        world.start(intact);
+        world.check_all_reach("ac");
+    }
+}
+
 #[test]
 fn two_intact_voters_elect_a_leader_within_an_election_timeout_or_two() {
     for seed in 0..40 {

@@ -1,6 +1,7 @@
 //! Brokers that have lost their disks, and messages that contradict a log.
 
 use super::*;
+use crate::quorum::report::LogMessage;
 
 impl World {
     /// Delivers messages until `id` has received entries. It crashes when only the first of them is
@@ -114,39 +115,32 @@ fn brokers_that_never_had_anything_elect_each_other() {
     assert!(world.voters.clone().into_iter().all(|id| world.state(id) == "a"));
 }
 
-/// The first leader of a new cluster fails before any of its entries is durable. One voter has
-/// received an entry, but not the reports of all voters, so it is in doubt. The voters must still be
-/// able to elect a leader.
+/// Regression: two voters created the cluster while the third one was still in doubt. When one of
+/// them lost its disk, a majority was in doubt, and the cluster stopped.
 #[test]
-fn a_new_cluster_outlives_its_first_leader() {
+fn the_first_election_waits_until_no_voter_is_in_doubt() {
     let mut world = World::new(&[1, 2, 3], 14);
-    let voters = world.voters.clone();
-    let late = BrokerId(1);
-    while world.leader().is_none() {
-        // The reports for the late voter are lost.
-        world.wire.retain(|(_, to, bytes)| *to != late || bytes[0] != 3);
-        if world.wire.is_empty() {
-            world.tick();
-        } else {
-            world.deliver(0);
+    let (late, lost) = (BrokerId(1), BrokerId(2));
+    for _ in 0..60 {
+        world.tick();
+        while let Some((_, to, bytes)) = world.wire.first() {
+            if *to == late
+                && matches!(LogMessage::decode(bytes.clone()), Ok(Some(LogMessage::Report(_))))
+            {
+                world.wire.swap_remove(0);
+            } else {
+                world.deliver(0);
+            }
         }
     }
-    let leader = world.leader().unwrap();
-    assert_ne!(leader, late);
-    world.wire.retain(|(from, to, bytes)| *from == leader && *to == late && bytes[0] == 1);
-    world.deliver_all();
-    assert_eq!(world.running[&late].0.last(), 1);
-    assert!(world.running[&late].0.doubt().is_some());
-    world.crash(leader);
-    let disk = world.disks.get_mut(&leader).unwrap();
-    disk.entries.clear();
-    disk.hard_state.as_mut().unwrap().commit = 0;
-    world.start(leader);
-    world.turn(60);
-    let leader = world.leader().expect("another leader");
+    assert_eq!(world.disks[&lost].hard_state, Some(HardState::default()));
+    world.crash(lost);
+    world.disks.insert(lost, Disk::default());
+    world.start(lost);
+    let leader = world.tick_until_led();
     world.propose(leader, "a").unwrap();
     world.turn(10);
-    assert!(voters.iter().all(|id| world.state(*id) == "a"));
+    assert!(world.voters.iter().all(|id| world.state(*id) == "a"));
 }
 
 /// A broker joins after a snapshot has replaced the first entries. It accepts only a snapshot whose
