@@ -89,6 +89,8 @@ pub struct Profile {
     pub scrub_ms: i64,
     /// Whether a disk is damaged soon after each repair, besides the random faults.
     pub repeats_damage: bool,
+    /// Whether segments are closed after a short time, so that there are many files to damage.
+    pub rolls_often: bool,
     /// The number of disks that may be damaged at the same time.
     pub damaged_disks_max: usize,
     /// `leader.election.wait.ms`.
@@ -200,6 +202,7 @@ impl Profile {
         self.join_patience_us = 25_000_000;
         self.administer_every_us = 5_000_000;
         self.scrub_ms = 30_000;
+        self.rolls_often = false;
         self.brokers = i32::try_from(pick(&[3, 3, 3, 5])).expect("it is small");
         self.voters = self.voters.min(self.brokers);
     }
@@ -242,6 +245,7 @@ impl Profile {
             changes_addresses: pick(&[0, 0, 1]) == 1,
             fills_disks: pick(&[0, 0, 0, 0, 1]) == 1,
             transactions: false,
+            rolls_often: pick(&[0, 1]) == 1,
             repeats_damage: pick(&[0, 1]) == 1,
             election_wait_ms: pick(&[300, 2_000, 10_000, u64::MAX]).try_into().unwrap_or(-1),
             damaged_disks_max: usize::try_from(pick(&[1, 1, 1, 1, 2])).expect("it is small"),

@@ -144,7 +144,7 @@ impl World {
 
     fn topic(&self) -> NewTopic {
         let config = |name: &str, value: String| (name.to_owned(), Some(value));
-        NewTopic {
+        let mut topic = NewTopic {
             partition_count: Some(self.profile.partitions),
             replication_factor: Some(REPLICAS),
             configs: vec![
@@ -156,7 +156,12 @@ impl World {
                 config("retention.ms", "-1".to_owned()),
             ],
             ..NewTopic::named(TOPIC)
+        };
+        // Compacted topics have their own value.
+        if self.profile.rolls_often && self.profile.has_damage() && !self.profile.compacts {
+            topic.configs.push(config("segment.ms", "500".to_owned()));
         }
+        topic
     }
 
     fn group_topic(&self) -> NewTopic {

@@ -135,7 +135,13 @@ impl World {
             self.check_last_copies()?;
             return Ok(true);
         }
-        for tp in if aftermath.has_writes { self.clients.tps() } else { Vec::new() } {
+        let has_writes = aftermath.has_writes;
+        // A broker exits if it finds that its metadata has diverged. Its operator restarts it.
+        if aftermath.has_lost_metadata && self.random.one_in(4) {
+            let index = self.random.index(self.machines.len());
+            self.kill(index);
+        }
+        for tp in if has_writes { self.clients.tps() } else { Vec::new() } {
             let (index, batch) = (self.look_up(tp), anonymous_batch(100, TimestampMs(WALL_MS)));
             let run = self.machines[index].run;
             self.step(index, run, "produce", |it| it.produce(CACHED_FROM, tp, batch, 1_000))?;
