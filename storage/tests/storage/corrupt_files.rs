@@ -208,6 +208,25 @@ fn a_missing_directory_is_an_unreadable_range_until_its_files_are_back_or_given_
     assert_eq!(shard.log(&partition(0)).unwrap().log_start(), Offset(400));
 }
 
+/// Regression: the journal restored a later segment as the first one of the log. The log then began
+/// there, and its replica joined the in-sync set without the earlier records.
+#[test]
+fn a_segment_from_the_journal_does_not_move_the_log_start() {
+    let mut world = world();
+    for number in 0..40 {
+        world.append(0, 10, 60, None).unwrap();
+        world.commit().unwrap();
+        let disk = world.disk.after_kill();
+        disk.remove(&format!("p/{}", disk.list("p").unwrap()[0].name)).unwrap();
+        let (shard, _) = open(&disk);
+        assert_eq!(shard.log(&partition(0)).unwrap().log_start(), Offset(0), "batch {number}");
+        if number % 3 == 0 {
+            world.maintain(10_000).unwrap();
+        }
+    }
+    assert!(segment_paths(&world.disk).len() > 1);
+}
+
 /// Without the epochs, no copy could be verified.
 #[test]
 fn a_log_that_has_lost_its_first_segments_and_their_epochs_is_emptied() {

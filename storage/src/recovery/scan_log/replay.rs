@@ -53,6 +53,9 @@ impl<D: Disk> Recovery<'_, D> {
             // deleted or lost since. A new file would start with a gap.
             return Ok(None);
         }
+        // All segments of a generation have the flag `resets`. A reset syncs its first segment, so
+        // a power failure can only remove one at the start of a new log.
+        let is_rolled = target.resets && target.base_offset > self.lowest_start();
         let header = SegmentHeader {
             cluster_id: self.context.cluster_id,
             tp: self.tp,
@@ -63,7 +66,7 @@ impl<D: Disk> Recovery<'_, D> {
             created_ms: self.now_ms,
             resets: target.resets,
             is_partly_compacted: false,
-            is_rolled: false,
+            is_rolled,
         };
         self.close()?;
         let path = format!("{}/{}", self.dir, segment_name(target.base_offset));
@@ -89,7 +92,7 @@ impl<D: Disk> Recovery<'_, D> {
                 resets: target.resets,
             },
             created_ms: self.now_ms,
-            is_rolled: false,
+            is_rolled,
             dirty_from: Some(target.base_offset),
             path,
             seal: None,
