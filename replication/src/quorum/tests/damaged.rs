@@ -372,7 +372,11 @@ fn random_damage_to_one_disk_at_a_time_loses_no_committed_entry() {
 #[test]
 fn the_deliberate_bugs_are_found() {
     use crate::sabotage::{self, Sabotage};
-    let scripts: [(Sabotage, fn()); 4] = [
+    let scripts: [(Sabotage, fn()); 5] = [
+        (
+            Sabotage::VoteBeforeCatchingUp,
+            random_damage_to_one_disk_at_a_time_loses_no_committed_entry,
+        ),
         (Sabotage::CountBeforeCatchingUp, a_voter_in_doubt_does_not_count_for_a_former_leader),
         (Sabotage::VoteBeforeCatchingUp, a_marked_copy_waits_for_all_voters),
         (Sabotage::TrustOldMetadata, an_old_copy_does_not_outvote_a_running_voter),
