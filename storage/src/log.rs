@@ -11,6 +11,7 @@ mod appended_range;
 mod cleaned_end;
 mod commit;
 mod damage;
+mod id;
 mod parts;
 mod prepared;
 mod producers;
@@ -35,6 +36,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
 pub use append::Appended;
 pub use append_error::AppendError;
 pub(crate) use appended_range::AppendedRange;
+pub(crate) use id::LogId;
 pub(crate) use parts::LogParts;
 pub(crate) use prepared::{PreparationStep, PreparedSegment};
 pub(crate) use producers::{Replay, newest_snapshot, producers_at};
@@ -57,15 +59,6 @@ use crate::shard_context::ShardContext;
 
 /// A log rewrites its state file once it has more new epochs than this.
 pub(crate) const UNSAVED_EPOCHS_MAX: usize = 16;
-
-/// Identifies one log of a partition, as opposed to earlier and later ones. The result of a job
-/// applies only to the log that it was created for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LogId {
-    pub(crate) tp: TopicIdPartition,
-    /// The log's generation when it was created or opened. A shard uses each generation once.
-    pub(crate) first_generation: u32,
-}
 
 /// The segment that is open for appends.
 #[derive(Debug)]
@@ -172,7 +165,7 @@ pub struct Log<D: Disk> {
     high_watermark: Option<i64>,
     recovered_high_watermark: Offset,
     /// The segments with unreadable ranges, by base offset.
-    damaged: BTreeMap<i64, damage::DamagedSegment<D>>,
+    damaged: BTreeMap<i64, repair::DamagedSegment<D>>,
     is_repair_running: bool,
     /// The durable end before the start cut a damaged end. See [`Self::skip_lost_offsets`].
     lost_end: Option<i64>,

@@ -284,9 +284,10 @@ impl ProducerStates {
             true => entry.open_transaction >= 0,
             false => entry.open_transaction < 0 && entry.last_marker.is_none(),
         };
+        // A marker that has lost its flag has no sequence.
+        let is_next = header.base_sequence >= 0 && self.continues(header);
         let is_plain = !header.has_producer() && !attributes.is_transactional();
-        !attributes.is_control()
-            && (is_plain || (entry.is_some_and(is_same_kind) && self.continues(header)))
+        !attributes.is_control() && (is_plain || (is_next && entry.is_some_and(is_same_kind)))
     }
 
     /// The batches in `gap` could not be applied. `first_open` is [`Self::first_open`] at its start.

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use varve_protocol::records::{BatchHeader, HEADER_BYTES};
+use varve_protocol::records::{BatchError, BatchHeader, HEADER_BYTES};
 
 use crate::file::{DiskFile, is_unreadable};
 
@@ -271,6 +271,20 @@ impl<'a, F: ScanSource> CheckedScan<'a, F> {
         let start = usize::try_from(at - self.buffered.start).expect("within the buffer");
         Ok(Some(&self.buffer[start..start + count]))
     }
+}
+
+/// Returns the header of the batch at the start of `bytes`. The batch must be complete and have a
+/// valid CRC.
+pub(crate) fn check_batch(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
+    let header = BatchHeader::parse(bytes)?;
+    let Some(batch) = bytes.get(..header.size()) else {
+        return Err(BatchError::Incomplete { found: bytes.len(), needed: header.size() });
+    };
+    let computed = crc32c::crc32c(&batch[CRC_START..]);
+    if computed != header.crc {
+        return Err(BatchError::Crc { stored: header.crc, computed });
+    }
+    Ok(header)
 }
 
 /// Adds a batch to the checksum of a segment's headers.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use varve_protocol::vocabulary::{Offset, TimestampMs};
 
-use super::repair::{Copies, RepairJob, Rewrite};
+use super::repair::{Copies, DamagedSegment, RepairJob};
 use super::{InstalledSegment, Log, producers_at};
 use crate::corruption::Corruption;
 use crate::file::{Disk, is_full};
@@ -22,18 +22,6 @@ use crate::small_file::replace_file;
 
 /// A read of this size covers an interval of the index.
 const CONFIRM_BYTES: usize = 8 << 10;
-
-/// A segment with an unreadable range.
-#[derive(Debug)]
-pub(super) struct DamagedSegment<D: Disk> {
-    segment: Arc<Segment<D>>,
-    /// The lowest offset that may be unreadable.
-    first: i64,
-    /// The offset at which the repair waits for copies. `None` if a job can continue.
-    wanted: Option<i64>,
-    copies: Copies,
-    rewrite: Option<Rewrite<D>>,
-}
 
 impl<D: Disk> Log<D> {
     /// Whether the log has found records that it cannot read, and that are not repaired or deleted

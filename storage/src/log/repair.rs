@@ -15,11 +15,10 @@ use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::Offset;
 
 use super::LogId;
-use super::replicate::check_batch;
 use crate::compaction::Rewritten;
 use crate::file::{Disk, DiskFile, OpenMode};
 use crate::reader::{LogReader, ReadError};
-use crate::scan::ScannedBatch;
+use crate::scan::{ScannedBatch, check_batch};
 use crate::segment::{Segment, SegmentStart};
 use crate::segment_header::{SECTOR, Seal, SegmentHeader};
 use crate::shard_context::ShardContext;
@@ -29,6 +28,18 @@ use crate::write_back::PacedWriteBack;
 const PIECE_BYTES: usize = 1 << 20;
 /// The limit for the positions and the relative offsets of a segment.
 const SPAN_MAX: i64 = i32::MAX as i64;
+
+/// A segment with an unreadable range.
+#[derive(Debug)]
+pub(super) struct DamagedSegment<D: Disk> {
+    pub(super) segment: Arc<Segment<D>>,
+    /// The lowest offset that may be unreadable.
+    pub(super) first: i64,
+    /// The offset at which the repair waits for copies. `None` if a job can continue.
+    pub(super) wanted: Option<i64>,
+    pub(super) copies: Copies,
+    pub(super) rewrite: Option<Rewrite<D>>,
+}
 
 /// Verified batches of another replica. It has no others between `from` and the last of them.
 #[derive(Debug, Default)]

@@ -16,7 +16,7 @@ use super::append::may_follow;
 use super::{AppendError, Log, PendingBatches};
 use crate::config::LogConfig;
 use crate::file::{DirectoryFailed, Disk, DiskFile};
-use crate::scan::{CRC_START, ScannedBatch};
+use crate::scan::{ScannedBatch, check_batch};
 use crate::space::AppendOrigin;
 use crate::transactions::marker_in;
 
@@ -179,20 +179,6 @@ impl<D: Disk> Log<D> {
         self.keep_for_commit(written, config);
         Ok(())
     }
-}
-
-/// Returns the header of the batch at the start of `bytes`. The batch must be complete and have a
-/// valid CRC.
-pub(super) fn check_batch(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
-    let header = BatchHeader::parse(bytes)?;
-    let Some(batch) = bytes.get(..header.size()) else {
-        return Err(BatchError::Incomplete { found: bytes.len(), needed: header.size() });
-    };
-    let computed = crc32c::crc32c(&batch[CRC_START..]);
-    if computed != header.crc {
-        return Err(BatchError::Crc { stored: header.crc, computed });
-    }
-    Ok(header)
 }
 
 /// Converts the errors of rolling, allocating and writing.

@@ -1,6 +1,5 @@
 //! What a data directory contains about one log.
 
-use super::scan_log::DamagedEnd;
 use crate::checkpoint::LogRecord;
 use crate::doubt::Doubt;
 use crate::durable_mark::DurableMark;
@@ -39,4 +38,16 @@ impl LogEvidence {
         self.entries.retain(|entry| entry.target.generation > deleted);
         self.marks.retain(|mark| mark.generation > deleted);
     }
+}
+
+/// Where a log cannot be continued.
+#[derive(Debug)]
+pub(crate) struct DamagedEnd {
+    /// The new log end.
+    pub(crate) offset: i64,
+    /// The position of that offset, if it is within a segment that has more bytes.
+    pub(crate) position: Option<u64>,
+    /// The end of what was known to be durable.
+    pub(crate) durable_end: i64,
+    pub(crate) reason: String,
 }

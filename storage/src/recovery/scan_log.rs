@@ -15,9 +15,9 @@ use std::sync::Arc;
 
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 
-pub(crate) use self::damaged_end::DamagedEnd;
 pub(crate) use self::replay::{payload_below, payload_end};
 use super::LogEvidence;
+use super::evidence::DamagedEnd;
 use super::generations::SegmentIdentity;
 use crate::checkpoint::LogRecord;
 use crate::doubt::{Doubt, DoubtMarker};

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use varve_protocol::vocabulary::TimestampMs;
 
-use super::{FIRST, RecoveredLog, Recovery, recover_log};
+use super::{DamagedEnd, FIRST, RecoveredLog, Recovery, recover_log};
 use crate::doubt::Doubt;
 use crate::file::{Disk, is_full};
 use crate::layout::{index_path, segment_name};
@@ -18,18 +18,6 @@ use crate::scan::is_damage;
 use crate::segment_header::SegmentHeader;
 use crate::set_aside::{SetAside, SetAsideReason};
 use crate::small_file::replace_file;
-
-/// Where a log cannot be continued.
-#[derive(Debug)]
-pub(crate) struct DamagedEnd {
-    /// The new log end.
-    pub(super) offset: i64,
-    /// The position of that offset, if it is within a segment that has more bytes.
-    pub(super) position: Option<u64>,
-    /// The end of what was known to be durable.
-    pub(super) durable_end: i64,
-    pub(super) reason: String,
-}
 
 impl<D: Disk> Recovery<'_, D> {
     pub(super) fn damaged_end(&self, offset: i64, reason: String) -> DamagedEnd {
