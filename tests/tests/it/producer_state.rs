@@ -57,7 +57,8 @@ fn the_first_batch_in_an_added_partition_is_not_overtaken() {
     connection.create_topic(TOPIC, 1, &[]).unwrap();
     assert_eq!(send(&mut connection, 1, 0), Err(ErrorCode::UnknownTopicOrPartition));
     let topic = CreatePartitionsTopic { name: TOPIC.to_owned(), count: 2, assignments: None };
-    let request = CreatePartitionsRequest { topics: vec![topic], ..Default::default() };
+    let request =
+        CreatePartitionsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
     assert_eq!(connection.call(1, &request).unwrap().results[0].error_code, 0);
     assert_eq!(send(&mut connection, 1, 1), Err(ErrorCode::UnknownProducerId));
     // The rule depends only on the log.
