@@ -25,6 +25,7 @@ use std::io;
 
 use bytes::Bytes;
 
+use self::synced::HARD_STATE_BYTES_MAX;
 use crate::fields::FieldWriter;
 use crate::file::{DirectoryFailed, Disk, DiskFile, OpenMode, is_full};
 use crate::reserve::with_reserve;
@@ -44,8 +45,6 @@ const RECORD_HEADER_BYTES: usize = 4 + 4 + 4 + 8 + 8 + 8 + 1 + 3 + 8 + 8 + 4;
 const ALIGNMENT: u64 = 8;
 /// The maximum size of an entry or a snapshot.
 pub const ENTRY_BYTES_MAX: usize = 256 << 20;
-/// The maximum size of a hard state.
-const HARD_STATE_BYTES_MAX: usize = 448;
 
 /// One entry.
 #[derive(Debug, Clone, PartialEq, Eq)]

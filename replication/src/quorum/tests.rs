@@ -133,7 +133,7 @@ impl World {
             voters: self.voters.clone(),
             election_ticks: 10,
             heartbeat_ticks: 2,
-            seed: self.seed ^ self.starts << 32,
+            seed: self.seed ^ (self.starts << 32),
         };
         let disk = self.disks.entry(id).or_default();
         let state = disk.snapshot.as_ref().map(|snapshot| snapshot.data.to_vec());

@@ -12,7 +12,6 @@ use std::io;
 
 use bytes::Bytes;
 
-use super::HARD_STATE_BYTES_MAX;
 use crate::fields::{FieldReader, FieldWriter, open_envelope, seal_envelope};
 use crate::file::{Disk, DiskFile, OpenMode, is_unreadable};
 use crate::small_file::replace_file;
@@ -23,7 +22,8 @@ const VERSION: u32 = 1;
 const COPY_BYTES: usize = 512;
 /// The copies are in different pages.
 const SECOND_COPY: usize = 4096;
-const _: () = assert!(HARD_STATE_BYTES_MAX + 64 <= COPY_BYTES);
+/// The maximum size of a hard state. The other fields of a copy need less than 64 bytes.
+pub(super) const HARD_STATE_BYTES_MAX: usize = COPY_BYTES - 64;
 
 /// The end of a log at its last sync.
 #[derive(Debug, Clone, PartialEq, Eq)]
