@@ -162,7 +162,7 @@ fn continue_with_the_readable_metadata_of_a_single_broker() {
     cluster.terminate_all();
     let entries = files(&data, "/metadata/entries-").remove(0);
     flip_bit(&entries, position_of("newer", &entries).unwrap());
-    check_advice(&data, "mark-restored");
+    check_advice(&data, "its error says how to continue");
     let refusal = cluster.broker(1).begin_restart().wait_refused();
     assert!(refusal.contains("keep it to continue"), "{refusal}");
     mark_restored(&cluster, 1);

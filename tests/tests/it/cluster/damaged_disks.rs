@@ -83,7 +83,7 @@ fn stop_with_leader_last(cluster: &mut Cluster) -> i32 {
 /// Starts a broker, and the other two when it listens for them.
 fn return_first(cluster: &mut Cluster, first: i32) {
     let starting = cluster.broker(first).begin_restart();
-    starting.wait_for_log("waiting for");
+    starting.wait_for_log("waiting ");
     restart(cluster, &others(first));
     *cluster.broker(first) = starting.wait();
     cluster.wait_for_isr(TOPIC, 0, 3);

@@ -99,6 +99,13 @@ pub(super) fn journalled(trial: &Trial<'_>) -> String {
     journals(trial).iter().any(|path| position_in(path, &marker).is_some()).to_string()
 }
 
+pub(super) fn set_aside_item(trial: &Trial<'_>) -> String {
+    let name = format!("data/set-aside/{:013}.corrupt.metadata.00000000", wall_ms());
+    let item = trial.broker.folder().join(name);
+    std::fs::create_dir_all(&item).unwrap();
+    outcome(trial, Duration::from_secs(3), ("removed", "kept"), || !item.exists())
+}
+
 pub(super) fn journal_file_mib(trial: &Trial<'_>) -> String {
     filled_topic(trial, 1, 10);
     let journals = journals(trial);

@@ -221,6 +221,7 @@ static EFFECTS: &[Effect] = &[
     effect(&[("storage.scrub_bytes_per_second", "0")], corrupt_byte, ("found", "not found"))
         .with(FAST_SCRUB),
     effect(FAST_SCRUB, corrupt_byte, ("not found", "found")),
+    effect(&[("storage.set_aside_retention_ms", "\"1s\"")], set_aside_item, ("kept", "removed")),
     effect(
         &[("storage.compaction_bytes_max", "\"1MiB\"")],
         topic_keys::large_updates,
