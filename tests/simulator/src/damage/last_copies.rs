@@ -1,33 +1,18 @@
 //! Brokers never destroy the last copy of a committed record, however many disks are damaged.
 //! Records that are set aside count as kept.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use varve_protocol::records::Batches;
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 
+use super::BatchId;
 use super::files::kind_of;
 use crate::coverage::Branch;
 use crate::invariants::{BatchMark, CheckResult, violated};
 use crate::machine::Machine;
 use crate::world::World;
-
-/// The base offset, the leader epoch and the CRC.
-type BatchId = (i64, i32, u32);
-
-/// The committed batches that the disks had after the last damage.
-#[derive(Debug, Default)]
-pub(crate) struct LastCopies {
-    batches: BTreeMap<TopicIdPartition, BTreeSet<BatchId>>,
-}
-
-impl LastCopies {
-    /// Brokers may remove copies: a disk is full, a day has passed, or an operator moves replicas.
-    pub(crate) fn on_expiry(&mut self) {
-        self.batches.clear();
-    }
-}
 
 impl World {
     /// Notes what is left after damage. Within the promise, the usual invariants check this.

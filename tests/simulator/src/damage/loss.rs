@@ -13,29 +13,21 @@
 
 use varve_protocol::vocabulary::{BrokerId, TimestampMs, TopicIdPartition};
 
+use super::Aftermath;
 use crate::coverage::Branch;
 use crate::invariants::{CheckResult, Violation, is_about_quorum, violated};
 use crate::machine::WALL_MS;
 use crate::operations::{CACHED_FROM, anonymous_batch};
-use crate::world::{World, index_of};
+use crate::world::{Event, World, index_of};
 
 /// How long the brokers run after a loss.
 const AFTERMATH_US: u64 = 8_000_000;
 /// A broker that has been reachable for this time has told the others what it has.
 const REACHABLE_US: u64 = 3_000_000;
 
-/// The time after an excused loss.
-#[derive(Debug)]
-pub(super) struct Aftermath {
-    until_us: u64,
-    /// Whether leaders receive new records. A better log cannot be elected after that.
-    has_writes: bool,
-    /// Leader epochs may be used twice if committed metadata is lost.
-    has_lost_metadata: bool,
-}
-
 impl World {
-    /// Must be called before [`super::Damages::is_exposed`] is read, and while disks are damaged.
+    /// Notes whether the damage exceeds what the cluster must survive. That stays so until all disks
+    /// are repaired.
     pub(super) fn note_exposure(&mut self) {
         let is_damaged = |id: &BrokerId| self.damages.has(index_of(*id));
         let has_no_intact_candidate = |tp: &TopicIdPartition| {
@@ -53,7 +45,7 @@ impl World {
         self.damages.disks.len() >= self.profile.min_insync
     }
 
-    /// Whether two damaged disks belong to voters, and the intact voters are no majority.
+    /// Whether a majority of the voters has a damaged disk.
     fn is_quorum_exposed(&self) -> bool {
         let voters = usize::try_from(self.profile.voters).expect("voters are few");
         2 * self.damages.disks.range(..voters).count() > voters
@@ -81,7 +73,7 @@ impl World {
         self.add_last_copies();
         let (until_us, has_writes) = (self.now_us + AFTERMATH_US, self.random.one_in(2));
         self.damages.aftermath = Some(Aftermath { until_us, has_writes, has_lost_metadata });
-        self.after(0, crate::world::Event::Heal);
+        self.after(0, Event::Heal);
         Ok(())
     }
 
