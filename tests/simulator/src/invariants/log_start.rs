@@ -2,7 +2,8 @@
 //! exceptions. After a crash, it may go back if retention had moved it, because retention saves the
 //! new start only later. A replica that is copied again may start with the batch that contains the
 //! leader's log start. Records that DeleteRecords has deleted stay deleted under every later leader
-//! (KIP-107).
+//! (KIP-107), unless its damaged disk has lost the log start. Other replicas cannot supply it: a
+//! wrong start from one broker would delete records everywhere.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +26,15 @@ impl LogStarts {
     /// Removes the replicas of a broker, except those in `keep`.
     pub(super) fn retain(&mut self, id: BrokerId, keep: &[TopicIdPartition]) {
         self.known.retain(|(tp, owner), _| *owner != id || keep.contains(tp));
+    }
+
+    /// A replica with a damaged disk is in this state.
+    pub(super) fn on_damaged_replica(&mut self, tp: TopicIdPartition, view: &ReplicaView) {
+        if let Some((deleted, _)) = self.deleted.get_mut(&tp)
+            && view.role.name == ReplicaRole::Leader
+        {
+            *deleted = view.log.0.0.min(*deleted);
+        }
     }
 
     /// A leader has confirmed that everything before this offset is deleted.

@@ -265,6 +265,9 @@ impl Invariants {
         if self.replicas.get(tp, seen.id).is_some_and(|log| !log.has_derived) {
             epochs::check(&changed, batches, (view, &self.compaction))?;
         }
+        if self.replicas.is_damaged(seen.id) {
+            self.log_starts.on_damaged_replica(tp, view);
+        }
         self.log_starts.check(seen, tp, (view, &self.newest, &self.deletion_rules), coverage)?;
         let known = (&self.committed, &self.compaction);
         self.deletion_rules.check(seen, tp, (view, known, is_excused), coverage)?;
