@@ -234,6 +234,18 @@ pub(crate) struct Journal<D: Disk> {
     renewals: [Renewal; 2],
 }
 
+/// Where the journal that a start has read ends.
+#[derive(Debug)]
+pub(crate) struct JournalEnd {
+    /// The file with the newest entries.
+    newest: usize,
+    /// The highest sequence that was found, even in an incomplete write.
+    sequence: u64,
+    /// The sequence that the checkpoint covers.
+    covered: u64,
+    renewals: [Renewal; 2],
+}
+
 impl<D: Disk> Journal<D> {
     /// Opens the two files with their current size, or creates them.
     ///
@@ -243,21 +255,21 @@ impl<D: Disk> Journal<D> {
         disk: &D,
         shard: ShardId,
         file_bytes: u64,
-        content: &JournalContent,
+        end: &JournalEnd,
     ) -> io::Result<Self> {
         let open = |number| open_or_create(disk, shard, number, file_bytes);
         Ok(Self {
             files: [open(0)?, open(1)?],
             disk: disk.clone(),
-            current: 1 - content.newest,
+            current: 1 - end.newest,
             position: JOURNAL_START,
             synced_position: JOURNAL_START,
             has_unsynced: false,
             lap: disk.salt(),
-            sequence: content.sequence,
+            sequence: end.sequence,
             other_last_sequence: None,
-            found: (content.sequence > content.covered).then_some(content.sequence),
-            renewals: content.renewals,
+            found: (end.sequence > end.covered).then_some(end.sequence),
+            renewals: end.renewals,
         })
     }
 

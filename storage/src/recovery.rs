@@ -148,7 +148,7 @@ impl<D: Disk> LogShard<D> {
         let doubt = find_doubt(&copies, &content, &options, &mut report);
         secure_evidence(&disk, id, (doubt, &content.faults), now).map_err(in_shard)?;
         let journal =
-            Journal::open(&disk, id, options.journal_file_bytes, &content).map_err(in_shard)?;
+            Journal::open(&disk, id, options.journal_file_bytes, &content.end).map_err(in_shard)?;
         report.journal_entries = content.entries.len();
         let checkpoint = copies.newest;
         let stored = checkpoint.as_ref().map(|checkpoint| checkpoint.lineage);

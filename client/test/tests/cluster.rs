@@ -294,7 +294,7 @@ fn a_consumer_notices_that_its_topic_was_created_again() {
             tokio::time::sleep(Duration::from_secs(1)).await;
             client.admin().delete_topic("orders").await.unwrap();
             client.admin().create_topic(NewTopic::new("orders")).await.unwrap();
-            send(&producer, 10..15).await;
+            send(&client.producer().build().await.unwrap(), 10..15).await;
             consumer.resume(&at).unwrap();
             if reset == OffsetReset::Error {
                 let error = consumer.recv().await.unwrap_err();

@@ -5,8 +5,9 @@ use std::io;
 use bytes::Bytes;
 
 use super::{
-    ALIGNMENT, ENTRY_HEADER_BYTES, ENTRY_MAGIC, EntryKind, EntryTarget, JOURNAL_START, KIND_APPEND,
-    KIND_END, KIND_MARKS, LAP_AT, Renewal, ReplayEntry, VERSION, VERSION_WITHOUT_END, file_header,
+    ALIGNMENT, ENTRY_HEADER_BYTES, ENTRY_MAGIC, EntryKind, EntryTarget, JOURNAL_START, JournalEnd,
+    KIND_APPEND, KIND_END, KIND_MARKS, LAP_AT, Renewal, ReplayEntry, VERSION, VERSION_WITHOUT_END,
+    file_header,
 };
 use crate::config::ShardId;
 use crate::doubt::Doubt;
@@ -22,13 +23,7 @@ pub(crate) struct JournalContent {
     /// The entries to replay, in order.
     pub(crate) entries: Vec<ReplayEntry>,
     pub(crate) faults: Vec<JournalFault>,
-    /// The file with the newest entries.
-    pub(super) newest: usize,
-    /// The highest sequence that was found, even in an incomplete write.
-    pub(super) sequence: u64,
-    /// The sequence that the checkpoint covers.
-    pub(super) covered: u64,
-    pub(super) renewals: [Renewal; 2],
+    pub(crate) end: JournalEnd,
 }
 
 /// A reason why entries of the journal may be missing.
@@ -54,10 +49,12 @@ impl JournalContent {
         let mut content = Self {
             entries: Vec::new(),
             faults: Vec::new(),
-            newest,
-            sequence: chains[newest].last_sequence().unwrap_or(0).max(covered),
-            covered,
-            renewals: [Renewal::Keep; 2],
+            end: JournalEnd {
+                newest,
+                sequence: chains[newest].last_sequence().unwrap_or(0).max(covered),
+                covered,
+                renewals: [Renewal::Keep; 2],
+            },
         };
         for number in [1 - newest, newest] {
             let after = chains[number].entries.iter().filter(|entry| entry.sequence > covered);
@@ -65,14 +62,14 @@ impl JournalContent {
         }
         // No file has a higher sequence, except in a user's records that look like an entry.
         let bytes: u64 = chains.iter().map(|chain| chain.content.len() as u64).sum();
-        let sequence_max = content.sequence + bytes / ENTRY_HEADER_BYTES as u64;
+        let sequence_max = content.end.sequence + bytes / ENTRY_HEADER_BYTES as u64;
         let later = chains.each_ref().map(|chain| chain.later_entries(covered, sequence_max));
         for (number, chain) in chains.iter().enumerate() {
             if checkpoint.is_none() && chain.state == FileState::Missing {
                 continue;
             }
             let fault = chain.find_fault(&later[number], &chains[1 - number], covered);
-            content.renewals[number] = match fault.as_ref().map(|fault| fault.doubt) {
+            content.end.renewals[number] = match fault.as_ref().map(|fault| fault.doubt) {
                 _ if chain.state == FileState::Missing => Renewal::Keep,
                 // Without a checkpoint, the sequences start again below those of earlier laps.
                 _ if checkpoint.is_none() => Renewal::Replace,
@@ -91,7 +88,7 @@ impl JournalContent {
         let is_damaged = content.doubt() == Some(Doubt::Damaged);
         for (chain, later) in chains.iter().zip(later) {
             for found in later {
-                content.sequence = content.sequence.max(found.sequence);
+                content.end.sequence = content.end.sequence.max(found.sequence);
                 // Damage to one entry must not cost the confirmed records of other logs.
                 if is_damaged && Some(found.lap) == chain.stored_lap() {
                     content.entries.extend(found.entry);

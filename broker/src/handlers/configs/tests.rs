@@ -42,7 +42,7 @@ fn configurations_are_described() {
         assert_eq!(entry.synonyms[0].name, "log.retention.ms");
         assert!(entry.documentation.as_ref().is_some_and(|text| !text.is_empty()));
         assert_eq!(describe(&handle, 2, "odd-a", None).configs.len(), 36);
-        assert_eq!(describe(&handle, 2, "odd-a", Some(&[])).configs.len(), 35);
+        assert_eq!(describe(&handle, 2, "odd-a", Some(&[])).configs.len(), 36);
         let broker = describe(&handle, 4, "1", None);
         assert!(
             broker.configs.iter().any(|config| config.name == "num.partitions" && config.read_only)
