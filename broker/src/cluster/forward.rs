@@ -202,7 +202,6 @@ impl Forwarder {
             resource_type: BROKER,
             resource_name: broker.to_string(),
             configuration_keys: Some(vec![WARNINGS.to_owned()]),
-            ..Default::default()
         };
         let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
         let forwarded = self.peers.request(broker, &own_request(&request)?, WARNINGS_TIMEOUT).await;
