@@ -62,8 +62,13 @@ impl<D: Disk> Log<D> {
         let is_space_low = self.context.disk.space_guard().refuses(origin);
         let marker = marker_in(&batch.header, &batch.bytes);
         if origin != AppendOrigin::Follower {
-            check_limits(batch, &config, origin, now)?;
-            match self.producers.validate(&batch.header, transaction) {
+            let outcome = self.producers.validate(&batch.header, transaction);
+            // The limits may have changed since the first attempt. A producer that is told that
+            // its batch was not written would write the records again.
+            if !matches!(outcome, Ok(SequenceOutcome::Duplicate(_))) {
+                check_limits(batch, &config, origin, now)?;
+            }
+            match outcome {
                 Ok(SequenceOutcome::Append) => {}
                 Ok(SequenceOutcome::Duplicate(first)) => {
                     return Ok(Appended {

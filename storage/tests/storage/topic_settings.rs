@@ -121,3 +121,27 @@ fn logs_stay_correct_with_any_settings() {
         world.check(&format!("seed {seed}, after a power cut"));
     }
 }
+
+/// Regression: the retry was refused as too large. The producer split the batch, and wrote its
+/// records a second time.
+#[test]
+fn a_retry_is_recognised_after_the_size_limit_was_lowered() {
+    let mut world = World::open(SimDisk::new(1), tiny_options()).unwrap();
+    world.create(0).unwrap();
+    let (shard, tp) = (world.shard(), partition(0));
+    let append = |shard: &mut LogShard<SimDisk>, sequence| {
+        let batch = batch(1, 10, 60, Some((7, 0, sequence)));
+        let appended = shard.append(
+            &tp,
+            &batch,
+            LeaderEpoch(0),
+            AppendOrigin::Leader,
+            None,
+            TimestampMs(1_000),
+        );
+        appended.ok().map(|appended| appended.duplicate)
+    };
+    assert_eq!(append(shard, 0), Some(false));
+    shard.log_mut(&tp).unwrap().set_config(LogConfig { max_message_bytes: 100, ..tiny_config() });
+    assert_eq!((append(shard, 0), append(shard, 10)), (Some(true), None));
+}

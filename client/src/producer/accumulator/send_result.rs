@@ -174,9 +174,9 @@ impl Accumulator {
                 let size = batch.size();
                 return self.acknowledge(batch, -1, None, size);
             }
-            // This also applies after a lost response. A record can be written twice only if the
-            // size limit was lowered between the attempts. The records of an expired batch have
-            // failed already.
+            // This also applies after a lost response. varve recognises a written batch before it
+            // checks the size. Kafka can write a record twice if the limit was lowered between the
+            // attempts. The records of an expired batch have failed already.
             ErrorCode::MessageTooLarge
                 if batch.record_count > 1 && !batch.completion.is_complete() =>
             {
