@@ -79,14 +79,19 @@ impl World {
     }
 }
 
-/// The batches in a log. If the broker cannot read the log, those in its segment files.
+/// The batches in a log. If the broker cannot read the log, those in its files. If it has not opened
+/// the log, also those in the journal.
 fn in_log(machine: &Machine, tp: &TopicIdPartition) -> Vec<BatchId> {
     let records = machine.broker.as_ref().and_then(|broker| {
         let start: Offset = broker.replica(tp)?.log.0;
         broker.records(tp, start)
     });
     let directory = format!("p/{:032x}-{}/", tp.topic_id.0, tp.partition.0);
-    records.map_or_else(|| stored(machine, |path| path.starts_with(&directory)), |it| scan(&it))
+    let is_open = machine.broker.as_ref().is_some_and(|broker| broker.replica(tp).is_some());
+    let has_batches = |path: &str| {
+        path.starts_with(&directory) || (!is_open && kind_of(path) == Branch::DamagedJournal)
+    };
+    records.map_or_else(|| stored(machine, has_batches), |records| scan(&records))
 }
 
 /// The intact batches anywhere in these files of a machine.

@@ -83,6 +83,15 @@ impl QuorumCommit {
     ) -> CheckResult {
         let status = &seen.metadata.status;
         let Some(own) = durable_logs.get(&seen.id) else { return Ok(()) };
+        // Leader completeness does not cover a leader with a lower term than the lost entries.
+        let index = status.commit.min(self.commit);
+        if let Some((found, known)) = own.entries.get(&index).zip(self.committed.get(&index))
+            && found != known
+            && own.uncertain_from.is_none()
+        {
+            let what = format!("broker {} commits {found:?} at {index}, not {known:?}", seen.id);
+            return violated("the quorum has one history", what);
+        }
         if status.commit > self.commit {
             self.on_commit(seen, own, durable_logs)?;
         }

@@ -14,7 +14,8 @@ pub type CheckResult = Result<(), Violation>;
 
 /// Whether a violation shows that the quorum has two histories.
 pub(crate) fn is_about_quorum(violation: &Violation) -> bool {
-    ["leader completeness", "election safety", "log matching"].contains(&violation.invariant)
+    ["leader completeness", "election safety", "log matching", "the quorum has one history"]
+        .contains(&violation.invariant)
 }
 
 /// Creates a violation of `invariant`.
