@@ -163,8 +163,7 @@ fn continue_with_the_readable_metadata_of_a_single_broker() {
     let entries = files(&data, "/metadata/entries-").remove(0);
     flip_bit(&entries, position_of("newer", &entries).unwrap());
     check_advice(&data, "its error says how to continue");
-    let refusal = cluster.broker(1).begin_restart().wait_refused();
-    assert!(refusal.contains("keep it to continue"), "{refusal}");
+    cluster.broker(1).begin_restart().wait_for_log("mark-restored");
     mark_restored(&cluster, 1);
     cluster.restart_all();
     check_records(&cluster, 0..RECORDS);
