@@ -7,8 +7,6 @@
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sabotage {
-    /// Several batches are in flight before the broker has acknowledged the first.
-    FlyBeforeEstablished,
     /// A batch that may be written is sent again with another epoch.
     RenumberWhatMayBeWritten,
     /// An error that can follow an append counts as "not written", so the sequence numbers are used

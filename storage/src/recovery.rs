@@ -35,7 +35,6 @@ use crate::file::{DirectoryFailed, Disk, is_full, is_unreadable};
 use crate::journal::{EntryKind, Journal, JournalContent, JournalFault, ReplayEntry};
 use crate::layout::{DELETED_SUFFIX, PARTITIONS_DIR, parse_partition_dir, shard_dir, shard_of};
 use crate::log::Log;
-use crate::sabotage::{self, Sabotage};
 use crate::set_aside::{SetAside, SetAsideReason, renew_dir};
 use crate::shard::LogShard;
 use crate::shard_context::ShardContext;
@@ -306,8 +305,7 @@ fn recover_logs<D: Disk>(
         let found_doubt = doubt.max(found.corruption.as_ref().map(|_| Doubt::Damaged));
         is_changed |= found.is_changed || found_doubt != doubt;
         context.next_generation.fetch_max(found.parts.generation + 1, Ordering::Relaxed);
-        let config = sabotage::is_on(Sabotage::DefaultSettings).then(Arc::default);
-        let mut log = Log::from_parts(context, config, found.parts, now.0);
+        let mut log = Log::from_parts(context, None, found.parts, now.0);
         log.doubt = found_doubt;
         logs.insert(log.partition(), log);
     }

@@ -11,8 +11,6 @@ pub enum Sabotage {
     DedupWindowOfOne,
     /// Duplicate batches are not detected.
     NoDedup,
-    /// A recovered log uses the default settings until the broker sets its own.
-    DefaultSettings,
     /// A missing timestamp is treated as the year 1970.
     MissingTimestampIsZero,
     /// A start replaces journal files of another size before their entries were written to the

@@ -14,7 +14,6 @@
 use super::batch::{Batch, Identity, OutgoingBatch, Sequence, sequence_after};
 use super::schedule::Entry;
 use crate::clock::Instant;
-use crate::sabotage::{self, Sabotage};
 use std::collections::VecDeque;
 use std::time::Duration;
 use varve_protocol::records::HEADER_BYTES;
@@ -102,8 +101,7 @@ impl PartitionQueue {
         }
         let Some(identity) = identity else { return true };
         self.adopt_identity(identity);
-        let is_established = self.is_established || sabotage::is_on(Sabotage::FlyBeforeEstablished);
-        if !is_established && !self.in_flight.is_empty() {
+        if !self.is_established && !self.in_flight.is_empty() {
             return false;
         }
         let Some(front) = self.waiting.front() else { return false };

@@ -201,6 +201,19 @@ fn a_fenced_producer_retries_nothing() {
     assert!(runtime.block_on(delivery).unwrap_err().is_fatal());
 }
 
+/// Kafka accepts any first sequence, so a second batch could overtake a refused first one.
+#[test]
+fn the_first_batch_of_a_partition_is_in_flight_alone() {
+    let now = clock::now();
+    let mut accumulator = accumulator(&ProducerConfig::default());
+    append(&mut accumulator, 0, "a", now);
+    let due = check_drain(&mut accumulator, true, now, "1: 0×1").pop().unwrap();
+    append(&mut accumulator, 0, "b", now);
+    check_drain(&mut accumulator, true, now, "");
+    answer(&mut accumulator, due, ErrorCode::None, now);
+    check_drain(&mut accumulator, true, now, "1: 0×1");
+}
+
 /// Its records have failed, so its parts would be sent and counted a second time.
 #[test]
 fn an_expired_batch_is_not_split() {
