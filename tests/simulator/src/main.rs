@@ -23,9 +23,10 @@ const USAGE: &str = "\
 usage: simulate [--seeds N] [--from SEED] [--threads N] [--failures N] [--report SECONDS] [--long] [--brokers N]
                                                                many seeds; 0: without end
        simulate --seed SEED [--long] [--trace] [--bug NUMBER]  one seed
-       simulate --sabotages [--rounds N] [--from SEED] [--bug NUMBER]
+       simulate --sabotages [--rounds N] [--from SEED] [--bug NUMBER] [--skip-slow]
                                                                deliberate bugs (feature `sabotage`)
   --long    minutes of calm clients and rare faults, in place of seconds of busy ones and many
+  --skip-slow leaves out the bugs whose search takes minutes
   --brokers leaves out the seeds that make larger or smaller clusters";
 
 #[derive(Default)]
@@ -40,6 +41,7 @@ struct Arguments {
     brokers: Option<i32>,
     is_read: bool,
     searches_bugs: bool,
+    skips_slow_bugs: bool,
     rounds: Option<u64>,
     bug: Option<Bug>,
 }
@@ -66,6 +68,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
         match word.as_str() {
             "--trace" => arguments.is_read = true,
             "--sabotages" => arguments.searches_bugs = true,
+            "--skip-slow" => arguments.skips_slow_bugs = true,
             "--long" => arguments.length = Length::Long,
             _ => {
                 let number: u64 = words.next()?.parse().ok()?;
@@ -195,7 +198,9 @@ fn search(arguments: &Arguments) -> ExitCode {
     let rounds = arguments.rounds.unwrap_or(1);
     let threads = usize::try_from(arguments.threads.unwrap_or(2)).unwrap_or(2);
     let is_wanted = |bug: &&Bug| arguments.bug.is_none_or(|only| only.name == bug.name);
-    let bugs: Vec<Bug> = Bug::ALL.iter().filter(is_wanted).copied().collect();
+    let is_fast_enough = |bug: &&Bug| !(arguments.skips_slow_bugs && bug.is_slow);
+    let bugs: Vec<Bug> =
+        Bug::ALL.iter().filter(is_wanted).filter(is_fast_enough).copied().collect();
     let has_missed = Arc::new(AtomicBool::new(false));
     let missed = Arc::clone(&has_missed);
     let observer: BugSearchObserver = Arc::new(move |bug, search| {

@@ -15,6 +15,8 @@ pub struct Bug {
     /// The bug must be found within this number of relevant seeds, regardless of the first
     /// seed.
     pub seeds_max: u64,
+    /// Whether the search takes minutes.
+    pub is_slow: bool,
     place: Place,
     /// Whether a run with this profile is likely to reveal the bug. The search skips other seeds.
     is_relevant: fn(&Profile) -> bool,
@@ -35,7 +37,7 @@ enum Place {
 }
 
 const fn bug(name: &'static str, place: Place, seeds_max: u64) -> Bug {
-    Bug { name, seeds_max, place, is_relevant: |_| true }
+    Bug { name, seeds_max, is_slow: false, place, is_relevant: |_| true }
 }
 
 const fn core(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
@@ -108,7 +110,8 @@ impl Bug {
         )
         .only_if(|run| {
             run.in_flight_max > 1 && run.produce_every_us <= 10_000 && has_long_faults(run)
-        }),
+        })
+        .slow(),
         client(
             "report refused batches as not written",
             ClientSabotage::TakeRefusalsForUnwritten,
@@ -119,7 +122,8 @@ impl Bug {
         client("commit unprocessed records", ClientSabotage::CommitUnprocessed, 50)
             .only_if(|run| run.groups > 0),
         client("deliver records of an outdated fetch", ClientSabotage::DeliverFromBefore, 1_000)
-            .only_if(|run| run.groups > 0),
+            .only_if(|run| run.groups > 0)
+            .slow(),
         storage("no timestamp is 1970", StorageSabotage::MissingTimestampIsZero, 500)
             .only_if(|run| matches!(run.timestamps, Timestamps::Missing | Timestamps::Odd)),
         storage("replace the journal early", StorageSabotage::ReplaceJournalEarly, 1_500)
@@ -132,7 +136,8 @@ impl Bug {
         storage("drop the latest record", StorageSabotage::DropLatestRecord, 50)
             .only_if(|run| run.compacts),
         storage("remove tombstones alone", StorageSabotage::RemoveTombstonesAlone, 500)
-            .only_if(|run| run.compacts && has_long_faults(run)),
+            .only_if(|run| run.compacts && has_long_faults(run))
+            .slow(),
         storage("retention on followers", StorageSabotage::RetainOnFollowers, 50)
             .only_if(|run| run.retains),
         storage("trust the own clock", StorageSabotage::TrustOwnClock, 200)
@@ -163,6 +168,10 @@ impl Bug {
 
     const fn only_if(self, is_relevant: fn(&Profile) -> bool) -> Self {
         Self { is_relevant, ..self }
+    }
+
+    const fn slow(self) -> Self {
+        Self { is_slow: true, ..self }
     }
 
     /// Whether the search for this bug runs seeds with this profile.
