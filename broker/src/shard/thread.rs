@@ -151,6 +151,11 @@ impl ShardThread {
     }
 
     fn on_command(&mut self, command: Command<AnswerTo>, now: Now) {
+        if matches!(command, Command::ReportComplete) {
+            self.core.on_command(command, now);
+            // Until the next checkpoint, a power failure would put every new log in doubt.
+            return self.maintain(now);
+        }
         if !matches!(command, Command::ReplicaAppend { .. }) {
             return self.core.on_command(command, now);
         }
