@@ -1,5 +1,7 @@
 //! Observations of the broker process: its identity, folder, threads and log messages.
 
+use std::collections::BTreeSet;
+
 use super::trial::{Trial, describe, word};
 
 /// Only a broker that has started is observed, so the result is always the same.
@@ -24,23 +26,24 @@ pub(super) fn data_folder(trial: &Trial<'_>) -> String {
     ["data", "elsewhere"].iter().filter(is_there).copied().collect()
 }
 
+/// A new thread has the name of its parent until it sets its own, so equal names count once.
 pub(super) fn log_threads(trial: &Trial<'_>) -> String {
-    threads_named(trial, "log-").to_string()
+    BTreeSet::from_iter(thread_names(trial, "log-")).len().to_string()
 }
 
 pub(super) fn has_many_workers(trial: &Trial<'_>) -> String {
-    (threads_named(trial, "net") >= 12).to_string()
+    (thread_names(trial, "net").len() >= 12).to_string()
 }
 
-/// The number of threads whose names begin with `prefix`. The kernel can leave out threads of a
+/// The names of the threads that begin with `prefix`. The kernel can leave out threads of a
 /// listing while others end, so the longest of several listings counts.
-fn threads_named(trial: &Trial<'_>, prefix: &str) -> usize {
+fn thread_names(trial: &Trial<'_>, prefix: &str) -> Vec<String> {
     let listing = || {
         let tasks = std::fs::read_dir(format!("/proc/{}/task", trial.broker.id())).unwrap();
         let names = tasks.flatten().map(|task| std::fs::read_to_string(task.path().join("comm")));
-        names.filter(|name| name.as_ref().is_ok_and(|name| name.starts_with(prefix))).count()
+        names.flatten().filter(|name| name.starts_with(prefix)).collect()
     };
-    (0..10).map(|_| listing()).max().unwrap_or(0)
+    (0..10).map(|_| listing()).max_by_key(Vec::len).unwrap_or_default()
 }
 
 pub(super) fn logs_its_start(trial: &Trial<'_>) -> String {
