@@ -3,21 +3,22 @@
 //! The candidates are the eligible leader replicas (KIP-966). Each had all committed records when
 //! it left the ISR, but its disk may have changed since. At most one disk is assumed to be damaged,
 //! so the better of two candidates has all committed records. Compare KIP-966's unclean recovery.
+//!
+//! The epoch of the last record does not rank logs correctly. A leader also commits the records of
+//! earlier epochs, and an old copy can end with uncommitted records of an epoch in between (Raft
+//! §5.4.2, figure 8). Raft solves this with an empty entry at the start of each term. Kafka's logs
+//! have no such entry, so a replica stores a **confirmed epoch** instead, once its log reaches the
+//! start of the leader's epoch. Before that, it confirms nothing in this epoch.
 
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
 
 use crate::sabotage::{self, Sabotage};
 
-/// The number of leader epochs in a [`LogReport`].
-pub const REPORTED_EPOCHS_MAX: usize = 8;
-
 /// What a replica reports about its log.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogReport {
-    /// The last leader epochs that have records, each with its first offset; oldest first.
-    pub epochs: Vec<(LeaderEpoch, Offset)>,
-    /// The log end offset.
-    pub end: Offset,
+    /// The end of the log.
+    pub end: LogEnd,
     /// How far the log can be trusted.
     pub state: LogState,
     /// How long the replica has been without a leader, in milliseconds.
@@ -40,7 +41,7 @@ pub enum LogState {
 /// The end of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogEnd {
-    /// The leader epoch of the last record. `None` if the log is empty.
+    /// The confirmed epoch, or that of the last record if it is higher. `None` if the log is empty.
     pub epoch: Option<LeaderEpoch>,
     /// The log end offset.
     pub offset: Offset,
@@ -78,28 +79,10 @@ pub enum Divergence {
     Keep,
 }
 
-impl LogReport {
-    /// The end of the log.
-    #[must_use]
-    pub fn log_end(&self) -> LogEnd {
-        LogEnd { epoch: self.epochs.last().map(|(epoch, _)| *epoch), offset: self.end }
-    }
-
-    /// Whether this candidate's log is better than another one.
-    ///
-    /// A damaged log must also contain the other log. It can be an old copy with records that its
-    /// replica has truncated since, and the epoch of those can be higher than any committed one.
-    #[must_use]
-    pub fn is_better_than(&self, other: LogEnd) -> bool {
-        let before_end = self.epochs.iter().rfind(|(_, start)| *start < other.offset);
-        let contains = other.epoch.is_none() || before_end.map(|(epoch, _)| *epoch) == other.epoch;
-        self.log_end().is_after(other) && (contains || self.state < LogState::Damaged)
-    }
-}
-
 impl LogEnd {
     /// Compares epochs first, then offsets (Raft §5.4.1). An empty log has only an offset.
-    fn is_after(self, other: Self) -> bool {
+    #[must_use]
+    pub fn is_after(self, other: Self) -> bool {
         match (self.epoch, other.epoch) {
             (Some(epoch), Some(other_epoch)) if epoch != other_epoch => epoch > other_epoch,
             _ => self.offset > other.offset,
@@ -128,12 +111,11 @@ pub fn choose_reported_leader(
     if let Some((id, _)) = best(with_state(LogState::KeptRunning)) {
         return Some(id);
     }
-    if let Some((id, report)) = best(with_state(LogState::TornEnd)) {
+    if let Some((_, report)) = best(with_state(LogState::TornEnd)) {
         let may_lead_alone = report.state == LogState::Intact && has_waited(report);
         let is_enough =
             candidates().count() >= 2 || have_all_reported || may_lead_alone || rule.is_unclean;
-        let better = best(candidates().filter(|(_, it)| it.is_better_than(report.log_end())));
-        return is_enough.then_some(better.map_or(id, |(id, _)| id));
+        return best(candidates()).filter(|_| is_enough).map(|(id, _)| id);
     }
     // No candidate is known to have all committed records.
     let (id, report) = best(reported())?;
@@ -146,7 +128,7 @@ fn best<'a>(
     reports: impl Iterator<Item = (BrokerId, &'a LogReport)>,
 ) -> Option<(BrokerId, &'a LogReport)> {
     reports.reduce(|best, next| {
-        let (best_end, next_end) = (best.1.log_end(), next.1.log_end());
+        let (best_end, next_end) = (best.1.end, next.1.end);
         let is_better = next_end.is_after(best_end)
             || (!best_end.is_after(next_end) && next.1.state < best.1.state);
         if is_better { next } else { best }
@@ -181,22 +163,19 @@ mod tests {
 
     const DEFAULT: ElectionRule = ElectionRule { wait_ms: Some(10_000), is_unclean: false };
 
-    /// Parses `STATE EPOCH@START... END`, as in `intact 1@0 2@5 9`. `-` is no report.
+    /// Parses `STATE EPOCH END`, as in `intact 2 9`. An empty log has no epoch. `-` is no report.
     fn report(text: &str, waited_ms: i64) -> Option<LogReport> {
         let words: Vec<_> = text.split(' ').collect();
-        let [state, epochs @ .., end] = words.as_slice() else { return None };
+        let [state, epoch @ .., end] = words.as_slice() else { return None };
         let state = match *state {
             "running" => LogState::KeptRunning,
             "intact" => LogState::Intact,
             "torn" => LogState::TornEnd,
             _ => LogState::Damaged,
         };
-        let epoch = |word: &&str| {
-            let (epoch, start) = word.split_once('@').unwrap();
-            (LeaderEpoch(epoch.parse().unwrap()), Offset(start.parse().unwrap()))
-        };
-        let (epochs, end) = (epochs.iter().map(epoch).collect(), Offset(end.parse().unwrap()));
-        Some(LogReport { epochs, end, state, waited_ms })
+        let epoch = epoch.first().map(|epoch| LeaderEpoch(epoch.parse().unwrap()));
+        let end = LogEnd { epoch, offset: Offset(end.parse().unwrap()) };
+        Some(LogReport { end, state, waited_ms })
     }
 
     /// Brokers 1 and 2 are the candidates. `expected` is the leader at once and after ten seconds;
@@ -215,48 +194,43 @@ mod tests {
 
     #[test]
     fn a_candidate_that_kept_running_leads_at_once() {
-        check(DEFAULT, ["-", "running 1@0 9", "-"], [2, 2]);
-        check(DEFAULT, ["-", "-", "running 1@0 9"], [0, 0]);
+        check(DEFAULT, ["-", "running 1 9", "-"], [2, 2]);
+        check(DEFAULT, ["-", "-", "running 1 9"], [0, 0]);
     }
 
     #[test]
     fn the_better_of_two_candidates_leads_at_once() {
-        check(DEFAULT, ["intact 1@0 9", "intact 1@0 9", "-"], [1, 1]);
-        check(DEFAULT, ["intact 1@0 5", "intact 1@0 9", "-"], [2, 2]);
-        check(DEFAULT, ["intact 1@0 9", "intact 1@0 2@5 6", "-"], [2, 2]);
-        check(DEFAULT, ["torn 1@0 8", "torn 1@0 9", "-"], [2, 2]);
-        check(DEFAULT, ["damaged 0", "torn 1@0 9", "-"], [2, 2]);
-        check(DEFAULT, ["damaged 1@0 9", "intact 1@0 9", "-"], [2, 2]);
+        check(DEFAULT, ["intact 1 9", "intact 1 9", "-"], [1, 1]);
+        check(DEFAULT, ["intact 1 5", "intact 1 9", "-"], [2, 2]);
+        check(DEFAULT, ["intact 1 9", "intact 2 6", "-"], [2, 2]);
+        check(DEFAULT, ["torn 1 8", "torn 1 9", "-"], [2, 2]);
+        check(DEFAULT, ["damaged 0", "torn 1 9", "-"], [2, 2]);
+        check(DEFAULT, ["damaged 1 9", "intact 1 9", "-"], [2, 2]);
+        check(DEFAULT, ["intact 1 5", "damaged 2 9", "-"], [2, 2]);
         // Retention has emptied the second log.
-        check(DEFAULT, ["intact 1@0 5", "intact 9", "-"], [2, 2]);
-    }
-
-    #[test]
-    fn a_damaged_log_wins_only_if_it_contains_the_other() {
-        check(DEFAULT, ["intact 1@0 5", "damaged 1@0 2@5 9", "-"], [2, 2]);
-        check(DEFAULT, ["intact 1@0 5", "damaged 1@0 2@4 9", "-"], [1, 1]);
+        check(DEFAULT, ["intact 1 5", "intact 9", "-"], [2, 2]);
     }
 
     #[test]
     fn a_single_candidate_leads_after_the_wait_unless_it_is_in_doubt() {
-        check(DEFAULT, ["intact 1@0 9", "-", "intact 1@0 5"], [0, 1]);
-        check(DEFAULT, ["torn 1@0 9", "-", "intact 1@0 5"], [0, 0]);
-        check(DEFAULT, ["damaged 0", "-", "intact 1@0 5"], [0, 0]);
-        check(ElectionRule { wait_ms: None, ..DEFAULT }, ["intact 1@0 9", "-", "-"], [0, 0]);
+        check(DEFAULT, ["intact 1 9", "-", "intact 1 5"], [0, 1]);
+        check(DEFAULT, ["torn 1 9", "-", "intact 1 5"], [0, 0]);
+        check(DEFAULT, ["damaged 0", "-", "intact 1 5"], [0, 0]);
+        check(ElectionRule { wait_ms: None, ..DEFAULT }, ["intact 1 9", "-", "-"], [0, 0]);
     }
 
     #[test]
     fn if_all_candidates_are_damaged_the_best_of_all_replicas_leads() {
-        check(DEFAULT, ["damaged 0", "damaged 1@0 3", "-"], [0, 0]);
-        check(DEFAULT, ["damaged 0", "damaged 1@0 3", "intact 1@0 5"], [3, 3]);
-        check(DEFAULT, ["damaged 0", "damaged 1@0 9", "intact 1@0 5"], [2, 2]);
+        check(DEFAULT, ["damaged 0", "damaged 1 3", "-"], [0, 0]);
+        check(DEFAULT, ["damaged 0", "damaged 1 3", "intact 1 5"], [3, 3]);
+        check(DEFAULT, ["damaged 0", "damaged 1 9", "intact 1 5"], [2, 2]);
     }
 
     #[test]
     fn an_unclean_election_waits_only_if_the_best_log_is_damaged() {
         let unclean = ElectionRule { is_unclean: true, ..DEFAULT };
-        check(unclean, ["-", "-", "intact 1@0 5"], [3, 3]);
-        check(unclean, ["torn 1@0 9", "-", "-"], [1, 1]);
+        check(unclean, ["-", "-", "intact 1 5"], [3, 3]);
+        check(unclean, ["torn 1 9", "-", "-"], [1, 1]);
         check(unclean, ["damaged 0", "-", "-"], [0, 1]);
     }
 

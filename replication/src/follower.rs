@@ -25,6 +25,8 @@ pub enum LeaderResponse {
         high_watermark: Offset,
         /// Where the leader's log begins.
         log_start: Offset,
+        /// The end of the leader's log at the start of its epoch.
+        epoch_start: Offset,
     },
     /// The follower's last epoch ends elsewhere in the leader's log.
     Diverging {
@@ -94,6 +96,8 @@ pub struct FollowerReplica {
     leader_high_watermark: Offset,
     /// The leader's log start in the last response.
     leader_log_start: Offset,
+    /// The start of the leader's epoch; 0 before the first response with records or positions.
+    epoch_start: Offset,
     /// The leader has confirmed that this log is a prefix of its own, in this epoch.
     is_reconciled: bool,
     /// The high watermark has moved since the last poll.
@@ -114,6 +118,7 @@ impl FollowerReplica {
             leader_high_watermark: positions.high_watermark,
             leader_log_start: positions.log_start,
             positions,
+            epoch_start: Offset(0),
             is_reconciled: false,
             has_moved: false,
         }
@@ -129,6 +134,12 @@ impl FollowerReplica {
     #[must_use]
     pub fn epoch(&self) -> LeaderEpoch {
         self.epoch
+    }
+
+    /// The end of the leader's log at the start of its epoch, as far as it is known.
+    #[must_use]
+    pub fn epoch_start(&self) -> Offset {
+        self.epoch_start
     }
 
     /// The positions of this replica.
@@ -178,8 +189,8 @@ impl FollowerReplica {
             {
                 Ok(FollowerStep::ResetTo(begins))
             }
-            LeaderResponse::Records { high_watermark, log_start } => {
-                self.is_reconciled = true;
+            LeaderResponse::Records { high_watermark, log_start, epoch_start } => {
+                (self.is_reconciled, self.epoch_start) = (true, epoch_start);
                 // Everything below the leader's log start was committed.
                 let committed = high_watermark.max(log_start);
                 self.leader_high_watermark = self.leader_high_watermark.max(committed);

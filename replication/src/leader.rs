@@ -130,6 +130,8 @@ pub struct LeaderReplica {
     /// The log end at the start of this leader's epoch. A follower must reach it before it joins
     /// the ISR. Otherwise it could join with records that an earlier leader never committed.
     epoch_start: Offset,
+    /// See [`Self::on_epoch_confirmed`].
+    is_epoch_confirmed: bool,
     isr: InSyncReplicas,
     /// All replicas but this one.
     followers: BTreeMap<BrokerId, Progress>,
@@ -160,6 +162,7 @@ impl LeaderReplica {
         let mut leader = Self {
             synced_end: positions.durable_end,
             epoch_start: positions.log_end,
+            is_epoch_confirmed: positions.log_end == positions.log_start,
             options,
             positions,
             isr,
@@ -226,6 +229,19 @@ impl LeaderReplica {
     #[must_use]
     pub fn epoch_start(&self) -> Offset {
         self.epoch_start
+    }
+
+    /// Whether followers wait for [`Self::on_epoch_confirmed`].
+    #[must_use]
+    pub fn is_epoch_unconfirmed(&self) -> bool {
+        !self.is_epoch_confirmed && !self.followers.is_empty()
+    }
+
+    /// The log has durably stored this leader's epoch as confirmed (see `evidence.rs`). Until then,
+    /// the leader commits no records together with followers.
+    pub fn on_epoch_confirmed(&mut self) {
+        self.is_epoch_confirmed = true;
+        self.advance();
     }
 
     /// The end of what is on stable storage.
@@ -534,7 +550,9 @@ impl LeaderReplica {
                 return self.positions.durable_end;
             }
             // A member that has not fetched in this epoch may have only the committed records.
-            self.followers.get(&id).and_then(Progress::durable_end).unwrap_or(current)
+            let end = self.followers.get(&id).and_then(Progress::durable_end);
+            // A follower confirms the epoch only when it reaches its start.
+            end.filter(|end| self.is_epoch_confirmed && *end >= self.epoch_start).unwrap_or(current)
         });
         choose_high_watermark(current, ends)
     }

@@ -32,8 +32,8 @@ pub mod model;
 pub use assignment::{AckRule, Assignment, Domain};
 pub use election::{choose_leader, eligible_after};
 pub use evidence::{
-    Divergence, ElectionRule, LogEnd, LogReport, LogState, REPORTED_EPOCHS_MAX, Recovery,
-    choose_divergence, choose_reported_leader,
+    Divergence, ElectionRule, LogEnd, LogReport, LogState, Recovery, choose_divergence,
+    choose_reported_leader,
 };
 pub use follower::{FollowerReplica, FollowerStep, LeaderResponse, LeaderResponseError};
 pub use high_watermark::choose_high_watermark;

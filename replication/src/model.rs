@@ -280,7 +280,11 @@ impl World {
                 let room = self.choices.below(4);
                 records = source.log[from as usize..].iter().copied().take(room).collect();
                 let high_watermark = leading.positions().high_watermark;
-                LeaderResponse::Records { high_watermark, log_start: Offset(0) }
+                LeaderResponse::Records {
+                    high_watermark,
+                    log_start: Offset(0),
+                    epoch_start: leading.epoch_start(),
+                }
             }
         };
         let node = &mut self.nodes[at];
@@ -375,6 +379,7 @@ impl World {
         if change == RoleChange::BecameLeader {
             let end = node.end();
             node.assign_epoch(epoch.0, end);
+            node.replica.leader_mut().unwrap().on_epoch_confirmed();
             if epoch == self.assignment.leader_epoch {
                 for (offset, entry) in &self.committed {
                     let found = node.log.get(*offset as usize);

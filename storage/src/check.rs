@@ -18,10 +18,9 @@ use varve_protocol::vocabulary::TopicIdPartition;
 use crate::checkpoint::{Checkpoint, CheckpointError};
 use crate::config::ShardId;
 use crate::doubt::{Doubt, DoubtMarker};
-use crate::durable_mark::decode_durable_marks;
 use crate::entry_log::{EntryLogError, inspect_entries, is_entry_log_file};
 use crate::file::{DirEntry, Disk};
-use crate::journal::{EntryKind, JournalContent};
+use crate::journal::JournalContent;
 use crate::layout::{
     CHECKPOINT_FILES, PARTITIONS_DIR, parse_partition_dir, partition_dir, shard_dir, shard_of,
 };
@@ -268,16 +267,7 @@ impl CheckReport {
         let journal = JournalContent::read(disk, shard, sequence)?;
         self.journal_entries += journal.entries.len() as u64;
         for entry in journal.entries {
-            match entry.target.kind {
-                EntryKind::Append => {
-                    evidence.entry(entry.target.tp).or_default().entries.push(entry);
-                }
-                EntryKind::Marks => {
-                    for mark in decode_durable_marks(&entry.payload) {
-                        evidence.entry(mark.tp).or_default().marks.push(mark);
-                    }
-                }
-            }
+            LogEvidence::add_entry(evidence, entry);
         }
         for fault in journal.faults {
             let remedy = match fault.doubt {

@@ -10,7 +10,7 @@
 
 use std::io;
 
-use varve_protocol::vocabulary::TopicIdPartition;
+use varve_protocol::vocabulary::{LeaderEpoch, TopicIdPartition};
 
 use crate::config::ShardId;
 use crate::doubt::Doubt;
@@ -26,7 +26,7 @@ use crate::small_file::{read_file, replace_unsynced};
 
 const MAGIC: [u8; 8] = *b"VRVCHKPT";
 const VERSION: u32 = 5;
-/// This version has no [`Lineage`], no doubt and no [`LogRecord::saved_epoch`].
+/// This version has no [`Lineage`], no doubt, no confirmed epoch and no saved epoch.
 const VERSION_WITHOUT_DOUBT: u32 = 4;
 /// See [`ProducersFormat::WithoutMarkers`].
 const VERSION_WITHOUT_MARKERS: u32 = 3;
@@ -72,6 +72,7 @@ pub(crate) struct LogRecord {
     /// See [`Seal::newest_ms`](crate::segment_header::Seal::newest_ms).
     pub(crate) newest_ms: Option<i64>,
     pub(crate) doubt: Option<Doubt>,
+    pub(crate) confirmed_epoch: Option<LeaderEpoch>,
     /// The newest epoch that only the partition's state file contains. It shows that the file is
     /// missing or out of date.
     pub(crate) saved_epoch: Option<EpochStart>,
@@ -144,7 +145,7 @@ impl CheckpointEncoder {
         body.i64(log.durable_end).i64(log.high_watermark.unwrap_or(NO_HIGH_WATERMARK));
         body.u32(log.headers_crc).i64(log.max_timestamp.stored());
         body.optional_i64(log.first_append_ms).optional_i64(log.newest_ms);
-        body.u8(Doubt::encode(log.doubt));
+        body.u8(Doubt::encode(log.doubt)).i32(log.confirmed_epoch.map_or(-1, |epoch| epoch.0));
         EpochCache::encode(log.saved_epoch.as_slice(), body);
         EpochCache::encode(&log.epochs, body);
         match &log.producers {
@@ -278,6 +279,11 @@ fn decode_log(reader: &mut FieldReader<'_>, version: u32) -> Result<LogRecord, F
         first_append_ms: reader.optional_i64()?,
         newest_ms: if has_newest { reader.optional_i64()? } else { None },
         doubt: if has_doubt { Doubt::decode(reader)? } else { None },
+        confirmed_epoch: if has_doubt {
+            Some(LeaderEpoch(reader.i32()?)).filter(|it| it.0 >= 0)
+        } else {
+            None
+        },
         saved_epoch: if has_doubt { EpochCache::decode(reader)?.pop() } else { None },
         epochs: EpochCache::decode(reader)?,
         producers: match reader.u8()? {
@@ -316,6 +322,7 @@ mod tests {
             first_append_ms: Some(1_000),
             newest_ms: Some(2_000),
             doubt: None,
+            confirmed_epoch: None,
             saved_epoch: None,
             epochs: Vec::new(),
             producers: RecordedProducers::Snapshot,
@@ -334,7 +341,7 @@ mod tests {
         let mut body = open_envelope(MAGIC, VERSION, &file).unwrap().to_vec();
         // The number of epochs and the kind of producers are the last fields.
         let doubt_end = body.len() - 1 - 4;
-        body.drain(doubt_end - 1 - 4..doubt_end);
+        body.drain(doubt_end - 1 - 4 - 4..doubt_end);
         body.drain(16..16 + 4 + 8 + 8 + 1);
         let old = Checkpoint::decode(&seal_envelope(MAGIC, VERSION_WITHOUT_DOUBT, &body)).unwrap();
         assert_eq!((old.lineage.broker_epoch, old.logs), (None, vec![record.clone()]));

@@ -8,11 +8,12 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use varve_protocol::vocabulary::TopicIdPartition;
+use varve_protocol::vocabulary::{LeaderEpoch, TopicIdPartition};
 
 use crate::file::{DirectoryFailed, Disk, DiskFile};
 use crate::journal::JournalWrite;
 use crate::layout::{PARTITIONS_DIR, parent};
+use crate::log::LogId;
 use crate::segment::Segment;
 use crate::spawn::in_parallel;
 
@@ -29,6 +30,16 @@ pub(crate) struct CommittedLog {
     pub(crate) is_direct: bool,
 }
 
+/// A confirmed epoch that is not durable yet.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Confirmation {
+    pub(crate) log: LogId,
+    pub(crate) generation: u32,
+    pub(crate) epoch: LeaderEpoch,
+    /// The first checkpoint that contains it.
+    pub(crate) checkpoint: u64,
+}
+
 /// What a group commit writes and syncs. Run it on any thread, then give the result to
 /// `LogShard::finish_commit`.
 #[derive(Debug)]
@@ -38,6 +49,7 @@ pub struct CommitJob<D: Disk> {
     pub(crate) journal: Option<JournalWrite<D>>,
     pub(crate) segments: WrittenSegments<D>,
     pub(crate) logs: Vec<CommittedLog>,
+    pub(crate) confirmations: Vec<Confirmation>,
 }
 
 /// A commit that has finished, successfully or not.
@@ -47,6 +59,7 @@ pub struct CommitDone {
     pub(crate) result: Result<(), DirectoryFailed>,
     pub(crate) was_journal_synced: bool,
     pub(crate) logs: Vec<CommittedLog>,
+    pub(crate) confirmations: Vec<Confirmation>,
 }
 
 impl<D: Disk> CommitJob<D> {
@@ -68,7 +81,12 @@ impl<D: Disk> CommitJob<D> {
         let was_journal_synced = self.journal.as_ref().is_some_and(|write| write.must_sync);
         let ran = self.write();
         let result = ran.map_err(|error| self.disk.latch().fail("group commit", &error));
-        CommitDone { result, was_journal_synced, logs: self.logs }
+        CommitDone {
+            result,
+            was_journal_synced,
+            logs: self.logs,
+            confirmations: self.confirmations,
+        }
     }
 
     fn write(&self) -> io::Result<()> {

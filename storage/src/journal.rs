@@ -58,6 +58,7 @@ const VERSION_WITHOUT_END: u32 = 1;
 const KIND_APPEND: u8 = 1;
 const KIND_MARKS: u8 = 2;
 const KIND_END: u8 = 3;
+const KIND_EPOCHS: u8 = 4;
 /// The position of the lap in an entry's header.
 const LAP_AT: usize = 16;
 /// The size of an end entry.
@@ -73,6 +74,8 @@ pub(crate) enum EntryKind {
     Append,
     /// Durable end offsets of several logs.
     Marks,
+    /// Confirmed epochs of several logs.
+    Epochs,
 }
 
 /// The fields of an entry that do not depend on its position in the journal.
@@ -167,6 +170,7 @@ impl<D: Disk> JournalWrite<D> {
         let kind = match target.kind {
             EntryKind::Append => KIND_APPEND,
             EntryKind::Marks => KIND_MARKS,
+            EntryKind::Epochs => KIND_EPOCHS,
         };
         covered.u8(kind).u8(u8::from(target.resets)).i16(0);
         covered.u64(self.lap).u64(sequence).u64(self.synced_position);
@@ -351,7 +355,7 @@ impl<D: Disk> Journal<D> {
             self.has_unsynced = false;
             self.lap = self.disk.salt();
         }
-        let must_sync = entries.iter().any(|entry| entry.target.kind == EntryKind::Append);
+        let must_sync = entries.iter().any(|entry| entry.target.kind != EntryKind::Marks);
         let write = JournalWrite {
             file: Arc::clone(&self.files[self.current].file),
             position: self.position,

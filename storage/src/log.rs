@@ -157,6 +157,10 @@ pub struct Log<D: Disk> {
     pub(crate) is_changed: bool,
     /// The doubt that the checkpoint stores. The shard raises and clears it.
     pub(crate) doubt: Option<Doubt>,
+    /// See [`Self::confirmed_epoch`].
+    pub(crate) confirmed_epoch: Option<LeaderEpoch>,
+    /// The confirmed epoch that the next checkpoint stores. Invariant: `>= confirmed_epoch`.
+    pub(crate) confirming_epoch: Option<LeaderEpoch>,
     /// See [`Self::set_cleanup_limit`].
     cleanup_limit: Option<Offset>,
     /// See [`Self::set_leader`].
@@ -232,6 +236,12 @@ impl<D: Disk> Log<D> {
     #[must_use]
     pub fn doubt(&self) -> Option<Doubt> {
         self.doubt.max(self.has_unreadable_range().then_some(Doubt::Damaged))
+    }
+
+    /// The highest leader epoch that `LogShard::confirm_epoch` has made durable.
+    #[must_use]
+    pub fn confirmed_epoch(&self) -> Option<LeaderEpoch> {
+        self.confirmed_epoch
     }
 
     /// Bytes of batches in all segments.

@@ -29,10 +29,9 @@ use varve_protocol::vocabulary::{Offset, TimestampMs, TopicIdPartition};
 use crate::checkpoint::{Checkpoint, CheckpointCopies, CheckpointError, Lineage};
 use crate::config::{ShardId, ShardOptions};
 use crate::doubt::{Doubt, DoubtMarker};
-use crate::durable_mark::decode_durable_marks;
 use crate::fields::GENERATION_MAX;
 use crate::file::{DirectoryFailed, Disk, is_full, is_unreadable};
-use crate::journal::{EntryKind, Journal, JournalContent, JournalFault, ReplayEntry};
+use crate::journal::{Journal, JournalContent, JournalFault, ReplayEntry};
 use crate::layout::{DELETED_SUFFIX, PARTITIONS_DIR, parse_partition_dir, shard_dir, shard_of};
 use crate::log::Log;
 use crate::set_aside::{SetAside, SetAsideReason, renew_dir};
@@ -292,11 +291,11 @@ fn recover_logs<D: Disk>(
     report: &mut RecoveryReport,
 ) -> Result<(BTreeMap<TopicIdPartition, Log<D>>, bool), OpenError> {
     let recovered = in_parallel(context.disk.parallelism(), evidence, |(tp, evidence)| {
-        (evidence.doubt, recover_log(context, tp, evidence, now.0))
+        (evidence.doubt, evidence.confirmed_epoch(), recover_log(context, tp, evidence, now.0))
     });
     let mut logs = BTreeMap::new();
     let mut is_changed = false;
-    for (doubt, recovered) in recovered {
+    for (doubt, confirmed_epoch, recovered) in recovered {
         let Some(found) = recovered.map_err(|error| explain(&context.disk, error))? else {
             is_changed = true;
             continue;
@@ -307,6 +306,7 @@ fn recover_logs<D: Disk>(
         context.next_generation.fetch_max(found.parts.generation + 1, Ordering::Relaxed);
         let mut log = Log::from_parts(context, None, found.parts, now.0);
         log.doubt = found_doubt;
+        (log.confirmed_epoch, log.confirming_epoch) = (confirmed_epoch, confirmed_epoch);
         logs.insert(log.partition(), log);
     }
     report.logs = logs.len();
@@ -362,17 +362,7 @@ fn gather<D: Disk>(
         evidence.entry(tp).or_default().record = Some(record);
     }
     for entry in entries {
-        match entry.target.kind {
-            EntryKind::Append => {
-                let tp = entry.target.tp;
-                evidence.entry(tp).or_default().entries.push(entry);
-            }
-            EntryKind::Marks => {
-                for mark in decode_durable_marks(&entry.payload) {
-                    evidence.entry(mark.tp).or_default().marks.push(mark);
-                }
-            }
-        }
+        LogEvidence::add_entry(&mut evidence, entry);
     }
     for (tp, generation) in deleted {
         let log = evidence.entry(tp).or_default();
@@ -387,7 +377,8 @@ fn gather<D: Disk>(
 fn highest_generation(evidence: &[(TopicIdPartition, LogEvidence)]) -> u32 {
     let of_log = |log: &LogEvidence| {
         let entries = log.entries.iter().map(|entry| entry.target.generation);
-        let entries = entries.chain(log.marks.iter().map(|mark| mark.generation)).max();
+        let marks = log.marks.iter().chain(&log.epochs).map(|mark| mark.generation);
+        let entries = entries.chain(marks).max();
         entries.max(log.deleted_generation).max(log.record.as_ref().map(|record| record.generation))
     };
     evidence.iter().filter_map(|(_, log)| of_log(log)).max().unwrap_or(0)

@@ -11,6 +11,7 @@ mod cache_window;
 mod checkpoints;
 mod clock;
 mod compactions;
+mod confirmations;
 mod doubts;
 mod job;
 mod maintain;
@@ -38,12 +39,12 @@ use self::visits::Visits;
 use self::write_backs::WriteBacks;
 
 use crate::checkpoint::Lineage;
-use crate::commit::{CommitDone, CommitJob, CommittedLog};
+use crate::commit::{CommitDone, CommitJob, CommittedLog, Confirmation};
 use crate::config::{LogConfig, ShardId, ShardOptions};
 use crate::doubt::{Doubt, DoubtMarker};
 use crate::durable_mark::{DurableMark, MARK_BYTES, encode_durable_marks};
 use crate::file::{DirectoryFailed, Disk, is_full};
-use crate::journal::{ENTRY_HEADER_BYTES, EntryKind, EntryTarget, Journal, OutgoingEntry};
+use crate::journal::{ENTRY_HEADER_BYTES, EntryKind, Journal, OutgoingEntry};
 use crate::layout::{DELETED_SUFFIX, PARTITIONS_DIR, partition_dir, shard_of};
 use crate::log::{
     AppendBatchesError, AppendError, Appended, AppendedBatches, Log, LogId, LogParts, TruncateError,
@@ -100,6 +101,8 @@ pub struct LogShard<D: Disk> {
     marks: Vec<DurableMark>,
     /// The marks must be committed now, even if nothing was appended.
     are_marks_due: bool,
+    /// In the order of their requests; at most one for each log and epoch.
+    confirmations: Vec<Confirmation>,
     clock: ShardClock,
     /// See [`Self::set_clock_trusted`].
     is_clock_trusted: bool,
@@ -145,6 +148,7 @@ impl<D: Disk> LogShard<D> {
             is_commit_in_flight: false,
             marks: Vec::new(),
             are_marks_due: false,
+            confirmations: Vec::new(),
             clock: ShardClock::new(now),
             checkpoints: Checkpoints::default(),
             lineage,
@@ -403,7 +407,7 @@ impl<D: Disk> LogShard<D> {
     /// Whether there is something to commit.
     #[must_use]
     pub fn has_pending(&self) -> bool {
-        !self.dirty.is_empty() || self.are_marks_due
+        !self.dirty.is_empty() || self.are_marks_due || self.due_confirmation_count() > 0
     }
 
     /// Whether a commit is running.
@@ -418,7 +422,8 @@ impl<D: Disk> LogShard<D> {
         if self.is_commit_in_flight || !self.has_pending() {
             return None;
         }
-        let mut entries = self.take_marks();
+        let (confirmations, epochs) = self.take_confirmations();
+        let mut entries: Vec<_> = self.take_marks().into_iter().chain(epochs).collect();
         let used: u64 = entries.iter().map(OutgoingEntry::size).sum();
         let budget = self.journal.room().min(self.options.journal_commit_bytes_max as u64);
         let mut budget = budget.saturating_sub(used);
@@ -427,6 +432,7 @@ impl<D: Disk> LogShard<D> {
             journal: None,
             segments: Vec::new(),
             logs: Vec::new(),
+            confirmations,
         };
         for tp in std::mem::take(&mut self.dirty) {
             let Some(log) = self.logs.get_mut(&tp) else { continue };
@@ -450,26 +456,17 @@ impl<D: Disk> LogShard<D> {
         Some(job)
     }
 
-    fn take_marks(&mut self) -> Vec<OutgoingEntry> {
+    fn take_marks(&mut self) -> Option<OutgoingEntry> {
         let marks = std::mem::take(&mut self.marks);
         self.are_marks_due = false;
         let len = marks.len() * MARK_BYTES;
         // Marks only make recovery cheaper and more precise, so appends take precedence.
-        if marks.is_empty() || (len + 2 * ENTRY_HEADER_BYTES) as u64 > self.journal.room() / 4 {
-            return Vec::new();
-        }
-        let target = EntryTarget {
-            kind: EntryKind::Marks,
-            tp: TopicIdPartition::default(),
-            generation: 0,
-            resets: false,
-            base_offset: 0,
-            position: 0,
-        };
-        vec![OutgoingEntry { target, pieces: vec![encode_durable_marks(&marks).into()], len }]
+        let fits = (len + 2 * ENTRY_HEADER_BYTES) as u64 <= self.journal.room() / 4;
+        (fits && !marks.is_empty()).then(|| encode_durable_marks(EntryKind::Marks, &marks))
     }
 
-    /// Processes a finished commit. Returns the logs whose durable end has moved, and the new ends.
+    /// Processes a finished commit. Returns the logs whose durable end or confirmed epoch has
+    /// moved, with their durable ends.
     ///
     /// # Errors
     /// [`DirectoryFailed`]: nothing of the commit counts as durable, and nothing ever will again.
@@ -491,10 +488,11 @@ impl<D: Disk> LogShard<D> {
                 self.marks.push(DurableMark {
                     tp: committed.tp,
                     generation: committed.generation,
-                    end_offset: committed.end_offset,
+                    value: committed.end_offset,
                 });
             }
         }
+        durable.extend(done.confirmations.into_iter().filter_map(|it| self.on_confirmed(it)));
         Ok(durable)
     }
 }

@@ -70,7 +70,7 @@ impl<'a> Planning<'a> {
         };
         let log_of = |id: &BrokerId| {
             let log = self.reports.get(name, *id, self.image)?;
-            Some((id.0, log.state, log.log_end().epoch.map_or(-1, |it| it.0), log.end.0))
+            Some((id.0, log.state, log.end.epoch.map_or(-1, |it| it.0), log.end.offset.0))
         };
         let logs: Vec<_> = old.replicas.iter().filter_map(log_of).collect();
         let is_trusted = |id: &BrokerId| log_of(id).is_some_and(|log| log.1 < LogState::Damaged);

@@ -1,7 +1,7 @@
 //! What a replica reports for elections without an in-sync replica (`varve_replication::evidence`).
 
-use varve_protocol::vocabulary::{BrokerId, Offset};
-use varve_replication::{LogReport, LogState, REPORTED_EPOCHS_MAX, Recovery};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
+use varve_replication::{LogEnd, LogReport, LogState, Recovery};
 use varve_storage::{Doubt, EpochStart};
 
 use crate::shard::PartitionRole;
@@ -22,6 +22,7 @@ pub(crate) struct Candidacy {
 #[derive(Clone, Debug)]
 pub(crate) struct StoredLog {
     pub(crate) epochs: Vec<EpochStart>,
+    pub(crate) confirmed_epoch: Option<LeaderEpoch>,
     pub(crate) start: Offset,
     /// The end of the records that this replica could send to followers.
     pub(crate) end: Offset,
@@ -75,20 +76,31 @@ impl Candidacy {
     /// The report for the controller: if the partition has no leader, or if this replica missed the
     /// election and has a better log.
     pub(crate) fn report(&self, log: &StoredLog, now_ms: i64) -> Option<LogReport> {
-        // Nothing was committed since an undecided election. Later records would only make the log
-        // of its winner look better.
-        let is_later = |it: &&EpochStart| self.undecided().is_some_and(|r| it.epoch >= r.epoch);
-        let end =
-            log.epochs.iter().find(is_later).map_or(log.end, |it| it.start_offset.min(log.end));
-        let has_records = |it: &&EpochStart| it.start_offset.max(log.start) < end;
-        let epochs = log.epochs.iter().filter(has_records).map(|it| (it.epoch, it.start_offset));
-        let mut epochs: Vec<_> = epochs.collect();
-        epochs.drain(..epochs.len().saturating_sub(REPORTED_EPOCHS_MAX));
         let waited_ms = self.leaderless_since_ms.map_or(0, |since_ms| now_ms - since_ms);
-        let report = LogReport { epochs, end, state: self.state(log.doubt), waited_ms };
+        let report = LogReport { end: self.end_of(log), state: self.state(log.doubt), waited_ms };
         let elected = self.recovery.and_then(|recovery| recovery.log_end);
-        let is_better = self.is_eligible && elected.is_some_and(|end| report.is_better_than(end));
+        let is_better = self.is_eligible && elected.is_some_and(|end| report.end.is_after(end));
         (self.leaderless_since_ms.is_some() || is_better).then_some(report)
+    }
+
+    /// The end by which an election ranks the log. Nothing was committed since an undecided
+    /// election, so later epochs do not count. They would only make its winner look better.
+    fn end_of(&self, log: &StoredLog) -> LogEnd {
+        let is_later = |epoch| self.undecided().is_some_and(|recovery| epoch >= recovery.epoch);
+        let later = log.epochs.iter().find(|it| is_later(it.epoch));
+        let offset = later.map_or(log.end, |it| it.start_offset.min(log.end));
+        let last = log.epochs.iter().rfind(|it| it.start_offset.max(log.start) < offset);
+        let confirmed = match log.confirmed_epoch {
+            // The log may have lost the records that it had when it confirmed the epoch.
+            _ if log.doubt == Some(Doubt::Damaged) => None,
+            // The log is a copy of the elected one.
+            Some(epoch) if is_later(epoch) => {
+                let elected = self.recovery.and_then(|recovery| recovery.log_end);
+                elected.filter(|elected| elected.offset == offset).and_then(|it| it.epoch)
+            }
+            confirmed => confirmed,
+        };
+        LogEnd { epoch: last.and_then(|last| confirmed.max(Some(last.epoch))), offset }
     }
 
     /// The last election, if the partition could not commit records since.

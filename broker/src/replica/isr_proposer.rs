@@ -20,13 +20,12 @@ use tokio::sync::Notify;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::alter_partition::{
     AlterPartitionData, AlterPartitionResult, AlterPartitionTopic, BrokerState, ReplicaLog,
-    ReplicaLogEpoch,
 };
 use varve_protocol::messages::{AlterPartitionRequest, AlterPartitionResponse};
 use varve_protocol::vocabulary::{
     BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition,
 };
-use varve_replication::{LogReport, LogState, REPORTED_EPOCHS_MAX};
+use varve_replication::{LogEnd, LogReport, LogState};
 
 use crate::shard::{IsrResponse, IsrResult, Partitions, ProposedIsr};
 
@@ -138,14 +137,10 @@ pub(crate) fn request(
 }
 
 fn encode_report(report: &LogReport) -> ReplicaLog {
-    let epoch = |(epoch, start): &(LeaderEpoch, Offset)| ReplicaLogEpoch {
-        epoch: epoch.0,
-        start_offset: start.0,
-    };
     let state = (0..).zip(LOG_STATES).find(|(_, state)| *state == report.state);
     ReplicaLog {
-        epochs: report.epochs.iter().map(epoch).collect(),
-        end_offset: report.end.0,
+        epoch: report.end.epoch.map_or(-1, |epoch| epoch.0),
+        end_offset: report.end.offset.0,
         state: state.expect("every state has a number").0,
         waited_ms: report.waited_ms,
     }
@@ -153,12 +148,10 @@ fn encode_report(report: &LogReport) -> ReplicaLog {
 
 /// The log that a request reports, if any. An unknown state counts as damage.
 pub(crate) fn decode_report(log: &ReplicaLog) -> Option<LogReport> {
-    let epoch = |it: &ReplicaLogEpoch| (LeaderEpoch(it.epoch), Offset(it.start_offset));
-    let skipped = log.epochs.len().saturating_sub(REPORTED_EPOCHS_MAX);
+    let epoch = (log.epoch >= 0).then_some(LeaderEpoch(log.epoch));
     let state = usize::try_from(log.state).ok().and_then(|number| LOG_STATES.get(number));
     (log.end_offset >= 0).then(|| LogReport {
-        epochs: log.epochs[skipped..].iter().map(epoch).collect(),
-        end: Offset(log.end_offset),
+        end: LogEnd { epoch, offset: Offset(log.end_offset) },
         state: state.copied().unwrap_or(LogState::Damaged),
         waited_ms: log.waited_ms,
     })

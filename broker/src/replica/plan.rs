@@ -323,6 +323,7 @@ pub(crate) fn read_answer(answer: ReplicaFetchedPartition) -> Option<Fetched> {
         records,
         high_watermark: Offset(answer.high_watermark),
         log_start: Offset(answer.log_start),
+        epoch_start: Offset(answer.epoch_start),
         cleaned_end: Offset(answer.cleaned_end),
     })
 }

@@ -262,7 +262,7 @@ impl State {
             };
             let now = positions(handle);
             if let Some(tp) = self.session.update_positions(slot, now, handle.log_end()) {
-                answers.push(accepted(tp, handle.leader_epoch(), now));
+                answers.push(accepted(tp, &handle.role(), now));
             }
         }
     }
@@ -378,7 +378,7 @@ pub(crate) fn read_partition<D: Disk>(
             let diverging = Divergence { epoch: epoch.0, end_offset: end_offset.0 };
             ReadOutcome::Response(ReplicaFetchedPartition {
                 diverging,
-                ..accepted(tp, role.leader_epoch, leader_positions)
+                ..accepted(tp, role, leader_positions)
             })
         }
         PositionCheck::OutOfRange => ReadOutcome::Response(ReplicaFetchedPartition {
@@ -386,10 +386,9 @@ pub(crate) fn read_partition<D: Disk>(
             ..refusal(tp, ErrorCode::OffsetOutOfRange, role.leader_epoch.0)
         }),
         PositionCheck::Nothing if has_positions => ReadOutcome::Nothing,
-        PositionCheck::Nothing => ReadOutcome::Positions(
-            accepted(tp, role.leader_epoch, leader_positions),
-            leader_positions,
-        ),
+        PositionCheck::Nothing => {
+            ReadOutcome::Positions(accepted(tp, role, leader_positions), leader_positions)
+        }
         PositionCheck::Records => match read(view.log_end) {
             // The records may lack tombstones after the cleaned end of the response. The change
             // marks the partition, so it is read again.
@@ -399,7 +398,7 @@ pub(crate) fn read_partition<D: Disk>(
             Ok(records) if records.is_empty() => ReadOutcome::ResponseFull,
             Ok(records) => ReadOutcome::Response(ReplicaFetchedPartition {
                 records,
-                ..accepted(tp, role.leader_epoch, leader_positions)
+                ..accepted(tp, role, leader_positions)
             }),
             Err(error) => {
                 // Corruption is logged once, by the shard.
@@ -449,13 +448,14 @@ fn read(
 
 pub(crate) fn accepted(
     tp: TopicIdPartition,
-    epoch: LeaderEpoch,
+    role: &RoleView,
     leader_positions: LeaderPositions,
 ) -> ReplicaFetchedPartition {
     ReplicaFetchedPartition {
         topic_id: tp.topic_id,
         partition: tp.partition.0,
-        leader_epoch: epoch.0,
+        leader_epoch: role.leader_epoch.0,
+        epoch_start: role.epoch_start.0,
         high_watermark: leader_positions.high_watermark.0,
         log_start: leader_positions.log_start.0,
         cleaned_end: leader_positions.cleaned_end.0,

@@ -242,6 +242,7 @@ impl<D: Disk, A> ShardCore<D, A> {
                         partition.on_durable(durable_end);
                         // An error marks the log directory as failed. Later operations report it.
                         let _ = self.follow_log_start(&tp);
+                        self.confirm_leader_epoch(&tp);
                         self.report_progress(&tp);
                         self.advance(&tp);
                     }

@@ -141,6 +141,8 @@ pub enum Fetched {
         high_watermark: Offset,
         /// The leader's log start offset.
         log_start: Offset,
+        /// The end of the leader's log at the start of its epoch.
+        epoch_start: Offset,
         /// The offset up to which all replicas have compacted their logs, according to the leader.
         cleaned_end: Offset,
     },

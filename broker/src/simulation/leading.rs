@@ -214,7 +214,7 @@ impl Session {
             let tp = self.names[&slot];
             let Some((role, reader, now)) = leader_partition(core, &tp) else { continue };
             if self.fetches.update_positions(slot, now, reader.log_end()).is_some() {
-                answers.push(accepted(tp, role.leader_epoch, now));
+                answers.push(accepted(tp, &role, now));
             }
         }
     }

@@ -35,16 +35,10 @@ message! {
     /// The log of the sender, if `end_offset` is not -1. `state` is 0 if the replica kept running,
     /// 1 if its log is intact, 2 if its end was torn, and 3 if it is damaged.
     pub struct ReplicaLog, versions 2..=3, flexible 0 {
-        epochs: Vec<ReplicaLogEpoch> = Vec::new(), 2..;
+        epoch: i32 = -1, 2..;
         end_offset: i64 = -1, 2..;
         state: i8 = 0, 2..;
         waited_ms: i64 = 0, 2..;
-    }
-
-    /// Part of [`ReplicaLog`].
-    pub struct ReplicaLogEpoch, versions 2..=3, flexible 0 {
-        epoch: i32 = 0, 2..;
-        start_offset: i64 = 0, 2..;
     }
 
     /// Part of [`AlterPartitionRequest`].

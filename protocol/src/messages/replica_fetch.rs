@@ -59,6 +59,8 @@ message! {
         0 => diverging: Divergence = Divergence::default(), 0..;
         // The offset up to which all replicas have compacted their logs.
         1 => cleaned_end: i64 = 0, 0..;
+        // The end of the leader's log at the start of its epoch.
+        2 => epoch_start: i64 = 0, 0..;
     }
 
     /// The largest epoch that both logs may share, and its end offset in the leader's log. An epoch

@@ -76,8 +76,11 @@ fn it_resets_to_the_leaders_log_start() {
 #[test]
 fn a_log_before_the_leaders_start_is_reset() {
     let log = Log { start: 0, epochs: vec![(1, 14)] };
-    let records =
-        |start| LeaderResponse::Records { high_watermark: Offset(23), log_start: Offset(start) };
+    let records = |start| LeaderResponse::Records {
+        epoch_start: Offset(0),
+        high_watermark: Offset(23),
+        log_start: Offset(start),
+    };
     let mut follower = check(&log, records(14), Ok(FollowerStep::ResetTo(Offset(14))));
     assert_eq!(follower.positions().high_watermark, Offset(0));
     assert!(!follower.is_reconciled());
@@ -98,7 +101,11 @@ fn a_log_before_the_leaders_start_is_reset() {
 #[test]
 fn a_truncation_without_effect_keeps_the_leaders_positions() {
     let log = Log { start: 0, epochs: Vec::new() };
-    let records = LeaderResponse::Records { high_watermark: Offset(43), log_start: Offset(0) };
+    let records = LeaderResponse::Records {
+        epoch_start: Offset(0),
+        high_watermark: Offset(43),
+        log_start: Offset(0),
+    };
     let mut follower = check(&log, records, Ok(FollowerStep::Append));
     follower.on_truncated(Offset(0));
     follower.on_appended(Offset(43));
@@ -110,7 +117,11 @@ fn a_truncation_without_effect_keeps_the_leaders_positions() {
 fn other_epochs_and_positions_change_nothing() {
     let log = Log { start: 0, epochs: vec![(1, 10)] };
     let mut follower = follower(&log, 0);
-    let response = LeaderResponse::Records { high_watermark: Offset(10), log_start: Offset(0) };
+    let response = LeaderResponse::Records {
+        epoch_start: Offset(0),
+        high_watermark: Offset(10),
+        log_start: Offset(0),
+    };
     let refused = follower.on_leader_response(LeaderEpoch(8), Offset(10), response, |_| None);
     assert!(matches!(refused, Err(LeaderResponseError::EpochMismatch { .. })));
     let refused = follower.on_leader_response(LeaderEpoch(9), Offset(9), response, |_| None);
@@ -124,6 +135,7 @@ fn the_high_watermark_is_the_leaders_as_far_as_it_is_durable_here() {
     let log = Log { start: 0, epochs: vec![(1, 10)] };
     let mut follower = follower(&log, 4);
     let response = |high_watermark, log_start| LeaderResponse::Records {
+        epoch_start: Offset(0),
         high_watermark: Offset(high_watermark),
         log_start: Offset(log_start),
     };

@@ -348,13 +348,14 @@ fn nobody_joins_on_records_before_the_epoch() {
     };
     // Records up to offset 4 are known to be committed. An earlier leader has written those up to
     // 8.
-    let leader =
+    let mut leader =
         LeaderReplica::new(options, Positions::recovered(Offset(0), Offset(4), Offset(8)), 0);
+    leader.on_epoch_confirmed();
     assert!(!leader.is_high_watermark_current());
     check(
         leader,
         "f2:6/6 ->
-         f3:6/6 -> hw=6
+         f3:6/6 ->
          f2:7/7 ->
          f2:8/8 -> isr=1,2,3@10
          f3:8/8 -> hw=8",

@@ -368,7 +368,7 @@ fn known(
 ) -> DurableBounds {
     let void = |generation| void_range(identities, generation);
     let record = evidence.record.iter().map(|record| (record.durable_end, record.generation));
-    let marks = evidence.marks.iter().map(|mark| (mark.end_offset, mark.generation));
+    let marks = evidence.marks.iter().map(|mark| (mark.value, mark.generation));
     let entries = evidence.entries.iter();
     let entries =
         entries.filter_map(|entry| Some((payload_end(&entry.payload)?, entry.target.generation)));

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::{
     ALIGNMENT, ENTRY_HEADER_BYTES, ENTRY_MAGIC, EntryKind, EntryTarget, JOURNAL_START, JournalEnd,
-    KIND_APPEND, KIND_END, KIND_MARKS, LAP_AT, Renewal, ReplayEntry, VERSION, VERSION_WITHOUT_END,
-    file_header,
+    KIND_APPEND, KIND_END, KIND_EPOCHS, KIND_MARKS, LAP_AT, Renewal, ReplayEntry, VERSION,
+    VERSION_WITHOUT_END, file_header,
 };
 use crate::config::ShardId;
 use crate::doubt::Doubt;
@@ -273,6 +273,7 @@ fn read_entry(content: &Bytes, position: u64) -> Option<FoundEntry> {
     let kind = match reader.u8().ok()? {
         KIND_APPEND => Some(EntryKind::Append),
         KIND_MARKS => Some(EntryKind::Marks),
+        KIND_EPOCHS => Some(EntryKind::Epochs),
         KIND_END => None,
         _ => return None,
     };

@@ -141,6 +141,8 @@ impl<D: Disk> Log<D> {
             state_writer: StateWriter::new(parts.epochs_saved),
             is_changed: parts.checkpointed.is_none(),
             doubt: None,
+            confirmed_epoch: None,
+            confirming_epoch: None,
             cleanup_limit: None,
             is_leader: true,
             high_watermark: parts.high_watermark,

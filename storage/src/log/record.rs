@@ -24,6 +24,7 @@ impl<D: Disk> Log<D> {
             first_append_ms: self.active.first_append_ms,
             newest_ms: self.active.segment.newest_ms(),
             doubt: self.doubt,
+            confirmed_epoch: self.confirming_epoch,
             saved_epoch: epochs.starts()[..saved].last().copied(),
             epochs: epochs.starts()[saved..].to_vec(),
             producers: if self.needs_snapshot() || self.producers.unknown().is_some() {

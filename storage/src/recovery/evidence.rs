@@ -1,16 +1,23 @@
 //! What a data directory contains about one log.
 
+use std::collections::BTreeMap;
+
+use varve_protocol::vocabulary::{LeaderEpoch, TopicIdPartition};
+
 use crate::checkpoint::LogRecord;
 use crate::doubt::Doubt;
-use crate::durable_mark::DurableMark;
-use crate::journal::ReplayEntry;
+use crate::durable_mark::{DurableMark, decode_durable_marks};
+use crate::journal::{EntryKind, ReplayEntry};
 
 /// Everything that checkpoint, journal and directories contain about one log.
 #[derive(Debug, Default)]
 pub(crate) struct LogEvidence {
     pub(crate) record: Option<LogRecord>,
     pub(crate) entries: Vec<ReplayEntry>,
+    /// Durable end offsets.
     pub(crate) marks: Vec<DurableMark>,
+    /// Confirmed epochs.
+    pub(crate) epochs: Vec<DurableMark>,
     /// Generations up to this one belong to a deleted log.
     pub(crate) deleted_generation: Option<u32>,
     pub(crate) has_dir: bool,
@@ -24,6 +31,24 @@ pub(crate) struct LogEvidence {
 }
 
 impl LogEvidence {
+    /// Adds a journal entry to the evidence of the logs that it refers to.
+    pub(crate) fn add_entry(logs: &mut BTreeMap<TopicIdPartition, Self>, entry: ReplayEntry) {
+        let kind = entry.target.kind;
+        if kind == EntryKind::Append {
+            return logs.entry(entry.target.tp).or_default().entries.push(entry);
+        }
+        for mark in decode_durable_marks(&entry.payload) {
+            let log = logs.entry(mark.tp).or_default();
+            if kind == EntryKind::Marks { log.marks.push(mark) } else { log.epochs.push(mark) }
+        }
+    }
+
+    /// The highest confirmed epoch in checkpoint and journal.
+    pub(crate) fn confirmed_epoch(&self) -> Option<LeaderEpoch> {
+        let marked = self.epochs.iter().filter_map(|mark| i32::try_from(mark.value).ok());
+        marked.map(LeaderEpoch).max().max(self.record.as_ref().and_then(|it| it.confirmed_epoch))
+    }
+
     /// Whether there is, or was, a log. If its directory is missing, it was lost: a deletion
     /// renames the directory, and the new name stays until no checkpoint or journal entry refers to
     /// the log.
@@ -37,6 +62,7 @@ impl LogEvidence {
         self.record = self.record.take().filter(|record| record.generation > deleted);
         self.entries.retain(|entry| entry.target.generation > deleted);
         self.marks.retain(|mark| mark.generation > deleted);
+        self.epochs.retain(|mark| mark.generation > deleted);
     }
 }
 

@@ -129,7 +129,7 @@ pub fn plan_reported_election(
         choose_reported_leader(&logs, &old.elr, rule.election)?
     } else {
         let elected = old.recovery?.log_end?;
-        let is_better = |log: &LogReport| log.is_better_than(elected);
+        let is_better = |log: &LogReport| log.end.is_after(elected);
         logs.iter().find(|(id, log)| old.elr.contains(id) && log.is_some_and(is_better))?.0
     };
     let mut next = old.clone();
@@ -165,7 +165,7 @@ fn lead(
     if undecided.is_some() || log.is_none_or(|log| log.state != LogState::KeptRunning) {
         let new_epoch = LeaderEpoch(next.leader_epoch.0 + 1);
         let epoch = undecided.map_or(new_epoch, |recovery| recovery.epoch);
-        next.recovery = Some(Recovery { epoch, log_end: log.map(LogReport::log_end) });
+        next.recovery = Some(Recovery { epoch, log_end: log.map(|log| log.end) });
     }
     if !is_candidate {
         (next.isr, next.elr) = (Vec::new(), Vec::new());

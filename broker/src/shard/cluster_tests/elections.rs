@@ -50,7 +50,11 @@ impl World {
     /// The state, the end and the waiting time in the last report of a broker.
     fn report(&mut self, id: i32) -> Option<(LogState, i64, i64)> {
         let report = std::mem::take(&mut self.node(id).proposals).pop()?.report?;
-        Some((report.state, report.end.0, report.waited_ms))
+        Some((report.state, report.end.offset.0, report.waited_ms))
+    }
+
+    fn reported_end(&mut self, id: i32) -> LogEnd {
+        self.node(id).proposals.pop().unwrap().report.unwrap().end
     }
 
     fn set_aside_count(&mut self, id: i32) -> usize {
@@ -73,6 +77,50 @@ fn replicas_report_their_logs_until_there_is_a_leader() {
     world.elect(1, &[1]);
     world.tick(700);
     assert_eq!(world.report(2), None);
+}
+
+/// Raft's figure 8. Logs were ranked by their last records, so an old copy with an uncommitted
+/// record of epoch 2 beat the replicas that had committed records of epoch 1 in epoch 3.
+#[test]
+fn records_that_a_later_leader_commits_outrank_an_old_copy() {
+    let mut world = World::with_longer_log();
+    world.elect(2, &[1, 2, 3]);
+    world.produce(2, NOBODY, Acks::All, "uncommitted");
+    world.node(2).commit();
+    world.elect(1, &[1, 3]);
+    world.fetch(3);
+    world.deliver_progress(3);
+    while let Some(job) = world.node(3).core.poll_commit() {
+        world.node(3).drain();
+        assert!(world.node(3).progress.is_empty(), "the follower has not stored the epoch");
+        world.node(3).core.on_committed(job.run());
+    }
+    world.catch_up(3);
+    let high_watermark = |world: &mut World| world.node(1).core.high_watermark(&TIP).unwrap().0;
+    assert_eq!(high_watermark(&mut world), 1, "the leader has not stored the epoch");
+    world.node(1).commit();
+    assert_eq!(high_watermark(&mut world), 3);
+
+    // The first start reads the journal, the second one the checkpoint.
+    for _ in 0..2 {
+        for id in 1..=3 {
+            let disk = world.nodes.remove(&id).unwrap().disk;
+            world.nodes.insert(id, Node::new(id, disk));
+        }
+        world.lose_leader();
+        let [leader, old_copy, follower] = [1, 2, 3].map(|id| world.reported_end(id));
+        assert!(leader.is_after(old_copy));
+        assert!(follower.is_after(old_copy));
+    }
+}
+
+#[test]
+fn the_winner_of_an_undecided_election_keeps_its_rank() {
+    let mut world = World::with_longer_log();
+    world.elect_shorter_log();
+    world.node(2).commit();
+    world.lose_leader();
+    assert_eq!(Some(world.reported_end(2)), world.recovery.unwrap().log_end);
 }
 
 #[test]

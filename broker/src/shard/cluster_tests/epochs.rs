@@ -23,7 +23,7 @@ fn a_deposed_leader_fails_pending_appends_and_truncates() {
     assert_eq!(world.node(1).log(), [(0, 1), (1, 2)]);
     assert_eq!(world.output(1), "", "nothing is committed that 3 does not have");
     world.catch_up(3);
-    assert_eq!(world.output(2), "hw=1 hw=2 10:1");
+    assert_eq!(world.output(2), "hw=2 10:1");
     world.fetch(1);
     assert_eq!(world.output(1), "hw=2");
     let leader = world.node(2).bytes(Offset(0));
@@ -45,6 +45,7 @@ fn a_new_leaders_high_watermark_is_not_current_until_its_epoch_began() {
     let view = world.node(2).core.role(&TIP).unwrap();
     let high_watermark = world.node(2).core.high_watermark(&TIP).unwrap();
     assert_eq!((view.epoch_start, high_watermark), (Offset(1), Offset(0)));
+    world.node(2).commit();
     world.catch_up(3);
     assert_eq!(world.output(2), "hw=1");
 }
@@ -65,6 +66,7 @@ fn a_restarted_follower_leads_with_all_that_was_acknowledged() {
     world.nodes.insert(2, Node::new(2, disk));
     world.elect(2, &[2, 3]);
     assert_eq!(world.node(2).log().len(), 3);
+    world.node(2).commit();
     world.catch_up(3);
     world.catch_up(1);
     assert!(world.output(2).ends_with("hw=3"));
@@ -83,6 +85,7 @@ fn answers_of_another_epoch_or_position_change_nothing() {
             records: world.node(1).bytes(Offset(0)),
             high_watermark: Offset(1),
             log_start: Offset(0),
+            epoch_start: Offset(0),
             cleaned_end: Offset(0),
         },
     };

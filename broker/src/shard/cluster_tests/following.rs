@@ -37,6 +37,7 @@ fn corrupt_batches_are_refused() {
         records: records.freeze(),
         high_watermark: Offset(0),
         log_start: Offset(0),
+        epoch_start: Offset(0),
         cleaned_end: Offset(0),
     };
     let leader_epoch = LeaderEpoch(1);

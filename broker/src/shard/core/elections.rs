@@ -9,7 +9,7 @@ use varve_storage::{Disk, SetAsideReason};
 
 use super::truncation::truncate;
 use super::{Now, ShardCore};
-use crate::partition::StoredLog;
+use crate::partition::{Partition, StoredLog};
 use crate::shard::command::Effect;
 use crate::shard::replica::{ProposedIsr, ReplicaAppendError};
 
@@ -35,12 +35,23 @@ impl<D: Disk, A> ShardCore<D, A> {
         let log = self.logs.log(tp)?;
         let stored = StoredLog {
             epochs: log.reader().epochs(),
+            confirmed_epoch: log.confirmed_epoch(),
             start: log.log_start(),
             // No other replica may have the uncommitted records that this one cannot read.
             end: log.first_unreadable(partition.high_watermark()).unwrap_or(log.log_end()),
             doubt: log.doubt(),
         };
         partition.candidacy.report(&stored, now.monotonic_ms)
+    }
+
+    /// Lets a leader commit records once it has stored its epoch as confirmed.
+    pub(super) fn confirm_leader_epoch(&mut self, tp: &TopicIdPartition) {
+        let leader = self.partitions.get_mut(tp).and_then(Partition::leader_mut);
+        if let Some(leader) = leader.filter(|leader| leader.is_epoch_unconfirmed())
+            && self.logs.confirm_epoch(tp, leader.epoch(), leader.epoch_start())
+        {
+            leader.on_epoch_confirmed();
+        }
     }
 
     /// Removes the records from `end` on, which the leader does not have.

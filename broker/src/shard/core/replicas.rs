@@ -69,6 +69,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         if is_in_sync {
             self.logs.clear_doubt(&tp);
         }
+        self.confirm_leader_epoch(&tp);
         self.report_log(&tp, now);
         self.effects.push(Effect::RoleChanged { partition: tp });
         self.advance(&tp);
@@ -350,7 +351,8 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     /// Reports to the leader what this follower has made durable. A follower with an unreadable
-    /// range reports only while it is in the ISR, so that it does not rejoin.
+    /// range reports only while it is in the ISR, so that it does not rejoin. A follower that has
+    /// reached the start of the leader's epoch first stores that epoch as confirmed.
     pub(super) fn report_progress(&mut self, tp: &TopicIdPartition) {
         let Some(partition) = self.partitions.get(tp) else { return };
         let Some(follower) = partition.follower() else { return };
@@ -362,7 +364,12 @@ impl<D: Disk, A> ShardCore<D, A> {
         if !follower.is_reconciled() && !sabotage::is_on(Sabotage::CountUnreconciled) {
             return;
         }
-        let positions = follower.positions();
+        let (positions, epoch_start) = (follower.positions(), follower.epoch_start());
+        if positions.durable_end >= epoch_start
+            && !self.logs.confirm_epoch(tp, follower.epoch(), epoch_start)
+        {
+            return;
+        }
         let progress = FollowerProgress {
             partition: *tp,
             leader_epoch: follower.epoch(),
@@ -399,9 +406,11 @@ impl<D: Disk, A> ShardCore<D, A> {
 /// Splits a response into its positions, its records and the leader's cleaned end.
 fn parse(fetched: Fetched) -> (LeaderResponse, Bytes, Offset) {
     match fetched {
-        Fetched::Records { records, high_watermark, log_start, cleaned_end } => {
-            (LeaderResponse::Records { high_watermark, log_start }, records, cleaned_end)
-        }
+        Fetched::Records { records, high_watermark, log_start, epoch_start, cleaned_end } => (
+            LeaderResponse::Records { high_watermark, log_start, epoch_start },
+            records,
+            cleaned_end,
+        ),
         Fetched::Diverging { epoch, end_offset } => {
             (LeaderResponse::Diverging { epoch, end_offset }, Bytes::new(), Offset(0))
         }

@@ -126,8 +126,7 @@ impl<D: Disk> Recovery<'_, D> {
         }
         // A mark is written once the segments themselves were synced.
         let marks = evidence.marks.iter();
-        let synced_end =
-            marks.filter_map(|mark| void(mark.generation).clamp_end(mark.end_offset)).max();
+        let synced_end = marks.filter_map(|mark| void(mark.generation).clamp_end(mark.value)).max();
         durable_end = durable_end.max(synced_end);
         for entry in &evidence.entries {
             let void = void(entry.target.generation);

@@ -40,13 +40,14 @@ impl Controller {
     }
 
     fn report_after(&mut self, waited_ms: i64, id: i32, state: LogState, end: i64) {
-        let epochs = Vec::from_iter((end > 0).then_some((LeaderEpoch(0), Offset(0))));
+        let epoch_of_log = (end > 0).then_some(LeaderEpoch(0));
+        let end = varve_replication::LogEnd { epoch: epoch_of_log, offset: Offset(end) };
         let report = ReportedLog {
             partition: name(0),
             broker: BrokerId(id),
             broker_epoch: epoch(&self.image, id),
             leader_epoch: partition(&self.image, 0).leader_epoch,
-            log: LogReport { epochs, end: Offset(end), state, waited_ms },
+            log: LogReport { end, state, waited_ms },
         };
         self.reports.insert(report, &self.image);
         let record = plan_reported_election(&self.image, &fixed(), &self.reports, name(0));

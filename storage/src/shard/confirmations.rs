@@ -1,0 +1,77 @@
+//! Stores the confirmed epochs of logs.
+//!
+//! A confirmed epoch says that the log had all records before that leader epoch. It never decreases.
+//! The next commit writes it to the journal. If the journal is full, a checkpoint stores it.
+
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
+
+use super::LogShard;
+use crate::commit::Confirmation;
+use crate::durable_mark::{DurableMark, MARK_BYTES, encode_durable_marks};
+use crate::file::Disk;
+use crate::journal::{ENTRY_HEADER_BYTES, EntryKind, OutgoingEntry};
+
+impl<D: Disk> LogShard<D> {
+    /// Returns whether `epoch`, which starts at `start`, is durably confirmed or needs no
+    /// confirmation. Otherwise a commit stores it and reports the log, provided that the log is
+    /// durable up to `start`.
+    pub fn confirm_epoch(
+        &mut self,
+        tp: &TopicIdPartition,
+        epoch: LeaderEpoch,
+        start: Offset,
+    ) -> bool {
+        let Some(log) = self.logs.get(tp) else { return false };
+        // A power failure can remove cached records, and must not leave their confirmation.
+        if log.confirmed_epoch >= Some(epoch)
+            || start <= log.log_start()
+            || log.has_unsynced_cache()
+        {
+            return true;
+        }
+        if log.confirming_epoch < Some(epoch) && log.durable_end() >= start {
+            let log = self.logs.get_mut(tp).expect("it was just found");
+            (log.confirming_epoch, log.is_changed) = (Some(epoch), true);
+            let (generation, checkpoint) = (log.generation(), self.checkpoints.taken() + 1);
+            self.confirmations.push(Confirmation { log: log.id(), generation, epoch, checkpoint });
+            if !self.do_confirmations_fit() {
+                self.checkpoints.request();
+            }
+        }
+        false
+    }
+
+    fn do_confirmations_fit(&self) -> bool {
+        let len = self.confirmations.len() * MARK_BYTES + 2 * ENTRY_HEADER_BYTES;
+        len as u64 <= self.journal.room() / 2
+    }
+
+    /// The number of waiting confirmations that the next commit completes.
+    pub(super) fn due_confirmation_count(&self) -> usize {
+        if !self.confirmations.is_empty() && self.do_confirmations_fit() {
+            return self.confirmations.len();
+        }
+        self.confirmations.partition_point(|it| it.checkpoint <= self.checkpoints.done())
+    }
+
+    /// Takes the confirmations for a commit, and the journal entry for those that need one.
+    pub(super) fn take_confirmations(&mut self) -> (Vec<Confirmation>, Option<OutgoingEntry>) {
+        let taken: Vec<_> = self.confirmations.drain(..self.due_confirmation_count()).collect();
+        let unsaved = taken.iter().filter(|it| it.checkpoint > self.checkpoints.done());
+        let mark = |it: &Confirmation| DurableMark {
+            tp: it.log.tp,
+            generation: it.generation,
+            value: it.epoch.0.into(),
+        };
+        let marks: Vec<_> = unsaved.map(mark).collect();
+        let entry = (!marks.is_empty()).then(|| encode_durable_marks(EntryKind::Epochs, &marks));
+        (taken, entry)
+    }
+
+    /// A confirmation is durable. Returns its log with the durable end, unless the log is deleted.
+    pub(super) fn on_confirmed(&mut self, it: Confirmation) -> Option<(TopicIdPartition, Offset)> {
+        let log = self.log_of(it.log)?;
+        log.confirmed_epoch = Some(it.epoch);
+        Some((it.log.tp, log.durable_end()))
+    }
+}
