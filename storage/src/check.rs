@@ -9,7 +9,7 @@
 mod log;
 mod replayed;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 
@@ -18,7 +18,7 @@ use varve_protocol::vocabulary::TopicIdPartition;
 use crate::checkpoint::{Checkpoint, CheckpointError};
 use crate::config::ShardId;
 use crate::doubt::{Doubt, DoubtMarker};
-use crate::entry_log::{EntryLogError, inspect_entries, is_entry_log_file};
+use crate::entry_log::{EntryLogError, SYNCED_SUFFIX, inspect_entries, is_entry_log_file};
 use crate::file::{DirEntry, Disk};
 use crate::journal::JournalContent;
 use crate::layout::{
@@ -176,11 +176,16 @@ pub fn check<D: Disk>(
     for shard in (0..shard_count).map(ShardId) {
         report.check_shard(disk, shard, shard_count, &mut evidence)?;
     }
-    for entry in names(disk, "")?.into_iter().filter(|entry| entry.is_dir) {
+    let mut entry_logs = BTreeSet::new();
+    for entry in names(disk, "")? {
         let holds_entries = |entry: &DirEntry| is_entry_log_file(&entry.name);
-        if names(disk, &entry.name)?.iter().any(holds_entries) {
-            report.check_entries(disk, &entry.name)?;
+        if entry.is_dir && names(disk, &entry.name)?.iter().any(holds_entries) {
+            entry_logs.insert(entry.name.clone());
         }
+        entry_logs.extend(entry.name.strip_suffix(SYNCED_SUFFIX).map(str::to_owned));
+    }
+    for dir in entry_logs {
+        report.check_entries(disk, &dir)?;
     }
     let mut logs = Vec::new();
     let mut segments = 0;

@@ -9,7 +9,7 @@ use varve_protocol::vocabulary::Offset;
 
 use crate::checkpoint::Checkpoint;
 use crate::doubt::Doubt;
-use crate::entry_log::{EntryLogError, SYNCED_FILE, SyncedEnd, inspect_entries};
+use crate::entry_log::{EntryLogError, SYNCED_SUFFIX, SyncedEnd, inspect_entries};
 use crate::fields::encode_optional;
 use crate::file::{Disk, DiskFile, OpenMode};
 use crate::index::SegmentIndex;
@@ -69,7 +69,7 @@ pub fn dump<D: Disk>(disk: &D, path: &str, mut visit: impl FnMut(DumpLine)) -> i
         "partition.state" => dump_state(disk, path, &mut visit),
         "checkpoint" | "checkpoint-copy" => dump_checkpoint(disk, path, &mut visit),
         "journal-0" | "journal-1" => dump_journal(disk, path, &mut visit),
-        SYNCED_FILE => dump_synced(disk, path, &mut visit),
+        _ if name.ends_with(SYNCED_SUFFIX) => dump_synced(disk, path, &mut visit),
         _ if name.starts_with("entries-") => dump_entries(disk, path, &mut visit),
         _ => {
             let text = format!("{path} is not a file that varve can dump");
@@ -287,7 +287,7 @@ fn dump_journal<D: Disk>(disk: &D, path: &str, visit: &mut dyn FnMut(Line)) -> i
 
 /// Prints the valid copies of the synced end of an entry log.
 fn dump_synced<D: Disk>(disk: &D, path: &str, visit: &mut dyn FnMut(Line)) -> io::Result<()> {
-    let copies = SyncedEnd::read(disk, parent(path))?;
+    let copies = SyncedEnd::read(disk, path.trim_end_matches(SYNCED_SUFFIX))?;
     if copies.is_empty() {
         return Err(invalid(format!("{path} has no valid copy")));
     }

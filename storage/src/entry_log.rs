@@ -18,7 +18,7 @@ mod tests;
 
 pub use recover::SalvagedEntries;
 pub(crate) use recover::{inspect as inspect_entries, is_own as is_entry_log_file};
-pub(crate) use synced::{SYNCED_FILE, SyncedEnd};
+pub(crate) use synced::{SYNCED_SUFFIX, SyncedEnd};
 
 use std::collections::VecDeque;
 use std::io;

@@ -6,7 +6,7 @@ use std::io;
 
 use bytes::Bytes;
 
-use super::synced::{self, SYNCED_FILE, SyncedEnd};
+use super::synced::{self, SyncedEnd};
 use super::{
     ALIGNMENT, Entry, EntryLog, EntryLogError, EntrySnapshot, HARD_STATE_BYTES_MAX, LOG_START,
     LOG_VERSION, LOG_VERSION_FIRST, RECORD_HEADER_BYTES, RECORD_MAGIC, RecordKind,
@@ -16,7 +16,7 @@ use super::{
 use crate::fields::{FieldReader, open_envelope};
 use crate::file::{Disk, DiskFile, OpenMode, SECTOR_BYTES, is_unreadable};
 use crate::set_aside::SetAside;
-use crate::small_file::read_lossy;
+use crate::small_file::{read_lossy, replace_file};
 
 const FILE_BYTES_MAX: u64 = 8 << 30;
 
@@ -41,7 +41,8 @@ impl<D: Disk> EntryLog<D> {
         let created = disk.create_dir(dir);
         created.and_then(|()| disk.sync_dir(crate::layout::parent(dir))).map_err(io_error(dir))?;
         let is_new = |name: &String| name.ends_with(".new") || !is_own(name);
-        if names(&disk, dir)?.iter().all(is_new) {
+        let has_end = !SyncedEnd::read(&disk, dir).map_err(io_error(dir))?.is_empty();
+        if !has_end && names(&disk, dir)?.iter().all(is_new) {
             begin(&disk, dir).map_err(io_error(dir))?;
         }
         let scan = Scan::read(&disk, dir)?.check()?;
@@ -76,7 +77,8 @@ impl<D: Disk> EntryLog<D> {
         mut item: SetAside<D>,
     ) -> Result<Self, EntryLogError> {
         let names = names(disk, dir)?;
-        for path in names.iter().filter(|name| is_own(name)).map(|name| format!("{dir}/{name}")) {
+        let own = names.iter().filter(|name| is_own(name)).map(|name| format!("{dir}/{name}"));
+        for path in own {
             match item.link(&path) {
                 // The file is lost already.
                 Err(error) if is_unreadable(&error) => {}
@@ -88,9 +90,9 @@ impl<D: Disk> EntryLog<D> {
         let numbers = names.iter().filter_map(|name| file_number(name));
         let number = numbers.chain(synced.last().map(|end| end.record.0)).max().unwrap_or(0) + 1;
         let path = synced::path(dir);
-        if !names.iter().any(|name| name == SYNCED_FILE) {
-            // An empty file is as invalid as a missing one.
-            disk.open(&path, OpenMode::CreateNew).map_err(io_error(&path))?;
+        if synced.is_empty() {
+            // An empty file is as invalid as a missing or unreadable one.
+            replace_file(disk, &path, &[]).map_err(io_error(&path))?;
         }
         let mut log = Self::write_new(disk, dir, number, content)?;
         let end = log.end();
@@ -317,17 +319,19 @@ pub(crate) fn inspect<D: Disk>(disk: &D, dir: &str) -> Result<InspectedEntries, 
 
 /// Whether a file with this name belongs to an entry log. Its directory may have other files.
 pub(crate) fn is_own(name: &str) -> bool {
-    ["entries-", "snapshot-", SYNCED_FILE].iter().any(|prefix| name.starts_with(prefix))
+    ["entries-", "snapshot-"].iter().any(|prefix| name.starts_with(prefix))
 }
 
 fn names<D: Disk>(disk: &D, dir: &str) -> Result<Vec<String>, EntryLogError> {
-    Ok(disk.list(dir).map_err(io_error(dir))?.into_iter().map(|entry| entry.name).collect())
+    match disk.list(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        listed => Ok(listed.map_err(io_error(dir))?.into_iter().map(|entry| entry.name).collect()),
+    }
 }
 
 /// The paths of the files that do not belong to the log with this number.
 fn leftovers<D: Disk>(disk: &D, dir: &str, number: u64) -> Result<Vec<String>, EntryLogError> {
-    let is_leftover =
-        |name: &&String| is_own(name) && *name != SYNCED_FILE && file_number(name) != Some(number);
+    let is_leftover = |name: &&String| is_own(name) && file_number(name) != Some(number);
     Ok(names(disk, dir)?.iter().filter(is_leftover).map(|name| format!("{dir}/{name}")).collect())
 }
 

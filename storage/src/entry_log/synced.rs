@@ -1,4 +1,5 @@
-//! The file `synced` of an entry log: how far the log was synced, and its hard state.
+//! The file `<directory>.synced` of an entry log: how far the log was synced, and its hard state.
+//! It is outside the log's directory, so that it also shows an old copy of that directory.
 //!
 //! The file is written after each sync of the log, and is durable before the owner confirms
 //! anything. So a log that ends earlier has lost confirmed data, and anything later was never
@@ -16,7 +17,7 @@ use crate::fields::{FieldReader, FieldWriter, open_envelope, seal_envelope};
 use crate::file::{Disk, DiskFile, OpenMode, is_unreadable};
 use crate::small_file::replace_file;
 
-pub(crate) const SYNCED_FILE: &str = "synced";
+pub(crate) const SYNCED_SUFFIX: &str = ".synced";
 const MAGIC: [u8; 8] = *b"VRVESYNC";
 const VERSION: u32 = 1;
 const COPY_BYTES: usize = 512;
@@ -92,5 +93,5 @@ impl SyncedEnd {
 }
 
 pub(super) fn path(dir: &str) -> String {
-    format!("{dir}/{SYNCED_FILE}")
+    format!("{dir}{SYNCED_SUFFIX}")
 }

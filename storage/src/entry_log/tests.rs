@@ -203,7 +203,7 @@ fn check_salvage(damage: impl Fn(&SimDisk, u64), last: u64, is_complete: bool) -
     let disk = disk.after_power_cut(1);
     let (log, recovered) = reopen(&disk);
     assert_eq!((log.last_index(), &recovered), (last, &left.recovered));
-    assert!(list_set_aside(&disk).unwrap()[0].files.len() >= 2);
+    assert!(!list_set_aside(&disk).unwrap()[0].files.is_empty());
     left
 }
 
@@ -226,15 +226,15 @@ fn salvages_what_a_damaged_file_leaves() {
     check_salvage(|disk, at| disk.flip_bit(&entries, at + 170, 0), 3, true);
     check_salvage(|disk, _| disk.remove(&snapshot).unwrap(), 0, false);
     check_salvage(|disk, _| disk.flip_bit(&snapshot, 20, 0), 0, false);
-    check_salvage(|disk, _| disk.remove("metadata/synced").unwrap(), 3, true);
-    check_salvage(|disk, _| overwrite(disk, "metadata/synced", 0, &[7; 8192]), 3, true);
+    check_salvage(|disk, _| disk.remove("metadata.synced").unwrap(), 3, true);
+    check_salvage(|disk, _| overwrite(disk, "metadata.synced", 0, &[7; 8192]), 3, true);
 }
 
 #[test]
 fn one_copy_of_the_synced_end_is_enough_and_repairs_the_other() {
     let (disk, _) = synced_twice();
     for position in [20, 4096 + 20, 30] {
-        disk.flip_bit("metadata/synced", position, 0);
+        disk.flip_bit("metadata.synced", position, 0);
         assert_eq!(reopen(&disk).0.last_index(), 3);
     }
 }
@@ -243,11 +243,31 @@ fn one_copy_of_the_synced_end_is_enough_and_repairs_the_other() {
 fn a_log_of_the_first_version_gets_a_synced_end() {
     let (disk, _) = synced_twice();
     let path = log_path("metadata", 2);
-    disk.remove("metadata/synced").unwrap();
+    disk.remove("metadata.synced").unwrap();
     overwrite(&disk, &path, 0, &file_header(LOG_VERSION_FIRST, 2, (1, 1)));
     assert_eq!(reopen(&disk).0.last_index(), 3);
-    disk.remove("metadata/synced").unwrap();
+    disk.remove("metadata.synced").unwrap();
     assert!(matches!(EntryLog::open(disk.clone(), "metadata"), Err(EntryLogError::Corrupt { .. })));
     overwrite(&disk, &path, 0, &file_header(LOG_VERSION + 1, 2, (1, 1)));
     assert!(matches!(EntryLog::open(disk, "metadata"), Err(EntryLogError::Version { .. })));
+}
+
+/// The synced end was in the log's directory, so an old copy of that directory looked intact.
+#[test]
+fn an_old_copy_of_only_the_directory_is_detected() {
+    let disk = SimDisk::new(1);
+    let (mut log, _) = EntryLog::open(disk.clone(), "metadata").unwrap();
+    let (path, mut copies) = (log_path("metadata", 1), Vec::new());
+    for vote in [&b"first"[..], b"second"] {
+        log.set_hard_state(vote).unwrap();
+        log.sync().unwrap();
+        copies.push(disk.synced_bytes(&path));
+    }
+    drop(log);
+    disk.open(&path, OpenMode::Replace).unwrap().write_at(0, &[&copies[0]]).unwrap();
+    let is_corrupt =
+        || matches!(EntryLog::open(disk.clone(), "metadata"), Err(EntryLogError::Corrupt { .. }));
+    assert!(is_corrupt());
+    disk.remove("metadata").unwrap();
+    assert!(is_corrupt());
 }

@@ -83,7 +83,7 @@ impl Bug {
         core("ISR change without epoch check", Sabotage::IsrWithoutEpochs, 3_000),
         core("high watermark ahead of durable", Sabotage::HighWatermarkAheadOfDurable, 50),
         bug("skip a directory's sync", Place::DirectorySyncs, 50),
-        bug("skip the quorum's fsync", Place::Syncs("metadata/"), 50),
+        bug("skip the quorum's fsync", Place::Syncs("metadata"), 50),
         core("high watermark without the pending ISR", Sabotage::IgnorePendingIsr, 50),
         core("progress before the logs are compared", Sabotage::CountUnreconciled, 200),
         core("fetch without epochs", Sabotage::FetchWithoutEpochs, 100),

@@ -381,8 +381,7 @@ fn disk_of_a_voter() -> SimDisk {
 fn a_damaged_voter_starts_in_doubt_and_keeps_its_vote() {
     let intact = disk_of_a_voter();
     let mut doubts = 0;
-    for file in intact.list(METADATA_DIRECTORY).unwrap() {
-        let path = format!("{METADATA_DIRECTORY}/{}", file.name);
+    for path in intact.files().into_iter().filter(|path| path.starts_with(METADATA_DIRECTORY)) {
         for (kind, nth) in (0..4).flat_map(|kind| (0..24).map(move |nth| (kind, nth))) {
             let disk = intact.after_kill();
             let file = disk.open(&path, OpenMode::Write).unwrap();
@@ -394,7 +393,7 @@ fn a_damaged_voter_starts_in_doubt_and_keeps_its_vote() {
                 _ => file.erase((4_096 + nth * 23) % len, len, false).unwrap(),
             }
             file.sync().unwrap();
-            disk.sync_dir(METADATA_DIRECTORY).unwrap();
+            disk.sync_dir(METADATA_DIRECTORY).and_then(|()| disk.sync_dir("")).unwrap();
             disk.power_cut_at_sync(nth);
             let _ = open(&disk, voter(8), u64::MAX);
             let disk = disk.after_power_cut(nth);

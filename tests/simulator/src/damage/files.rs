@@ -142,7 +142,7 @@ impl World {
 pub(super) fn kind_of(path: &str) -> Branch {
     let name = path.rsplit('/').next().unwrap_or(path);
     let is_of_log = path.starts_with("p/");
-    if path.starts_with("metadata/") {
+    if path.starts_with("metadata") {
         Branch::DamagedMetadata
     } else if is_of_log && name.ends_with(".log") {
         Branch::DamagedSegment
