@@ -8,8 +8,7 @@ use std::collections::VecDeque;
 
 use varve_protocol::vocabulary::{BrokerId, Offset};
 
-/// The time for a response, and the pause after a round without a usable one. Also the interval of
-/// requests to leave the ISR.
+/// The time for a response, and the pause after a round without a usable one.
 const RETRY_MS: i64 = 2_000;
 
 /// A request for the batches from an offset on.
@@ -38,8 +37,6 @@ pub(crate) struct Repair {
     deadline_ms: Option<i64>,
     /// The last replica whose copies were usable. It is asked first.
     source: Option<BrokerId>,
-    /// When the replica last asked to leave the ISR.
-    withdrawn_ms: Option<i64>,
 }
 
 impl Repair {
@@ -76,15 +73,6 @@ impl Repair {
             self.round.clear();
             (self.source, self.deadline_ms) = (Some(request.source), None);
         }
-    }
-
-    /// Whether a replica in the ISR asks to leave it now.
-    pub(crate) fn poll_withdrawal(&mut self, now_ms: i64) -> bool {
-        let is_due = self.withdrawn_ms.is_none_or(|last_ms| now_ms - last_ms >= RETRY_MS);
-        if is_due {
-            self.withdrawn_ms = Some(now_ms);
-        }
-        is_due
     }
 }
 
@@ -161,12 +149,5 @@ mod tests {
              1000 ->
              1010 usable ->",
         );
-    }
-
-    #[test]
-    fn requests_to_leave_the_isr_have_a_pause() {
-        let mut repair = Repair::default();
-        let asked = (0..5_000).step_by(500).filter(|now_ms| repair.poll_withdrawal(*now_ms));
-        assert_eq!(asked.collect::<Vec<_>>(), [0, 2_000, 4_000]);
     }
 }

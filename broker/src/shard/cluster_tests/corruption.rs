@@ -70,7 +70,7 @@ fn a_damaged_follower_leaves_the_isr_and_rejoins_only_after_the_repair() {
     let expected = world.node(1).bytes(Offset(0));
     world.corrupt(3, 3, 1_000);
     world.run(&[3], 4);
-    assert_eq!(world.proposed(3), [[1, 2], [1, 2]], "it repeats the request after a pause");
+    assert_eq!(world.proposed(3), [[1, 2]; 5], "it repeats the request at each check");
     // No replica can supply the batch for now.
     world.corrupt(1, 3, 1_000);
     world.corrupt(2, 3, 1_000);

@@ -123,7 +123,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             // A leader has one proposal at a time.
             leader.leave_isr(now.monotonic_ms);
             self.advance(tp);
-        } else if partition.repair.as_mut().is_some_and(|it| it.poll_withdrawal(now.monotonic_ms)) {
+        } else {
             self.effects.push(Effect::ProposeIsr(ProposedIsr {
                 partition: *tp,
                 leader_epoch: view.leader_epoch,
