@@ -205,6 +205,12 @@ impl SetAsideItem {
         parse_partition_dir(&self.source)
     }
 
+    /// The partition of one of the item's files. An item with all logs of a broker has several.
+    #[must_use]
+    pub fn partition_of(&self, path: &str) -> Option<TopicIdPartition> {
+        self.partition().or_else(|| parse_partition_dir(file_name(parent(path))))
+    }
+
     fn parse(name: &str) -> Option<Self> {
         let (time, rest) = name.split_once('.')?;
         let (reason, rest) = rest.split_once('.')?;

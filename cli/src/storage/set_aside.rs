@@ -64,14 +64,13 @@ fn list(items: &[SetAsideItem], arguments: &SetAsideArgs) -> Result<(), CliError
     let directory = arguments.directory.display();
     print_text(&format!(
         "{}\n\nTo print the records of an item: varve storage set-aside {directory} ITEM\n\
-         To keep an item, move it out of {directory}/{SET_ASIDE_DIR}. To give it up, remove it.",
+         Items expire, so save the records that you need. To give an item up, remove it from \
+         {directory}/{SET_ASIDE_DIR}.",
         table.text(Style::of_stdout())
     ))
 }
 
 fn print_records(disk: &RealDisk, item: &SetAsideItem, format: &Format) -> Result<(), CliError> {
-    let topic = item.partition().map(|name| name.topic_id.to_string()).unwrap_or_default();
-    let partition = item.partition().map_or(-1, |name| name.partition.0);
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     let (mut number, mut line, mut written) = (0, Vec::new(), Ok(()));
     for path in &item.files {
@@ -79,6 +78,9 @@ fn print_records(disk: &RealDisk, item: &SetAsideItem, format: &Format) -> Resul
             eprintln!("{path} is not a segment; try `varve storage dump`");
             continue;
         }
+        let name = item.partition_of(path);
+        let topic = name.map(|name| name.topic_id.to_string()).unwrap_or_default();
+        let partition = name.map_or(-1, |name| name.partition.0);
         let dumped = data_dir::dump_records(disk, path, |batch, record| {
             let header = batch.header();
             let headers = record.headers.iter();
