@@ -316,14 +316,23 @@ impl<D: Disk> LogReader<D> {
         ask: ReadRequest,
     ) -> Result<SegmentRead<D>, SegmentFault> {
         let segment_end = segment.end();
-        let (end_position, _) = segment_end;
+        let (end_position, segment_next) = segment_end;
         let file = segment.try_file()?;
         let from = read.next_offset.0;
         let first = match segment.find_offset(&file, from, end_position) {
             Ok(Some(first)) => first,
-            Ok(None) => return Ok(SegmentRead::Nothing { is_segment_end: true }),
+            Ok(None) => {
+                // Compaction has removed the offsets, or the last batch has a corrupt last offset.
+                if from < segment_next
+                    && let Some(corruption) = find_corruption(&self.shared, segment, &file, from)?
+                {
+                    return Err(SegmentFault::Corrupt(Box::new(corruption)));
+                }
+                return Ok(SegmentRead::Nothing { is_segment_end: true });
+            }
             Err(ScanError::Corrupt { position }) => {
-                let corruption = find_corruption(&self.shared, segment, &file, (from, position))?;
+                let corruption = find_corruption(&self.shared, segment, &file, from)?
+                    .unwrap_or_else(|| segment.corruption(position, from, CorruptionKind::Header));
                 return Err(SegmentFault::Corrupt(Box::new(corruption)));
             }
             Err(error) => return Err(error.into()),

@@ -357,6 +357,7 @@ fn gather<D: Disk>(
         }
     }
     let is_checkpoint_lost = checkpoint.is_none();
+    let has_jumps = checkpoint.as_ref().is_some_and(|it| it.lineage.shard.is_some());
     for record in checkpoint.map(|checkpoint| checkpoint.logs).unwrap_or_default() {
         let tp = record.tp;
         evidence.entry(tp).or_default().record = Some(record);
@@ -370,7 +371,9 @@ fn gather<D: Disk>(
     }
     // A misdirected write can bring entries of another shard.
     evidence.retain(|tp, _| shard_of(tp, options.shard_count) == id);
-    evidence.values_mut().for_each(|log| log.is_checkpoint_lost = is_checkpoint_lost);
+    for log in evidence.values_mut() {
+        (log.is_checkpoint_lost, log.has_jumps) = (is_checkpoint_lost, has_jumps);
+    }
     Ok((evidence.into_iter().collect(), deleted_dirs))
 }
 

@@ -1,7 +1,8 @@
 //! The first 4096 bytes of a segment: its identity, and the seal of a closed segment.
 //!
 //! Sector 0 (bytes 0–511) contains the identity. It is written once, before the first batch. Sector
-//! 1 (bytes 512–1023) contains the seal. It is written when the segment is closed. Each has its own
+//! 1 (bytes 512–1023) contains the seal. It is written when the segment is closed. Sector 2
+//! contains the [`LastJump`]. Each has its own
 //! CRC and fits into one sector, so after a power failure it is either complete or missing. Readers
 //! never receive slices of this page.
 
@@ -19,6 +20,12 @@ pub(crate) const HEADER_PAGE_BYTES: u32 = 4096;
 /// The position of the seal.
 pub(crate) const SEAL_POSITION: u64 = 512;
 
+/// The position of the [`LastJump`].
+pub(crate) const JUMP_POSITION: u64 = 1024;
+
+const JUMP_MAGIC: [u8; 8] = *b"VRVJUMP\0";
+const JUMP_VERSION: u32 = 1;
+const JUMP_CRC_AT: usize = 8 + 4 + 8 + 4;
 const HEADER_MAGIC: [u8; 8] = *b"VRVSEGMT";
 const SEAL_MAGIC: [u8; 8] = *b"VRVSEAL\0";
 const HEADER_VERSION: u32 = 1;
@@ -200,6 +207,41 @@ impl Seal {
             headers_crc: reader.u32().ok()?,
             newest_ms: if has_newest { reader.optional_i64().ok()? } else { None },
         })
+    }
+}
+
+/// The last batch of a segment that starts a leader epoch or follows a gap in the offsets.
+///
+/// The CRC of a batch covers neither its base offset nor its epoch. Until a checkpoint has the
+/// checksum of the headers, only this sector tells such a jump from a flipped bit. It is written
+/// before the batch, so the sync of the batch covers it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LastJump {
+    base_offset: i64,
+    epoch: i32,
+}
+
+impl LastJump {
+    pub(crate) fn of(header: &BatchHeader) -> Self {
+        Self { base_offset: header.base_offset.0, epoch: header.partition_leader_epoch.0 }
+    }
+
+    /// Whether a batch can be this jump or an earlier one.
+    pub(crate) fn covers(self, header: &BatchHeader) -> bool {
+        let jump = Self::of(header);
+        jump == self || (jump.base_offset < self.base_offset && jump.epoch <= self.epoch)
+    }
+
+    pub(crate) fn encode(self) -> [u8; SECTOR] {
+        let mut writer = FieldWriter::with_capacity(SECTOR);
+        writer.raw(&JUMP_MAGIC).u32(JUMP_VERSION).i64(self.base_offset).i32(self.epoch);
+        finish(writer, JUMP_CRC_AT)
+    }
+
+    /// Returns `None` if the bytes are not a valid jump.
+    pub(crate) fn decode(sector: &[u8]) -> Option<Self> {
+        let mut reader = checked(sector, JUMP_MAGIC, JUMP_VERSION, JUMP_CRC_AT)?;
+        Some(Self { base_offset: reader.i64().ok()?, epoch: reader.i32().ok()? })
     }
 }
 

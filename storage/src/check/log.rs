@@ -16,7 +16,7 @@ use crate::recovery::{
     LogEvidence, SegmentIdentity, VoidRange, is_void, payload_below, payload_end, void_range,
 };
 use crate::scan::{CheckedScan, headers_crc_append, is_damage};
-use crate::segment_header::{HEADER_PAGE_BYTES, Seal, SegmentHeader};
+use crate::segment_header::{HEADER_PAGE_BYTES, LastJump, Seal, SegmentHeader};
 use crate::small_file::{read_file, read_lossy};
 
 /// The maximum size of a derived file.
@@ -257,7 +257,8 @@ impl CheckReport {
             let what = "corrupt seal, which the broker ignores";
             self.note(&path, Some(sector as u64), Remedy::NextStart, what);
         }
-        if !is_zero(&page[SECTORS_BYTES..]) {
+        let jump_bytes = LastJump::decode(&page[SECTORS_BYTES..]).map_or(0, |_| sector);
+        if !is_zero(&page[SECTORS_BYTES + jump_bytes..]) {
             let what = "unknown data in the header page";
             self.note(&path, Some(SECTORS_BYTES as u64), Remedy::None, what);
         }

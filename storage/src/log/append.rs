@@ -17,7 +17,7 @@ use crate::file::{Disk, DiskFile, is_full};
 use crate::producer_state::{SequenceError, SequenceOutcome, TransactionError};
 use crate::sabotage::{self, Sabotage};
 use crate::scan::{ScannedBatch, headers_crc_append};
-use crate::segment_header::{HEADER_PAGE_BYTES, Seal, written_ms};
+use crate::segment_header::{HEADER_PAGE_BYTES, JUMP_POSITION, LastJump, Seal, written_ms};
 use crate::space::AppendOrigin;
 use crate::transactions::{TransactionCheck, marker_in};
 
@@ -174,7 +174,9 @@ impl<D: Disk> Log<D> {
         self.allocate_to(end, config)?;
         let records = batch.bytes.slice(HEADER_BYTES..);
         let file = self.active.segment.file().map_err(|error| self.failed("open", &error))?;
-        if let Err(error) = file.write_at(position, &[&stamped.head, &records]) {
+        let noted = self.write_last_jump(&file, [&stamped.header]);
+        if let Err(error) = noted.and_then(|()| file.write_at(position, &[&stamped.head, &records]))
+        {
             return Err(self.undo_write(end, &error));
         }
         let scanned = ScannedBatch { position, header: stamped.header };
@@ -188,6 +190,24 @@ impl<D: Disk> Log<D> {
         };
         self.keep_for_commit(written, config);
         Ok(())
+    }
+
+    /// Writes the [`LastJump`] of batches that are about to be appended, if they have one.
+    pub(super) fn write_last_jump<'a>(
+        &self,
+        file: &D::File,
+        headers: impl IntoIterator<Item = &'a BatchHeader>,
+    ) -> io::Result<()> {
+        let log_end = self.log_end();
+        let latest = self.latest_epoch().filter(|latest| latest.start_offset < log_end);
+        let (mut expected, mut jump) = (latest.map(|latest| (log_end, latest.epoch)), None);
+        for header in headers {
+            if expected != Some((header.base_offset, header.partition_leader_epoch)) {
+                jump = Some(LastJump::of(header));
+            }
+            expected = Some((header.next_offset(), header.partition_leader_epoch));
+        }
+        jump.map_or(Ok(()), |jump| file.write_at(JUMP_POSITION, &[&jump.encode()]))
     }
 
     /// Publishes a batch that was written to the active segment, and updates the log's state.

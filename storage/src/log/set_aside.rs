@@ -7,30 +7,13 @@ use std::sync::Arc;
 use varve_protocol::vocabulary::{Offset, TimestampMs};
 
 use super::{Log, TruncateError};
-use crate::file::{Disk, is_full, is_unreadable};
+use crate::file::{Disk, is_full};
+use crate::scan::is_damage;
 use crate::segment::Segment;
 use crate::segment_header::HEADER_PAGE_BYTES;
 use crate::set_aside::{SetAside, SetAsideReason};
 
 impl<D: Disk> Log<D> {
-    /// Like [`Self::truncate_to`], but sets the records aside first.
-    ///
-    /// # Errors
-    /// Those of [`Self::set_aside_from`] and of [`Self::truncate_to`].
-    pub fn set_aside_and_truncate(
-        &mut self,
-        offset: Offset,
-        reason: SetAsideReason,
-        now: TimestampMs,
-    ) -> Result<Offset, TruncateError> {
-        let (log_start, log_end) = (self.log_start(), self.log_end());
-        if offset < log_start {
-            return Err(TruncateError::OutOfRange { offset, log_start, log_end });
-        }
-        self.set_aside_from(offset, reason, now)?;
-        self.truncate_to(offset, now)
-    }
-
     /// Sets the batch that contains `offset` aside, and all later ones. Durable on return. The log
     /// does not change, and the caller removes the records next. Whole segments need no space.
     ///
@@ -61,7 +44,7 @@ impl<D: Disk> Log<D> {
                     false => item.link(&segment.path),
                 };
                 match added {
-                    Err(error) if is_lost(&error) => {}
+                    Err(error) if is_damage(&error) => {}
                     added => added?,
                 }
             }
@@ -84,9 +67,4 @@ fn positions_from<D: Disk>(segment: &Arc<Segment<D>>, offset: i64) -> Range<u64>
     let file = segment.file().ok();
     let found = file.and_then(|file| segment.find_offset(&file, offset, end).ok().flatten());
     found.map_or(u64::from(HEADER_PAGE_BYTES), |found| found.batch.position)..end
-}
-
-/// Whether a segment has nothing left that could be set aside.
-fn is_lost(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::NotFound || is_unreadable(error)
 }

@@ -221,20 +221,21 @@ impl<D: Disk> Walk<'_, D> {
     }
 }
 
-/// Describes corruption that a search for `offset` has found at `position`, from headers alone.
-/// Returns the first corrupt batch, which may be before `position`.
+/// Checks a segment after a search for `offset` has failed. The search reads only headers, so the
+/// first corrupt batch may be before the place where it ended.
 pub(super) fn find_corruption<D: Disk>(
     shared: &LogShared<D>,
     segment: &Arc<Segment<D>>,
     file: &D::File,
-    (offset, position): (i64, u64),
-) -> io::Result<Corruption> {
-    let here = |position, offset| segment.corruption(position, offset, CorruptionKind::Header);
-    let Ok((start, expected)) = segment.nearest(offset) else { return Ok(here(position, offset)) };
+    offset: i64,
+) -> io::Result<Option<Corruption>> {
+    let nearest = segment.nearest(offset).ok().filter(|(start, _)| *start < segment.end_position());
+    let Some((start, expected)) = nearest else { return Ok(None) };
     let mut head = [0; HEADER_BYTES];
     file.fill(start, &mut head)?;
     let Ok(header) = BatchHeader::parse(&head) else {
-        return Ok(here(start, expected.max(shared.log_start.load(Ordering::Acquire))));
+        let offset = expected.max(shared.log_start.load(Ordering::Acquire));
+        return Ok(Some(segment.corruption(start, offset, CorruptionKind::Header)));
     };
     let batch = ScannedBatch { position: start, header };
     let wanted = RangeLimits {
@@ -244,5 +245,5 @@ pub(super) fn find_corruption<D: Disk>(
         segment_end: segment.end(),
     };
     let range = check_range(shared, segment, file, FoundBatch { batch, expected }, wanted)?;
-    Ok(range.corruption.unwrap_or_else(|| here(position, offset)))
+    Ok(range.corruption)
 }

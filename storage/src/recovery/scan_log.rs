@@ -11,6 +11,7 @@ mod start;
 mod state;
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
@@ -26,7 +27,7 @@ use crate::layout::{PARTITIONS_DIR, partition_dir};
 use crate::log::LogParts;
 use crate::partition_state::PartitionState;
 use crate::reserve::with_reserve;
-use crate::segment_header::{HEADER_PAGE_BYTES, Seal};
+use crate::segment_header::{HEADER_PAGE_BYTES, LastJump, Seal};
 use crate::set_aside::set_aside_corrupt;
 use crate::shard_context::ShardContext;
 
@@ -71,6 +72,9 @@ struct LiveFile {
     dirty_from: Option<i64>,
     path: String,
     seal: Option<Seal>,
+    last_jump: Option<LastJump>,
+    /// The positions that the journal has a copy of.
+    journalled: Vec<Range<u64>>,
     len: u64,
     /// Recovery has written to the file, or read data that may not be on the disk.
     needs_sync: bool,
@@ -99,6 +103,8 @@ struct Recovery<'a, D: Disk> {
     record: Option<LogRecord>,
     /// See [`LogEvidence::is_checkpoint_lost`].
     is_checkpoint_lost: bool,
+    /// See [`LogEvidence::has_jumps`].
+    has_jumps: bool,
     /// The doubt that is durable.
     doubt: Option<Doubt>,
     /// Everything below was known to be durable. `None` if nothing was.
@@ -140,6 +146,7 @@ pub(super) fn recover_log<D: Disk>(
         is_state_lost: false,
         record: None,
         is_checkpoint_lost: evidence.is_checkpoint_lost,
+        has_jumps: evidence.has_jumps,
         doubt: evidence.doubt,
         durable_end: None,
         synced_end: None,
@@ -214,6 +221,11 @@ impl<D: Disk> Recovery<'_, D> {
         self.drop_void()?;
         self.replay(&evidence.entries)?;
         self.rebuild_headers(&evidence)?;
+        let newest = self.identities.iter().map(|it| it.generation).max();
+        if evidence.marks.iter().any(|mark| Some(mark.generation) > newest) {
+            // The segment of a truncation is lost, so the log may end with truncated records.
+            self.raise_doubt(Doubt::Damaged)?;
+        }
         self.drop_without_head()?;
         if self.live.is_empty() {
             if self.was_never_created(&evidence) {
@@ -234,7 +246,9 @@ impl<D: Disk> Recovery<'_, D> {
             Ok(start) => start,
             Err(end) => return self.cut_end(end, evidence),
         };
-        self.restore_epochs(&start)?;
+        if let Some(end) = self.restore_epochs(&start)? {
+            return self.cut_end(end, evidence);
+        }
         let scanned = match self.scan(&start)? {
             Ok(scanned) => scanned,
             Err(end) => return self.cut_end(end, evidence),

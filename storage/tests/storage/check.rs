@@ -94,7 +94,9 @@ fn every_relevant_flipped_bit_is_reported() {
             corrupt.flip_bit(&path, place as u64, 3);
             let report = check(&corrupt, SHARDS, |_| {}).unwrap();
             let _ = dump(&corrupt, &path, |_| {});
-            let in_header = (88..512).contains(&place) || (568..1024).contains(&place);
+            let in_header = (88..512).contains(&place)
+                || (568..1024).contains(&place)
+                || (1052..1536).contains(&place);
             if is_reported || is_segment && !in_header {
                 assert!(!report.problems.is_empty(), "{path} at {place}");
             }

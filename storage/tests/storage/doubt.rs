@@ -4,11 +4,11 @@
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::{ShardId, ShardOptions};
 use varve_storage::{
-    Disk, DiskFault, DiskFile, Doubt, LogShard, OpenMode, SimDisk, check, dump_records,
-    list_set_aside, mark_restored,
+    AppendOrigin, Disk, DiskFault, DiskFile, Doubt, LogShard, OpenMode, SimDisk, check,
+    dump_records, list_set_aside, mark_restored,
 };
 
-use crate::world::{Random, World, partition, read_all, run, tiny_config, tiny_options};
+use crate::world::{Random, World, batch, partition, read_all, run, tiny_config, tiny_options};
 
 const NOW: TimestampMs = TimestampMs(90_000);
 const CHECKPOINTS: [&str; 2] = ["shard-0/checkpoint", "shard-0/checkpoint-copy"];
@@ -333,4 +333,100 @@ fn a_log_without_its_directory_is_in_doubt() {
     disk.remove(&first_dir(&disk)).unwrap();
     let shard = open(&disk);
     assert_eq!((state(&shard, 0), state(&shard, 1)), ((1, DAMAGED), (3, None)));
+}
+
+/// Log 0 after a power failure: large batches of the epochs 1, 1, 3, 3 and 3 after the checkpoint,
+/// without a copy or a mark in the journal. Also returns the segment and the positions of the batches.
+fn synced_directly() -> (SimDisk, String, Vec<u64>) {
+    let mut world = World::open(SimDisk::new(3), tiny_options()).unwrap();
+    world.create(0).unwrap();
+    world.shard().close().unwrap();
+    for epoch in [1, 1, 3, 3, 3] {
+        world.logs.get_mut(&0).unwrap().epoch = epoch;
+        world.append(0, 2, 800, None).unwrap();
+    }
+    world.commit().unwrap();
+    let path = format!("{}/{:020}.log", first_dir(&world.disk), 0);
+    let size = world.shard().log(&partition(0)).unwrap().size_bytes() / 5;
+    (world.disk.after_kill(), path, (0..5).map(|index| 4096 + index * size).collect())
+}
+
+/// The CRC covers neither field. A start took a raised offset for a gap, and a raised epoch for a
+/// new one. Such a log won elections against the intact replicas.
+#[test]
+fn a_flipped_offset_or_epoch_after_the_checkpoint_never_makes_a_log_better() {
+    let (intact, path, positions) = synced_directly();
+    assert_eq!(state(&open(&intact.after_kill()), 0), (5, None));
+    let bytes = positions.iter().flat_map(|start| (0..8).chain(12..16).map(move |at| start + at));
+    for (position, bit) in bytes.flat_map(|position| [0, 2, 6].map(|bit| (position, bit))) {
+        let disk = intact.after_kill();
+        disk.flip_bit(&path, position, bit);
+        let shard = open(&disk);
+        let (log, context) = (shard.log(&partition(0)).unwrap(), format!("{position}, bit {bit}"));
+        let (count, doubt) = state(&shard, 0);
+        assert_eq!(log.log_end().0, 2 * i64::try_from(count).unwrap(), "{context}");
+        assert!(log.latest_epoch().is_none_or(|it| it.epoch <= LeaderEpoch(3)), "{context}");
+        assert!(count == 5 || doubt.is_some(), "{context}");
+    }
+}
+
+/// The old segment still has the truncated records. Only a mark shows that they are void.
+#[test]
+fn a_log_that_has_lost_the_segment_of_a_truncation_is_damaged() {
+    let (disk, ..) = synced_directly();
+    let mut shard = open(&disk);
+    let log = shard.log_mut(&partition(0)).unwrap();
+    log.set_config(tiny_config());
+    log.truncate_to(Offset(4), NOW).unwrap();
+    let large = batch(1, 2, 800, None);
+    shard.append(&partition(0), &large, LeaderEpoch(4), AppendOrigin::Leader, None, NOW).unwrap();
+    for _ in 0..2 {
+        let done = shard.take_commit().unwrap().run();
+        shard.finish_commit(done).unwrap();
+        // This makes the mark due. The jobs never run.
+        drop(shard.maintain(NOW));
+    }
+    let disk = disk.after_kill();
+    disk.remove(&format!("{}/{:020}.log", first_dir(&disk), 4)).unwrap();
+    assert_eq!(state(&open(&disk), 0).1, DAMAGED);
+}
+
+/// Copies are verified by their epochs, so such a range could never be repaired.
+#[test]
+fn a_log_ends_before_a_range_whose_epochs_are_lost() {
+    let mut world = World::open(SimDisk::new(3), tiny_options()).unwrap();
+    world.create(0).unwrap();
+    for epoch in 1..=40 {
+        world.logs.get_mut(&0).unwrap().epoch = epoch;
+        world.append(0, 2, 800, None).unwrap();
+        world.commit().unwrap();
+        world.maintain(1_000).unwrap();
+    }
+    world.shard().close().unwrap();
+    let disk = world.disk.after_kill();
+    let mut segments: Vec<_> = disk.files().into_iter().filter(|it| it.ends_with(".log")).collect();
+    segments.sort();
+    disk.remove(&segments[1]).unwrap();
+    disk.remove(&format!("{}/partition.state", first_dir(&disk))).unwrap();
+    let shard = open(&disk);
+    let log = shard.log(&partition(0)).unwrap();
+    assert_eq!((log.doubt(), log.has_unreadable_range()), (DAMAGED, false));
+    assert!(segments[1].ends_with(&format!("{:020}.log", log.log_end().0)));
+}
+
+/// The search for an offset within the batch found nothing, and the read skipped to the next segment.
+#[test]
+fn a_lowered_last_offset_at_the_end_of_a_segment_skips_no_record() {
+    let mut world = World::filled();
+    let disk = world.disk.clone();
+    let mut segments: Vec<_> = disk.files().into_iter().filter(|it| it.ends_with(".log")).collect();
+    segments.sort();
+    let next: i64 = segments[1].rsplit('/').next().unwrap()[..20].parse().unwrap();
+    let base = (next - 10).to_be_bytes();
+    let bytes = content(&disk, &segments[0]);
+    let last = bytes.windows(10).rposition(|it| it[..8] == base && it[8..] == [0, 0]).unwrap();
+    // The last offset delta is 9.
+    disk.flip_bit(&segments[0], last as u64 + 26, 3);
+    let reader = world.shard().log(&partition(0)).unwrap().reader();
+    assert!(reader.read(Offset(next - 3), 1 << 20, reader.log_end(), true).is_err());
 }

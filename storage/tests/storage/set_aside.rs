@@ -63,7 +63,8 @@ fn truncated_records_are_set_aside() {
     for offset in [0, 35, 400] {
         check(offset / 10 * 10, |shard| {
             let log = shard.log_mut(&partition(0)).unwrap();
-            log.set_aside_and_truncate(Offset(offset), REASON, NOW).is_ok()
+            log.set_aside_from(Offset(offset), REASON, NOW).is_ok()
+                && log.truncate_to(Offset(offset), NOW).is_ok()
         });
     }
 }
@@ -96,7 +97,7 @@ fn a_full_disk_prevents_a_copy_but_not_the_removal_of_a_log() {
     let disk = world.disk.clone();
     disk.set_capacity(Some(disk.bytes_used()));
     let log = world.shard().log_mut(&partition(0)).unwrap();
-    assert_eq!(log.set_aside_and_truncate(Offset(35), REASON, NOW), Err(TruncateError::DiskFull));
+    assert_eq!(log.set_aside_from(Offset(35), REASON, NOW), Err(TruncateError::DiskFull));
     assert_eq!((log.log_end(), list_set_aside(&disk).unwrap()), (Offset(400), Vec::new()));
     assert_eq!(world.shard().set_aside_logs(&[partition(0)], REASON, NOW), [Ok(())]);
     assert_eq!(set_aside_batches(&disk).len(), 40);
@@ -108,7 +109,8 @@ fn items_stay_until_they_expire_or_the_disk_needs_their_space() {
     let disk = world.disk.clone();
     for (offset, time) in [(395, 1_000), (385, 2_000), (375, 3_000)] {
         let log = world.shard().log_mut(&partition(0)).unwrap();
-        log.set_aside_and_truncate(Offset(offset), REASON, TimestampMs(time)).unwrap();
+        log.set_aside_from(Offset(offset), REASON, TimestampMs(time)).unwrap();
+        log.truncate_to(Offset(offset), NOW).unwrap();
     }
     let item = list_set_aside(&disk).unwrap().remove(0);
     assert_eq!((item.reason, item.partition()), (REASON, Some(partition(0))));

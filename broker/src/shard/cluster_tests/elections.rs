@@ -84,6 +84,8 @@ fn replicas_report_their_logs_until_there_is_a_leader() {
 #[test]
 fn records_that_a_later_leader_commits_outrank_an_old_copy() {
     let mut world = World::with_longer_log();
+    // A checkpoint ends the doubt of the new logs.
+    world.nodes.values_mut().for_each(|node| node.maintain(0));
     world.elect(2, &[1, 2, 3]);
     world.produce(2, NOBODY, Acks::All, "uncommitted");
     world.node(2).commit();

@@ -37,11 +37,7 @@ impl<D: Disk> Recovery<'_, D> {
     ) -> io::Result<Option<RecoveredLog<D>>> {
         self.raise_doubt(Doubt::Damaged)?;
         self.sync()?;
-        match self.set_aside_end(&end) {
-            // The disk needs the space.
-            Err(error) if is_full(&error) => {}
-            set_aside => set_aside?,
-        }
+        self.set_aside_end(&end)?;
         let log_start = if self.live.is_empty() { self.lowest_start() } else { self.log_start() };
         end.offset = end.offset.max(log_start);
         if let Some(earlier) = evidence.damaged_end.take() {
@@ -71,7 +67,15 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(recovered)
     }
 
-    fn set_aside_end(&self, end: &DamagedEnd) -> io::Result<()> {
+    pub(super) fn set_aside_end(&self, end: &DamagedEnd) -> io::Result<()> {
+        match self.try_set_aside_end(end) {
+            // The disk needs the space, or the directory for such data is damaged too.
+            Err(error) if is_full(&error) || is_damage(&error) => Ok(()),
+            set_aside => set_aside,
+        }
+    }
+
+    fn try_set_aside_end(&self, end: &DamagedEnd) -> io::Result<()> {
         let holder = self.live.iter().rfind(|live| live.identity.base_offset < end.offset);
         let rest = holder.zip(end.position.filter(|position| *position > FIRST));
         let later = self.file_bases.iter().copied();

@@ -10,7 +10,7 @@ use crate::layout::parse_offset_name;
 use crate::recovery::LogEvidence;
 use crate::recovery::generations::{SegmentIdentity, VoidRange, is_void, void_range};
 use crate::scan::is_damage;
-use crate::segment_header::{HEADER_PAGE_BYTES, Seal, SegmentHeader};
+use crate::segment_header::{HEADER_PAGE_BYTES, LastJump, SECTOR, Seal, SegmentHeader};
 use crate::small_file::read_lossy;
 
 use super::replay::payload_end;
@@ -50,10 +50,10 @@ impl<D: Disk> Recovery<'_, D> {
             file => Arc::new(file?),
         };
         let len = file.len()?;
-        file.uncache(0, 1024)?;
-        let mut page = vec![0; 1024];
+        let mut page = vec![0; 3 * SECTOR];
+        file.uncache(0, page.len() as u64)?;
         let is_readable = len < page.len() as u64 || read_lossy(&*file, 0, &mut page)?;
-        let header = SegmentHeader::decode(&page[..512]);
+        let header = SegmentHeader::decode(&page[..SECTOR]);
         let problem = match &header {
             None => Some("has a corrupt header".to_owned()),
             Some(header) if header.tp != self.tp || header.base_offset != base_offset => {
@@ -80,7 +80,9 @@ impl<D: Disk> Recovery<'_, D> {
                 dirty_from: header.dirty_from(),
                 path,
                 uncached_from: u64::MAX,
-                seal: Seal::decode(&page[512..]),
+                seal: Seal::decode(&page[SECTOR..]),
+                last_jump: LastJump::decode(&page[2 * SECTOR..]),
+                journalled: Vec::new(),
                 len,
                 needs_sync: false,
             }),

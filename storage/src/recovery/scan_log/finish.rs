@@ -64,7 +64,7 @@ impl<D: Disk> Recovery<'_, D> {
 
     /// Creates the log from the recovered data.
     pub(super) fn finish(self, start: &ScanStart, scanned: ScannedLog) -> RecoveredLog<D> {
-        let ScannedLog { seal, log_end, producers, epochs, closed } = scanned;
+        let ScannedLog { seal, log_end, producers, epochs, closed, .. } = scanned;
         let log_start = self.log_start().min(log_end);
         let last = self.live.len() - 1;
         let segments: Vec<_> = (0..=last)

@@ -58,11 +58,16 @@ impl<D: Disk> Recovery<'_, D> {
 
     /// The header of a segment that starts a new generation and resets the log.
     pub(super) fn new_header(&self, base_offset: i64) -> SegmentHeader {
+        self.header_at(base_offset, self.context.take_generation())
+    }
+
+    /// The header of the first segment of a generation that resets the log.
+    pub(super) fn header_at(&self, base_offset: i64, generation: u32) -> SegmentHeader {
         SegmentHeader {
             cluster_id: self.context.cluster_id,
             tp: self.tp,
             base_offset,
-            generation: self.context.take_generation(),
+            generation,
             rewrite: 0,
             covers_end: base_offset,
             created_ms: self.now_ms,

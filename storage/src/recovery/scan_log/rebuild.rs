@@ -82,16 +82,9 @@ impl<D: Disk> Recovery<'_, D> {
         let resets =
             |live: &LiveFile| live.identity.generation == generation && live.identity.resets;
         SegmentHeader {
-            cluster_id: self.context.cluster_id,
-            tp: self.tp,
-            base_offset,
-            generation,
-            rewrite: 0,
-            covers_end: base_offset,
-            created_ms: self.now_ms,
             resets: self.live.iter().any(resets) || (is_first && self.state.is_none()),
-            is_partly_compacted: false,
             is_rolled: !is_first,
+            ..self.header_at(base_offset, generation)
         }
     }
 

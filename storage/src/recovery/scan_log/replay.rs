@@ -1,7 +1,6 @@
 //! Replays the journal's entries into a log's segments.
 
 use std::io;
-use std::sync::Arc;
 
 use varve_protocol::records::BatchHeader;
 
@@ -9,8 +8,9 @@ use super::{FIRST, LiveFile, Recovery};
 use crate::file::{Disk, DiskFile, OpenMode};
 use crate::journal::ReplayEntry;
 use crate::layout::segment_name;
-use crate::recovery::generations::{SegmentIdentity, VoidRange, void_range};
+use crate::recovery::generations::{VoidRange, void_range};
 use crate::reserve::with_reserve;
+use crate::scan::is_damage;
 use crate::segment::create_segment_file;
 use crate::segment_header::SegmentHeader;
 use crate::small_file::read_lossy;
@@ -56,51 +56,27 @@ impl<D: Disk> Recovery<'_, D> {
         // All segments of a generation have the flag `resets`. A reset syncs its first segment, so
         // a power failure can only remove one at the start of a new log.
         let is_rolled = target.resets && target.base_offset > self.lowest_start();
-        let header = SegmentHeader {
-            cluster_id: self.context.cluster_id,
-            tp: self.tp,
-            base_offset: target.base_offset,
-            generation: target.generation,
-            rewrite: 0,
-            covers_end: target.base_offset,
-            created_ms: self.now_ms,
-            resets: target.resets,
-            is_partly_compacted: false,
-            is_rolled,
-        };
+        let plain = self.header_at(target.base_offset, target.generation);
+        let header = SegmentHeader { resets: target.resets, is_rolled, ..plain };
         self.close()?;
         let path = format!("{}/{}", self.dir, segment_name(target.base_offset));
-        let file = if let Some(number) = headerless {
+        if let Some(number) = headerless {
             // The header was never synced, or is corrupt. The scan checks the data after it.
+            let file = match self.disk().open(&path, OpenMode::Write) {
+                Err(error) if is_damage(&error) => return Ok(None),
+                file => file?,
+            };
             self.headerless.remove(number);
-            let file = self.disk().open(&path, OpenMode::Write)?;
             with_reserve(self.disk(), || file.allocate(FIRST))?;
             file.write_at(0, &[&header.encode()])?;
-            file
+            file.sync()?;
         } else {
             with_reserve(self.disk(), || create_segment_file(self.disk(), &path, &header))?
-        };
+                .sync()?;
+        }
         self.names_changed = true;
-        let len = file.len()?;
-        self.open = Some((target.base_offset, Arc::new(file)));
-        self.live.push(LiveFile {
-            identity: SegmentIdentity {
-                base_offset: target.base_offset,
-                generation: target.generation,
-                rewrite: 0,
-                covers_end: target.base_offset,
-                resets: target.resets,
-            },
-            created_ms: self.now_ms,
-            is_rolled,
-            dirty_from: Some(target.base_offset),
-            path,
-            seal: None,
-            len,
-            needs_sync: true,
-            uncached_from: u64::MAX,
-        });
-        Ok(Some(self.live.len() - 1))
+        self.open_segment(path, target.base_offset)?;
+        Ok(self.live.iter().position(same))
     }
 
     /// Whether retention or compaction has removed the segment of an entry.
@@ -126,6 +102,7 @@ impl<D: Disk> Recovery<'_, D> {
             file.write_at(position, &[bytes])?;
             self.replayed_bytes += bytes.len() as u64;
         }
+        live.journalled.push(position..end);
         live.needs_sync = true;
         Ok(())
     }

@@ -2,17 +2,16 @@
 
 use std::io;
 
-use varve_protocol::vocabulary::{Offset, TimestampMs};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset};
 
 use super::start::ScanStart;
-use super::{DamagedEnd, Recovery};
+use super::{DamagedEnd, LiveFile, Recovery};
 use crate::doubt::Doubt;
 use crate::epochs::EpochCache;
-use crate::file::{Disk, DiskFile, is_full};
+use crate::file::{Disk, DiskFile};
 use crate::producer_state::ProducerStates;
-use crate::scan::{CheckedScan, ScanError, is_damage};
+use crate::scan::{CheckedScan, ScanError, ScannedBatch, is_damage};
 use crate::segment_header::Seal;
-use crate::set_aside::{SetAside, SetAsideReason};
 
 /// The state of the log at the end of the scan.
 pub(super) struct ScannedLog {
@@ -22,6 +21,8 @@ pub(super) struct ScannedLog {
     pub(super) producers: ProducerStates,
     pub(super) epochs: EpochCache,
     pub(super) closed: Vec<ClosedSegment>,
+    /// The end before the last batch, if that batch is a jump.
+    before_jump: Option<Seal>,
 }
 
 /// A segment that the scan found complete.
@@ -41,63 +42,83 @@ impl<D: Disk> Recovery<'_, D> {
             producers: self.producers_before(start)?,
             epochs: self.known_epochs(),
             closed: Vec::new(),
+            before_jump: None,
         };
         let mut number = start.number;
         loop {
             let next_base = self.live.get(number + 1).map(|next| next.identity.base_offset);
-            self.scan_segment(number, next_base.unwrap_or(i64::MAX), &mut scanned)?;
+            let is_refuted =
+                self.scan_segment(number, next_base.unwrap_or(i64::MAX), &mut scanned)?;
+            if let Some(before) = scanned.before_jump.filter(|_| is_refuted) {
+                return Ok(Err(self.damaged_after(number, &before)));
+            }
             if next_base != Some(scanned.seal.next_offset) {
                 break;
             }
             self.close_segment(number, &mut scanned);
             number += 1;
         }
-        let (Seal { end_position, next_offset: offset, .. }, start) =
-            (scanned.seal, self.log_start());
+        let (offset, start) = (scanned.seal.next_offset, self.log_start());
         if self.gap_before(0).is_some() && scanned.epochs.epoch_at(Offset(start)).is_none() {
             let reason = format!("{}: the first segments and their epochs are missing", self.dir);
             let durable_end = self.durable_end_at_least(offset);
             return Ok(Err(DamagedEnd { durable_end, ..self.damaged_end(start, reason) }));
         }
+        let has_rest = match self.open(number)?.has_data_from(scanned.seal.end_position) {
+            Err(error) if is_damage(&error) => true,
+            has_rest => has_rest?,
+        };
+        let is_torn = has_rest || number + 1 < self.live.len();
         if self.was_durable(offset) {
-            let reason = format!(
-                "{}: no valid batch at position {end_position} for offset {offset}, which was \
-                 acknowledged",
-                self.live[number].path
-            );
-            let end = self.damaged_end(offset, reason);
-            return Ok(Err(DamagedEnd { position: Some(end_position), ..end }));
+            return Ok(Err(self.damaged_after(number, &scanned.seal)));
         }
-        self.cut(number, &scanned.seal)?;
+        if is_torn {
+            self.cut(number, &scanned.seal)?;
+        }
         scanned.log_end = offset;
         scanned.epochs.truncate_from_end(Offset(offset.saturating_add(1)));
         Ok(Ok(scanned))
     }
 
+    fn damaged_after(&self, number: usize, end: &Seal) -> DamagedEnd {
+        let (path, position, offset) = (&self.live[number].path, end.end_position, end.next_offset);
+        let reason = format!("{path}: no valid batch at position {position} for offset {offset}");
+        DamagedEnd { position: Some(position), ..self.damaged_end(offset, reason) }
+    }
+
     /// Reads the batches of a segment, up to the first one that is invalid or not below `limit`.
+    /// Returns whether that one is intact, but has a lower offset or epoch than the previous one.
     fn scan_segment(
         &mut self,
         number: usize,
         limit: i64,
         scanned: &mut ScannedLog,
-    ) -> io::Result<()> {
-        let ScannedLog { seal, producers, epochs, .. } = scanned;
+    ) -> io::Result<bool> {
+        let ScannedLog { seal, producers, epochs, before_jump, .. } = scanned;
         self.uncache(number, seal.end_position)?;
         let (file, appended_ms) = (self.open(number)?, self.appended_ms(number));
         let base_offset = self.live[number].identity.base_offset;
-        let mut scanned_bytes = 0;
+        let (mut scanned_bytes, mut is_refuted) = (0, false);
         let mut scan = CheckedScan::new(&*file, seal.end_position, self.live[number].len);
         while let Some(batch) = scan.next_batch()? {
             let header = &batch.header;
             let epoch = header.partition_leader_epoch;
             // The state file may know epochs that began later than this batch.
             let least = epochs.epoch_at(header.base_offset);
-            let is_next = header.base_offset.0 >= seal.next_offset
-                && header.next_offset().0 <= limit
-                && least.is_none_or(|least| epoch >= least || epoch.0 < 0);
-            if !is_next {
+            if header.next_offset().0 > limit {
                 break;
             }
+            is_refuted = header.base_offset.0 < seal.next_offset
+                || least.is_some_and(|least| epoch < least && epoch.0 >= 0);
+            let is_jump = header.base_offset.0 > seal.next_offset
+                || least.map_or(epochs.latest().is_none(), |it| epoch > it);
+            if is_refuted
+                || (is_jump && !self.is_known_jump(number, &batch, seal.next_offset, least))
+            {
+                break;
+            }
+            let is_journalled = || self.live[number].is_journalled(&batch);
+            *before_jump = (is_jump && !is_journalled()).then_some(*seal);
             // The scan has just checked the CRC, so the batch is not corrupt.
             if let Err(ScanError::Io(error)) =
                 producers.apply_stored((&*file, base_offset), &batch, self.now_ms)
@@ -111,7 +132,23 @@ impl<D: Disk> Recovery<'_, D> {
         self.scanned_bytes += scanned_bytes;
         let is_unsynced = self.synced_end.is_none_or(|end| seal.next_offset > end);
         self.live[number].needs_sync |= scanned_bytes > 0 && is_unsynced;
-        Ok(())
+        Ok(is_refuted)
+    }
+
+    /// Whether a batch that does not continue the log at `expected` and in `epoch` was written so.
+    fn is_known_jump(
+        &self,
+        number: usize,
+        batch: &ScannedBatch,
+        expected: i64,
+        epoch: Option<LeaderEpoch>,
+    ) -> bool {
+        let live = &self.live[number];
+        let is_first = epoch.is_none() && batch.header.base_offset.0 == expected;
+        // Compaction and repairs write whole files, without jumps.
+        let is_unchecked = !self.has_jumps || live.identity.rewrite > 0;
+        let is_noted = live.last_jump.map_or(is_first, |jump| jump.covers(&batch.header));
+        is_unchecked || is_noted || live.is_journalled(batch)
     }
 
     /// The segment is complete: the next one begins where it ends.
@@ -129,43 +166,25 @@ impl<D: Disk> Recovery<'_, D> {
     /// the rest of this one, so that no later scan can take it for data.
     fn cut(&mut self, number: usize, seal: &Seal) -> io::Result<()> {
         let file = self.open(number)?;
-        let has_rest = match file.has_data_from(seal.end_position) {
-            Err(error) if is_damage(&error) => true,
-            has_rest => has_rest?,
-        };
-        if !has_rest && number + 1 == self.live.len() {
-            return Ok(());
-        }
         self.raise_doubt(Doubt::TornEnd)?;
         self.is_torn = true;
         if self.doubt == Some(Doubt::Damaged) {
-            match self.set_aside_rest(number, seal.end_position) {
-                // The disk needs the space.
-                Err(error) if is_full(&error) => {}
-                set_aside => set_aside?,
-            }
+            // The rest may have been confirmed.
+            self.set_aside_end(&self.damaged_after(number, seal))?;
         }
         for live in self.live.drain(number + 1..).collect::<Vec<_>>() {
             self.disk().remove(&live.path)?;
             self.names_changed = true;
         }
-        if has_rest {
-            let live = &mut self.live[number];
-            file.erase(seal.end_position, live.len, false)?;
-            live.needs_sync = true;
-        }
+        let live = &mut self.live[number];
+        file.erase(seal.end_position, live.len, false)?;
+        live.needs_sync = true;
         Ok(())
     }
+}
 
-    /// Sets everything aside that follows `position` in segment `number`. In a damaged log, these
-    /// bytes may have been confirmed.
-    fn set_aside_rest(&self, number: usize, position: u64) -> io::Result<()> {
-        let now = TimestampMs(self.now_ms);
-        let mut item = SetAside::create(self.disk(), SetAsideReason::Corrupt, &self.dir, now)?;
-        item.copy_batches(&self.live[number].path, position..u64::MAX)?;
-        for live in &self.live[number + 1..] {
-            item.link(&live.path)?;
-        }
-        item.finish().map(drop)
+impl LiveFile {
+    fn is_journalled(&self, batch: &ScannedBatch) -> bool {
+        self.journalled.iter().any(|positions| positions.contains(&batch.position))
     }
 }

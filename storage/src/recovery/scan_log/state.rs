@@ -5,7 +5,7 @@ use std::io;
 use varve_protocol::vocabulary::{Offset, TimestampMs};
 
 use super::start::ScanStart;
-use super::{FIRST, Recovery};
+use super::{DamagedEnd, FIRST, Recovery};
 use crate::doubt::Doubt;
 use crate::epochs::EpochCache;
 use crate::file::{Disk, is_unreadable};
@@ -31,16 +31,21 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(())
     }
 
-    /// If the state file is lost, reads the epochs before `start` from the batches.
-    pub(super) fn restore_epochs(&mut self, start: &ScanStart) -> io::Result<()> {
+    /// If the state file is lost, reads the epochs before `start` from the batches. If an epoch may
+    /// start in an unreadable range, no copy could be verified, so the log ends before that range.
+    pub(super) fn restore_epochs(&mut self, start: &ScanStart) -> io::Result<Option<DamagedEnd>> {
         if !self.is_state_lost && !self.is_state_behind() {
-            return Ok(());
+            return Ok(None);
         }
         self.raise_doubt(Doubt::Damaged)?;
         self.is_changed = true;
         let mut starts = self.known_epochs().starts().to_vec();
         let mut found = EpochCache::default();
+        // The end of the last batch, and the offset to cut at if unreadable offsets follow it.
+        let (mut end, mut cut) = (self.log_start(), None);
         for number in 0..=start.number {
+            let base_offset = self.live[number].identity.base_offset;
+            cut = cut.or((end < base_offset).then_some(end));
             let seal =
                 if number == start.number { Some(start.seal) } else { self.live[number].seal };
             let Some(seal) = seal else { continue };
@@ -49,13 +54,23 @@ impl<D: Disk> Recovery<'_, D> {
             loop {
                 match scan.next_batch() {
                     Ok(Some(batch)) => {
-                        found.assign(batch.header.partition_leader_epoch, batch.header.base_offset);
+                        let header = batch.header;
+                        let is_new =
+                            found.assign(header.partition_leader_epoch, header.base_offset);
+                        if let Some(offset) = cut.take().filter(|_| is_new) {
+                            return Ok(Some(self.lost_epochs(offset)));
+                        }
                     }
                     Err(ScanError::Io(error)) if !is_unreadable(&error) => return Err(error),
-                    // Readers of the batches detect and report the corruption.
-                    Ok(None) | Err(_) => break,
+                    Err(_) => break cut = cut.or(Some(base_offset)),
+                    Ok(None) => break,
                 }
             }
+            end = seal.next_offset;
+        }
+        let is_known = |offset: &i64| starts.first().is_some_and(|it| it.start_offset.0 <= *offset);
+        if let Some(offset) = cut.filter(|offset| !is_known(offset)) {
+            return Ok(Some(self.lost_epochs(offset)));
         }
         starts.extend_from_slice(found.starts());
         starts.sort();
@@ -71,7 +86,13 @@ impl<D: Disk> Recovery<'_, D> {
         if let Some(record) = &mut self.record {
             record.epochs = epochs.starts().to_vec();
         }
-        Ok(())
+        Ok(None)
+    }
+
+    fn lost_epochs(&self, offset: i64) -> DamagedEnd {
+        let reason =
+            format!("{}: records from offset {offset} on and their epochs are lost", self.dir);
+        self.damaged_end(offset, reason)
     }
 
     /// Whether the checkpoint relies on epochs that the state file does not have.
