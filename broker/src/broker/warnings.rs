@@ -26,6 +26,22 @@ impl Broker {
                     .to_owned(),
             );
         }
+        warnings.extend(self.voter_warning().map(str::to_owned));
         warnings
+    }
+
+    /// A cluster that has grown from one broker can still depend on the disk of that broker.
+    fn voter_warning(&self) -> Option<&'static str> {
+        let own = self.metadata.broker_id();
+        if self.metadata.quorum_status().membership.voters == [own] {
+            return (self.metadata.image().brokers().count() >= 3).then_some(
+                "is the only voter, so the cluster stops if its disk fails; add two voters with \
+                 `varve cluster quorum add-voter`",
+            );
+        }
+        matches!(&self.config.cluster.voters[..], [voter] if voter.id == own.0).then_some(
+            "would create a new cluster if it started with an empty disk; add the other voters to \
+             cluster.voters in its file, and restart it",
+        )
     }
 }

@@ -91,6 +91,18 @@ impl Membership {
             voters.iter().filter(is_missing).map(|id| id.0).collect()
         };
         let (term, last) = (status.role.term, status.last);
+        if status.membership.voters == [own] && status.is_catching_up {
+            tracing::warn!(
+                ?connected,
+                last_index = last,
+                "waiting for the other brokers: this broker is the only voter in its metadata log, \
+                 and that log may be old. Start all brokers of cluster.voters. If they run, the \
+                 cluster has no other voter: stop all brokers, replace the directory 'metadata' of \
+                 this one by a copy from the broker that stopped last, and run 'varve storage \
+                 mark-restored' on this one"
+            );
+            return;
+        }
         if self.cluster_id().is_none() && last == 0 {
             tracing::warn!(
                 missing = ?missing_of(&status.first_voters),

@@ -124,12 +124,14 @@ fn quorum_options(config: &BrokerConfig, incarnation: u128) -> QuorumOptions {
     let id = BrokerId(config.node.id);
     let mut voters: Vec<BrokerId> =
         config.cluster.voters.iter().map(|voter| BrokerId(voter.id)).collect();
+    let configured_voters = voters.clone();
     if voters.is_empty() {
         voters.push(id);
     }
     voters.sort_unstable();
     QuorumOptions {
         id,
+        configured_voters,
         voters,
         election_ticks: ELECTION_TICKS,
         heartbeat_ticks: HEARTBEAT_TICKS,

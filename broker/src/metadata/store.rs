@@ -152,8 +152,8 @@ pub enum OpenError {
     },
     /// The data directory belongs to another broker.
     #[error(
-        "the data directory belongs to broker {found}, but node.id is {expected}; set node.id to \
-         {found}, or choose an empty data directory"
+        "the data directory belongs to broker {found}, but node.id is {expected}; correct \
+         data_dir, or node.id if this is broker {found}"
     )]
     OtherBroker {
         /// The broker that owns the directory.
@@ -259,6 +259,10 @@ impl<D: Disk> MetadataStore<D> {
         }
         let mut found = FoundLog::read(&disk)?;
         let owner = match found.owner.take() {
+            // An operator has copied the log of another broker.
+            Some(other) if found.is_restored && other.broker != owner.broker => {
+                LogOwner { voters: other.voters, ..owner }
+            }
             Some(found) => check_owner(found, &owner)?,
             None => owner,
         };

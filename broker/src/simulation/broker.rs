@@ -164,6 +164,7 @@ impl SimulatedBroker {
         let quorum = QuorumOptions {
             id: options.id,
             voters: voters.clone(),
+            configured_voters: voters.clone(),
             election_ticks: crate::metadata::start::ELECTION_TICKS,
             heartbeat_ticks: crate::metadata::start::HEARTBEAT_TICKS,
             seed: options.seed,

@@ -20,6 +20,9 @@
 //!
 //! Only a broker without doubt uses a timer. It cannot distinguish a dead voter from one that knows
 //! better, and two intact voters must be able to elect a leader.
+//!
+//! A sole voter has no other voter to ask. Its log may be from before the cluster grew, so it waits
+//! for the voters of its configuration instead, and its bound includes the logs of learners.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,6 +30,7 @@ use varve_protocol::vocabulary::BrokerId;
 
 use super::entry::{Membership, QuorumDoubt};
 use super::report::{Position, Report};
+use super::vocabulary::QuorumOptions;
 
 /// The wait for a voter that has connected, in election timeouts. Its report arrives on its own
 /// connection, which it may open later.
@@ -36,6 +40,7 @@ const CONNECTED_TIMEOUTS: usize = 4;
 #[derive(Debug)]
 pub(super) struct CatchUp {
     id: BrokerId,
+    configured_voters: Vec<BrokerId>,
     doubt: Option<QuorumDoubt>,
     /// The broker started without a term and without entries.
     is_blank: bool,
@@ -79,14 +84,18 @@ pub(super) struct Bound {
 }
 
 impl CatchUp {
-    pub(super) fn new(
-        id: BrokerId,
-        doubt: Option<QuorumDoubt>,
-        is_blank: bool,
-        election_ticks: usize,
-    ) -> Self {
-        let (connected, queries, reports) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::new());
-        Self { id, doubt, is_blank, election_ticks, ticks: 0, connected, queries, reports }
+    pub(super) fn new(options: &QuorumOptions, doubt: Option<QuorumDoubt>, is_blank: bool) -> Self {
+        Self {
+            id: options.id,
+            configured_voters: options.configured_voters.clone(),
+            doubt,
+            is_blank,
+            election_ticks: options.election_ticks,
+            ticks: 0,
+            connected: BTreeMap::new(),
+            queries: BTreeSet::new(),
+            reports: BTreeMap::new(),
+        }
     }
 
     pub(super) fn doubt(&self) -> Option<QuorumDoubt> {
@@ -147,7 +156,8 @@ impl CatchUp {
     /// The brokers to ask. The own membership may be out of date.
     pub(super) fn peers(&self, own: OwnLog<'_>) -> BTreeSet<BrokerId> {
         let Membership { voters, learners } = self.membership(own);
-        let all = voters.iter().chain(learners).chain(self.connected.keys());
+        let all =
+            voters.iter().chain(learners).chain(self.connected.keys()).chain(self.awaited(own));
         all.copied().filter(|peer| *peer != self.id).collect()
     }
 
@@ -172,13 +182,18 @@ impl CatchUp {
     /// Returns `None` while reports are missing.
     pub(super) fn bound(&self, own: OwnLog<'_>) -> Option<Bound> {
         let voters = &self.membership(own).voters;
-        let is_complete = self.missing_voters(own).next().is_none();
+        let is_sole = *voters == [self.id];
+        // Brokers that its configuration does not name get time to connect.
+        let is_early = is_sole
+            && !self.configured_voters.is_empty()
+            && self.ticks < CONNECTED_TIMEOUTS * self.election_ticks;
+        let is_complete = self.missing_voters(own).next().is_none() && !is_early;
         let term = self.reports.values().map(|received| received.first_term).max().unwrap_or(0);
         // A learner has only entries that it received from a voter.
         let log = self
             .reports
             .iter()
-            .filter(|(from, _)| !is_complete || voters.contains(from))
+            .filter(|(from, _)| !is_complete || is_sole || voters.contains(from))
             .map(|(from, received)| self.required_by(*from, received, voters))
             .max()
             .unwrap_or_default();
@@ -217,10 +232,6 @@ impl CatchUp {
     /// Whether every majority includes a voter without doubt. If not, committed entries may be
     /// lost, and only an operator can accept that.
     fn is_doubt_covered(&self, voters: &[BrokerId]) -> bool {
-        // A sole voter may have a copy from before the cluster grew. The others get time to connect.
-        if voters.len() == 1 && self.ticks < CONNECTED_TIMEOUTS * self.election_ticks {
-            return false;
-        }
         let others = self.reports_of(voters).filter_map(|report| report.doubt);
         let doubts: Vec<QuorumDoubt> = others.chain(self.doubt).collect();
         doubts.len() <= voters.len() / 2 || !doubts.contains(&QuorumDoubt::Lost)
@@ -230,8 +241,14 @@ impl CatchUp {
         self.connected.get(&voter).copied().unwrap_or(self.election_ticks)
     }
 
+    /// The brokers whose reports this one waits for, and maybe itself.
+    fn awaited<'a>(&'a self, own: OwnLog<'a>) -> &'a [BrokerId] {
+        let voters = &self.membership(own).voters;
+        if *voters == [self.id] { &self.configured_voters } else { voters }
+    }
+
     fn missing_voters<'a>(&'a self, own: OwnLog<'a>) -> impl Iterator<Item = BrokerId> {
-        let voters = self.membership(own).voters.iter().copied();
+        let voters = self.awaited(own).iter().copied();
         voters.filter(|voter| *voter != self.id && !self.has_report(*voter))
     }
 

@@ -321,6 +321,7 @@ impl Quorum {
         if !self.may_campaign() {
             return;
         }
+        self.skip_terms_if_sole();
         // An error means that this broker is a learner, or already leads.
         let _ = self.node.campaign();
         self.draw_timeout();

@@ -107,8 +107,8 @@ impl Quorum {
         if self.catch_up.is_none() {
             self.nonce = self.nonce.wrapping_add(1);
         }
-        let (id, ticks) = (self.id, self.options.election_ticks);
-        self.catch_up.get_or_insert_with(|| CatchUp::new(id, None, false, ticks)).on_entries_lost();
+        let options = &self.options;
+        self.catch_up.get_or_insert_with(|| CatchUp::new(options, None, false)).on_entries_lost();
         self.has_unsaved_state = true;
         false
     }
@@ -118,16 +118,15 @@ impl Quorum {
         let Some(ticks) = self.catch_up.as_mut().map(CatchUp::on_tick) else { return };
         self.finish_catch_up();
         let Some(catch_up) = &self.catch_up else { return };
-        if !ticks.is_multiple_of(self.options.heartbeat_ticks) {
-            return;
+        let is_due = ticks.is_multiple_of(self.options.heartbeat_ticks);
+        if is_due {
+            let mut peers = catch_up.peers(self.own_log());
+            peers.extend(broker_id(self.node.raft.leader_id).filter(|leader| *leader != self.id));
+            peers.into_iter().for_each(|peer| self.send_query(peer));
         }
-        let mut peers = catch_up.peers(self.own_log());
-        peers.extend(broker_id(self.node.raft.leader_id).filter(|leader| *leader != self.id));
-        for peer in peers {
-            self.send_query(peer);
-        }
-        // Voters that have started later ignored the last pre-vote.
-        if self.node.raft.state == StateRole::PreCandidate {
+        // Voters that have started later ignored the last pre-vote. A sole voter needs no timeout.
+        let is_sole = self.own_log().membership.voters == [self.id];
+        if (is_due && self.node.raft.state == StateRole::PreCandidate) || is_sole {
             self.campaign();
         }
     }
@@ -246,6 +245,17 @@ impl Quorum {
             if request.msg_type == MessageType::MsgRequestVote && request.term == skipped {
                 request.term = term;
             }
+        }
+    }
+
+    /// A sole voter wins its election without a pre-vote, so it skips terms before it campaigns.
+    pub(super) fn skip_terms_if_sole(&mut self) {
+        let own = self.own_log();
+        let may_be_old = self.catch_up.as_ref().is_some_and(|catch_up| catch_up.may_be_old(own));
+        let raft = &self.node.raft;
+        if may_be_old && own.membership.voters == [self.id] && raft.state == StateRole::Follower {
+            let term = raft.term + self.timeouts.terms_to_skip(raft.term);
+            self.node.raft.become_follower(term, INVALID_ID);
         }
     }
 

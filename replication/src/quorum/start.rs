@@ -126,7 +126,7 @@ fn begin_catch_up(options: &QuorumOptions, recovered: &RecoveredQuorum) -> Optio
     if doubt.is_none() && sabotage::is_on(Sabotage::TrustOldMetadata) {
         return None;
     }
-    Some(CatchUp::new(options.id, doubt, is_empty && term == 0, options.election_ticks))
+    Some(CatchUp::new(options, doubt, is_empty && term == 0))
 }
 
 /// The configuration of the raft crate.

@@ -61,6 +61,7 @@ fn apply(state: &mut Vec<u8>, done: &QuorumDone) {
 struct World {
     seed: u64,
     voters: Vec<BrokerId>,
+    configured_voters: Vec<BrokerId>,
     disks: BTreeMap<BrokerId, Disk>,
     running: BTreeMap<BrokerId, (Quorum, Vec<u8>)>,
     /// Messages in transit: sender, receiver, bytes.
@@ -87,6 +88,7 @@ impl World {
     fn new(voters: &[i32], seed: u64) -> Self {
         let voters: Vec<BrokerId> = voters.iter().map(|id| BrokerId(*id)).collect();
         let mut world = Self {
+            configured_voters: Vec::new(),
             seed,
             disks: voters.iter().map(|id| (*id, Disk::default())).collect(),
             voters,
@@ -131,6 +133,7 @@ impl World {
         let options = QuorumOptions {
             id,
             voters: self.voters.clone(),
+            configured_voters: self.configured_voters.clone(),
             election_ticks: 10,
             heartbeat_ticks: 2,
             seed: self.seed ^ (self.starts << 32),

@@ -13,6 +13,9 @@ pub struct QuorumOptions {
     pub id: BrokerId,
     /// The voters before the first membership change in the log; the same on every broker.
     pub voters: Vec<BrokerId>,
+    /// The voters in this broker's configuration. If the log has no other voter than this broker, it
+    /// may be from before the cluster grew, so a start also waits for these.
+    pub configured_voters: Vec<BrokerId>,
     /// An election starts after this many ticks without a leader, up to twice as many.
     pub election_ticks: usize,
     /// The interval between a leader's heartbeats.

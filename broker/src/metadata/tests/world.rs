@@ -220,6 +220,7 @@ pub(crate) fn with_metadata_of<F: Future<Output = ()>>(
     let quorum = QuorumOptions {
         id: BrokerId(1),
         voters: vec![BrokerId(1)],
+        configured_voters: Vec::new(),
         election_ticks: 10,
         heartbeat_ticks: 2,
         seed: 1,

@@ -272,20 +272,56 @@ fn a_new_broker_can_replace_a_dead_voter() {
 /// Its log begins with itself as the only voter.
 #[test]
 fn the_first_broker_of_a_grown_cluster_does_not_lead_alone() {
-    let (first, mut world) = (BrokerId(1), World::new(&[1], 9));
-    world.propose(first, "a").unwrap();
-    let copy = world.disks[&first].clone();
-    for id in [2, 3].map(BrokerId) {
-        world.join(id);
-        world.change(MembershipChange::AddVoter(id));
+    let (first, others) = (BrokerId(1), [2, 3].map(BrokerId));
+    // The others are down at first only if the configuration names them.
+    for (is_empty, is_marked, are_others_down) in
+        [(false, true, false), (false, true, true), (false, false, false), (true, false, false)]
+    {
+        let mut world = World::new(&[1], 9);
+        world.propose(first, "a").unwrap();
+        let copy = if is_empty { Disk::default() } else { world.disks[&first].clone() };
+        for id in others {
+            world.join(id);
+            world.change(MembershipChange::AddVoter(id));
+        }
+        world.propose(first, "b").unwrap();
+        world.turn(3);
+        world.crash(first);
+        world.disks.insert(first, copy);
+        world.configured_voters = vec![first];
+        if !is_empty {
+            world.configured_voters.extend(others);
+        }
+        if is_marked {
+            world.mark_restored(first);
+        }
+        let down = others.into_iter().filter(|_| are_others_down);
+        down.clone().for_each(|id| world.crash(id));
+        world.start(first);
+        world.turn(100);
+        down.for_each(|id| world.start(id));
+        world.check_all_reach("ab");
     }
-    world.propose(first, "b").unwrap();
+}
+
+/// It led with its old log, and the learners set all their data aside.
+#[test]
+fn a_restored_sole_voter_does_not_lead_with_less_than_a_learner_has() {
+    let (first, mut world) = (BrokerId(1), World::new(&[1], 9));
+    world.configured_voters = vec![first];
+    world.join(BrokerId(2));
+    let copy = world.disks[&first].clone();
+    world.propose(first, "a").unwrap();
     world.turn(3);
-    world.crash(first);
-    world.disks.insert(first, copy);
-    world.mark_restored(first);
-    world.start(first);
-    world.check_all_reach("ab");
+    for (disk, leader) in [(copy, None), (world.disks[&BrokerId(2)].clone(), Some(first))] {
+        world.crash(first);
+        world.disks.insert(first, disk);
+        world.mark_restored(first);
+        world.start(first);
+        world.turn(100);
+        assert_eq!(world.leader(), leader);
+    }
+    world.check_all_reach("a");
 }
 
 /// Damages the disk of a broker that is down, in a way that its next start detects.
