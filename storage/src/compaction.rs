@@ -22,6 +22,9 @@
 //! within a segment, and rewrites that segment only up to there. The segment's header contains the
 //! offset at which the next round continues. As in Kafka's `Cleaner`, records after that offset are
 //! not removed, and do not make others obsolete yet.
+//!
+//! A batch is always read, even if it exceeds the limit. If it were skipped, the values that its
+//! tombstones delete would stay in the compacted part for ever.
 
 mod aborted;
 mod key_map;
@@ -30,7 +33,6 @@ mod pacing;
 mod rewrite;
 mod source;
 
-use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -53,7 +55,7 @@ use memory::Reservation;
 pub(crate) use pacing::Pacing;
 pub(crate) use rewrite::Rewritten;
 use rewrite::{Rewriter, Rules, discard_scratch};
-use source::{CompactionError, each_batch, load, records_within};
+use source::{CompactionError, each_batch, load};
 
 /// The pause after a failed round of a log.
 pub(crate) const RETRY_MS: i64 = 60_000;
@@ -173,11 +175,6 @@ impl<D: Disk> CompactionJob<D> {
                 cleaned_end: log.cleaned_end().0,
                 last_of_producers: log.last_offsets_of_producers(),
                 mapped_end: None,
-                decompress: DecompressLimits {
-                    output_max: memory.batch_bytes_max(),
-                    ..DecompressLimits::STORED
-                },
-                has_unmapped: Cell::new(false),
             },
         })
     }
@@ -250,8 +247,7 @@ impl<D: Disk> CompactionJob<D> {
                 return Ok(());
             }
             let batch = load(file, scanned)?;
-            let Some(records) = records_within(&batch, &rules.decompress)? else { return Ok(()) };
-            for record in records {
+            for record in batch.records(&DecompressLimits::STORED)? {
                 let record = record?;
                 let offset = batch.offset_of(&record).0;
                 let Some(key) = record.key.filter(|_| offset >= from) else { continue };

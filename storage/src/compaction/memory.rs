@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// A decompressed batch may use one part in this many of the memory.
+/// A round reserves one part in this many of the memory for a decompressed batch.
 const BATCH_PART: u64 = 16;
 /// A round holds up to four copies of a batch: as stored, decompressed, rebuilt, and compressed
 /// again.
@@ -27,11 +27,6 @@ impl CompactionMemory {
     #[must_use]
     pub fn new(bytes_max: u64) -> Self {
         Self { bytes_max, reserved: Arc::default() }
-    }
-
-    /// The largest batch that a round decompresses. Larger ones stay as they are.
-    pub(super) fn batch_bytes_max(&self) -> usize {
-        usize::try_from(self.bytes_max / BATCH_PART).unwrap_or(usize::MAX)
     }
 
     /// Reserves memory for a round that needs `keys_bytes` for its keys. Returns the granted size,

@@ -1,6 +1,5 @@
 //! Writes the remaining records of a few adjacent segments to one new file.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ use varve_protocol::vocabulary::TimestampMs;
 use super::aborted::AbortedBatches;
 use super::key_map::KeyMap;
 use super::pacing::Pacing;
-use super::source::{CompactionError, each_batch, load, records_within};
+use super::source::{CompactionError, each_batch, load};
 use crate::file::{Disk, DiskFile};
 use crate::reader::LogReader;
 use crate::sabotage::{self, Sabotage};
@@ -57,10 +56,6 @@ pub(crate) struct Rules {
     pub(crate) last_of_producers: BTreeSet<i64>,
     /// The keys of all records below this offset are in the map. `None` if the map has all keys.
     pub(crate) mapped_end: Option<i64>,
-    pub(crate) decompress: DecompressLimits,
-    /// The rewrite has kept records without reading their keys. Later tombstones stay, because they
-    /// may delete one of these records.
-    pub(crate) has_unmapped: Cell<bool>,
 }
 
 impl Rules {
@@ -217,10 +212,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
                 false => Ok(()),
             };
         }
-        let Some(records) = records_within(batch, &self.rules.decompress)? else {
-            self.note_unmapped(true);
-            return self.put(batch.bytes());
-        };
+        let records = batch.records(&DecompressLimits::STORED)?;
         // One byte for each record. A list of the records would need several times the memory of
         // the batch.
         let mut stays = Vec::new();
@@ -250,7 +242,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         let header = batch.header();
         if !header.attributes.has_delete_horizon() {
             self.has_changed = true;
-            let rebuilt = self.rebuild(batch, batch.records(&self.rules.decompress)?, true)?;
+            let rebuilt = self.rebuild(batch, batch.records(&DecompressLimits::STORED)?, true)?;
             return self.put(&rebuilt);
         }
         if self.rules.is_expired(header) && !self.retains_empty_batch(header) {
@@ -267,11 +259,6 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         if stays { self.put(&header.without_records()) } else { Ok(()) }
     }
 
-    /// A batch that stays unchanged may contain values that a later tombstone deletes.
-    fn note_unmapped(&self, is_unmapped: bool) {
-        self.rules.has_unmapped.set(self.rules.has_unmapped.get() || is_unmapped);
-    }
-
     /// Whether a batch stays although all its records are removed.
     fn retains_empty_batch(&self, header: &BatchHeader) -> bool {
         let is_last_of_producer =
@@ -285,7 +272,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
             return false;
         }
         let is_expired = self.rules.is_expired(batch.header());
-        record.value.is_some() || !is_expired || self.rules.has_unmapped.get()
+        record.value.is_some() || !is_expired
     }
 
     fn rebuild(

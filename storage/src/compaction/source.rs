@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use varve_protocol::records::{
-    BatchError, DecompressError, DecompressLimits, RecordBatch, Records,
-};
+use varve_protocol::records::{BatchError, RecordBatch};
 use varve_protocol::vocabulary::Offset;
 
 use super::pacing::Pacing;
@@ -80,17 +78,4 @@ pub(super) fn load<F: DiskFile>(
     let batch = RecordBatch::parse(&Bytes::from(bytes))?;
     batch.check_crc()?;
     Ok(batch)
-}
-
-/// The records of a batch; none if they take more memory than compaction may use. Such a batch
-/// stays as it is and removes nothing.
-pub(super) fn records_within(
-    batch: &RecordBatch,
-    limits: &DecompressLimits,
-) -> Result<Option<Records>, CompactionError> {
-    match batch.records(limits) {
-        Ok(records) => Ok(Some(records)),
-        Err(BatchError::Decompress(DecompressError::TooLarge { .. })) => Ok(None),
-        Err(error) => Err(error.into()),
-    }
 }
