@@ -31,6 +31,12 @@ pub enum Sabotage {
     RetainOnFollowers,
     /// Records expire by a clock that disagrees with the majority of the brokers.
     TrustOwnClock,
+    /// A start accepts any higher offset or epoch after the checkpoint.
+    TrustJumps,
+    /// A repair ends the new segment at the first unreadable batch.
+    RepairWithoutCopies,
+    /// Records that should be set aside are deleted.
+    SkipSetAside,
 }
 
 #[cfg(feature = "sabotage")]

@@ -259,7 +259,7 @@ fn an_old_copy_of_only_the_directory_is_detected() {
     let (mut log, _) = EntryLog::open(disk.clone(), "metadata").unwrap();
     let (path, mut copies) = (log_path("metadata", 1), Vec::new());
     for vote in [&b"first"[..], b"second"] {
-        log.set_hard_state(vote).unwrap();
+        log.set_hard_state(&Bytes::from_static(vote)).unwrap();
         log.sync().unwrap();
         copies.push(disk.synced_bytes(&path));
     }

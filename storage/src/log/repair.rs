@@ -18,6 +18,7 @@ use super::LogId;
 use crate::compaction::Rewritten;
 use crate::file::{Disk, DiskFile, OpenMode};
 use crate::reader::{LogReader, ReadError};
+use crate::sabotage::{self, Sabotage};
 use crate::scan::{ScannedBatch, check_batch};
 use crate::segment::{Segment, SegmentStart};
 use crate::segment_header::{SECTOR, Seal, SegmentHeader};
@@ -151,6 +152,9 @@ impl<D: Disk> RepairJob<D> {
                     }
                     Err(error) => return Err(io::Error::other(error)),
                 }
+            }
+            if sabotage::is_on(Sabotage::RepairWithoutCopies) {
+                break;
             }
             let Some((header, batch)) = self.copies.take(next) else { return new.flush() };
             if header.base_offset.0 >= end {

@@ -164,6 +164,16 @@ impl Bug {
         in_transactions("ignore open transactions", Sabotage::IgnoreOpenTransactions, 50),
         storage("forget aborted transactions", StorageSabotage::ForgetAbortedTransactions, 50)
             .only_if(|run| run.transactions),
+        storage(
+            "trust offsets and epochs after the checkpoint",
+            StorageSabotage::TrustJumps,
+            1_000,
+        )
+        .only_if(Profile::tests_one_disk),
+        storage("repair without copies", StorageSabotage::RepairWithoutCopies, 200)
+            .only_if(Profile::tests_one_disk),
+        storage("delete instead of setting aside", StorageSabotage::SkipSetAside, 1_000)
+            .only_if(|run| run.damaged_disks_max > 1),
     ];
 
     const fn only_if(self, is_relevant: fn(&Profile) -> bool) -> Self {

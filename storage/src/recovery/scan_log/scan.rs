@@ -10,6 +10,7 @@ use crate::doubt::Doubt;
 use crate::epochs::EpochCache;
 use crate::file::{Disk, DiskFile};
 use crate::producer_state::ProducerStates;
+use crate::sabotage::{self, Sabotage};
 use crate::scan::{CheckedScan, ScanError, ScannedBatch, is_damage};
 use crate::segment_header::Seal;
 
@@ -148,7 +149,10 @@ impl<D: Disk> Recovery<'_, D> {
         // Compaction and repairs write whole files, without jumps.
         let is_unchecked = !self.has_jumps || live.identity.rewrite > 0;
         let is_noted = live.last_jump.map_or(is_first, |jump| jump.covers(&batch.header));
-        is_unchecked || is_noted || live.is_journalled(batch)
+        is_unchecked
+            || is_noted
+            || live.is_journalled(batch)
+            || sabotage::is_on(Sabotage::TrustJumps)
     }
 
     /// The segment is complete: the next one begins where it ends.

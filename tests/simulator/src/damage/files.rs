@@ -1,5 +1,6 @@
 //! Damage to one file.
 
+use varve_protocol::records::BatchHeader;
 use varve_storage::DiskFault;
 
 use super::Damage;
@@ -7,6 +8,8 @@ use crate::coverage::Branch;
 use crate::world::World;
 
 const SECTOR_BYTES: u64 = 512;
+/// The position of the first batch in a segment.
+const FIRST_BATCH: usize = 4096;
 const ATTEMPTS_MAX: usize = 10;
 
 /// The kinds of files. The more often a kind is listed, the more often it is damaged.
@@ -90,6 +93,9 @@ impl World {
             disk.lose_file(directory.map_or(path, |(directory, _)| directory));
             return Some(String::new());
         }
+        if fault == Branch::FlippedBit && path.ends_with(".log") && self.random.one_in(2) {
+            return self.flip_unchecked_bit(index, path);
+        }
         // Damage to the last write is the hardest to tell from a crash.
         let last_write = disk.last_write(path);
         let is_last =
@@ -131,6 +137,24 @@ impl World {
             }
         }
         Some(format!("sector {sector} at {at}, seen: {is_seen}"))
+    }
+
+    /// Flips a bit in the base offset or the leader epoch of one of the last batches. The CRC of a
+    /// batch does not cover them.
+    fn flip_unchecked_bit(&mut self, index: usize, path: &str) -> Option<String> {
+        let disk = self.machines[index].disk.clone();
+        let (bytes, mut starts, mut start) = (disk.synced_bytes(path), Vec::new(), FIRST_BATCH);
+        while let Some(header) = bytes.get(start..).and_then(|it| BatchHeader::parse(it).ok()) {
+            starts.push(start as u64);
+            start += header.size();
+        }
+        let batch = self.pick(&starts[starts.len().saturating_sub(3)..])?;
+        let position = batch + self.pick(&[5, 7, 14, 15])?;
+        let (sector, bit) = (position / SECTOR_BYTES, position % SECTOR_BYTES * 8);
+        let fault = DiskFault::FlippedBit { sector, bit: bit + self.random.below(8) };
+        let is_seen = self.machines[index].broker.is_none() || self.random.one_in(2);
+        disk.inject_fault(path, fault, is_seen);
+        Some(format!("at {position}, in the header at {batch}, seen: {is_seen}"))
     }
 
     fn pick(&mut self, sectors: &[u64]) -> Option<u64> {
