@@ -53,6 +53,8 @@ pub(super) struct Partition {
     pub(super) position_token: u64,
     /// The topic that the offsets belong to; zero until the metadata has its ID.
     pub(super) topic_id: TopicId,
+    /// The previous topic ID, and the offset at which to continue if it returns.
+    pub(super) former_topic: Option<(TopicId, i64)>,
     pub(super) phase: Phase,
     pub(super) is_paused: bool,
     /// It is being revoked: `recv` returns none of its records.
@@ -98,6 +100,7 @@ impl Partition {
             assignment_token: token,
             position_token: token,
             topic_id: TopicId::ZERO,
+            former_topic: None,
             phase,
             is_paused: false,
             is_pending_revocation: false,

@@ -39,10 +39,11 @@ impl State {
         record: ReturnedRecord,
         now: Instant,
     ) -> Admission {
-        let (may_be_removed, is_stopped) = (self.may_be_removed(now), self.is_stopped);
+        let may_be_removed = self.may_be_removed(now);
+        let is_stopped = self.is_stopped || self.fatal.is_some();
         let Some(partition) = self.owner_of(record) else { return Admission::Skip };
         let handlers = &mut partition.handlers;
-        // A consumer that stops does not wait for its coordinator.
+        // A consumer that stops or has failed does not wait for its coordinator.
         handlers.is_closed |= may_be_removed && is_stopped;
         let closes_gap = record.offset < handlers.begun_end;
         if handlers.is_closed || (partition.is_pending_revocation && !closes_gap) {

@@ -101,9 +101,13 @@ impl State {
         let mut recreated = Vec::new();
         for (at, id) in changed {
             let Some(partition) = self.partitions.get_mut(&at) else { continue };
-            if std::mem::replace(&mut partition.topic_id, id) != TopicId::ZERO {
-                let token = partition.token;
-                self.on_recreated(&at, token, now);
+            let former_id = std::mem::replace(&mut partition.topic_id, id);
+            if former_id != TopicId::ZERO {
+                let (token, offset) =
+                    (partition.token, partition.committed.unwrap_or(partition.polled));
+                let known = partition.former_topic.replace((former_id, offset));
+                let known = known.filter(|(known_id, offset)| *known_id == id && *offset >= 0);
+                self.on_recreated(&at, token, known.map(|(_, offset)| offset), now);
                 recreated.push(at);
             }
         }
@@ -113,10 +117,26 @@ impl State {
     /// All records of the new topic are newer than the position, so the partition continues at the
     /// first one. It ignores the group's offset: commits name a topic by its name, so a late commit
     /// of this consumer may have stored an offset of the deleted topic.
-    fn on_recreated(&mut self, at: &TopicPartition, token: u64, now: Instant) {
-        let resets = self.limits.reset != OffsetReset::Error;
+    ///
+    /// Topic IDs have no order, so a broker with old metadata looks like another new topic. If the
+    /// previous ID returns, the partition therefore continues at `former_offset`.
+    fn on_recreated(
+        &mut self,
+        at: &TopicPartition,
+        token: u64,
+        former_offset: Option<i64>,
+        now: Instant,
+    ) {
+        let (resets, has_group) = (self.limits.reset != OffsetReset::Error, self.has_group);
         let Some(partition) = self.invalidate_fetched(at, token) else { return };
-        if partition.consumed < 0 || partition.phase == Phase::Failed {
+        let has_fetched = partition.high_watermark >= 0;
+        if let Some(offset) = former_offset {
+            partition.clear_offsets(Phase::Fetching, now);
+            partition.set_position(offset, -1, now);
+        } else if has_group && partition.committed.is_some() && !has_fetched {
+            // The first metadata may have been old, and the group's offset may be right.
+            partition.clear_offsets(Phase::Committed, now);
+        } else if partition.consumed < 0 || partition.phase == Phase::Failed {
             let phase = partition.phase;
             partition.clear_offsets(phase, now);
         } else if resets {

@@ -8,7 +8,7 @@ use crate::config::{CommitPolicy, ConsumerConfig, OffsetReset};
 use crate::consumer::chunk::Reading;
 use crate::consumer::reading;
 use crate::error::ConsumeError;
-use crate::net::{MetadataCache, test_topic};
+use crate::net::{MetadataCache, TopicMetadata, test_topic};
 use crate::record::TopicPartition;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use std::time::Duration;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::PartitionData;
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
-use varve_protocol::vocabulary::Offset;
+use varve_protocol::vocabulary::{Offset, TopicId};
 
 const LEADER: i32 = 1;
 const NEARER: i32 = 2;
@@ -277,4 +277,21 @@ fn a_late_response_does_not_resume_a_failed_partition() {
     assert_eq!(world.confirm(&asked, (0, 13)), None);
     assert_eq!(world.confirm(&asked, (0, 11)), None);
     assert_eq!((world.phase(), world.plan()), (Phase::Failed, None));
+}
+
+/// One response of a broker with old metadata made the consumer process the whole topic again.
+#[test]
+fn a_topic_id_that_returns_keeps_its_position() {
+    let world = World::begun_at(500, OffsetReset::Earliest);
+    let mut state = world.state.lock();
+    let mut phase_after = |id| {
+        let topic =
+            TopicMetadata { id: TopicId(id), ..(**world.metadata.topic("t").unwrap()).clone() };
+        state.check_topic_ids(&Arc::new(MetadataCache::of(topic)), world.now);
+        let partition = state.partitions.get(&world.at).unwrap();
+        (partition.phase, partition.fetch_offset)
+    };
+    assert_eq!(phase_after(2), (Phase::Fetching, 500));
+    assert!(matches!(phase_after(1), (Phase::Reset(_), -1)));
+    assert_eq!(phase_after(2), (Phase::Fetching, 500));
 }
