@@ -35,17 +35,28 @@ impl Conversion {
         let mut deletions = Vec::new();
         for ((group, key), offset) in std::mem::take(&mut replay.old_pending) {
             let PendingKey { producer_id, topic, partition } = key.clone();
-            let (epoch, records) =
-                producers.entry(producer_id).or_insert((offset.producer_epoch, Vec::new()));
-            *epoch = offset.producer_epoch.max(*epoch);
+            deletions.push(CoordinatorRecord::PendingOffset {
+                group: group.clone(),
+                key,
+                value: None,
+            });
+            // The later record counts, so an offset that has been replaced is not appended again.
+            let at = offset.committed.committed_at;
+            let current =
+                replay.groups.get(&group).and_then(|it| it.offsets.get(&topic, partition));
+            if current.is_some_and(|current| current.committed_at > at) {
+                continue;
+            }
+            let (newest, epoch, records) =
+                producers.entry(producer_id).or_insert((at, offset.producer_epoch, Vec::new()));
+            (*newest, *epoch) = (at.max(*newest), offset.producer_epoch.max(*epoch));
             let value = Some(offset.committed);
-            let commit =
-                CoordinatorRecord::OffsetCommit { group: group.clone(), topic, partition, value };
-            records.push(commit);
-            deletions.push(CoordinatorRecord::PendingOffset { group, key, value: None });
+            records.push(CoordinatorRecord::OffsetCommit { group, topic, partition, value });
         }
         let mut appends = VecDeque::new();
-        for (producer_id, (producer_epoch, records)) in producers {
+        let mut producers = Vec::from_iter(producers);
+        producers.sort_by_key(|(_, (newest, ..))| *newest);
+        for (producer_id, (_, producer_epoch, records)) in producers {
             // The transaction is open, because its end would have deleted the old records.
             let verified_from = Offset(i64::MAX);
             let transaction = VerifiedTransaction { producer_id, producer_epoch, verified_from };
