@@ -176,7 +176,14 @@ impl CatchUp {
 
     /// Whether this broker's log may be an old copy, as far as the reports show.
     pub(super) fn may_be_old(&self, own: OwnLog<'_>) -> bool {
-        self.doubt.is_some() || self.missing_voters(own).next().is_some()
+        self.doubt.is_some()
+            || self.missing_voters(own).next().is_some()
+            || self.may_have_grown(own)
+    }
+
+    /// Whether this broker is the sole voter, but not a cluster by itself.
+    fn may_have_grown(&self, own: OwnLog<'_>) -> bool {
+        self.membership(own).voters == [self.id] && !self.configured_voters.is_empty()
     }
 
     /// Returns `None` while reports are missing.
@@ -184,9 +191,8 @@ impl CatchUp {
         let voters = &self.membership(own).voters;
         let is_sole = *voters == [self.id];
         // Brokers that its configuration does not name get time to connect.
-        let is_early = is_sole
-            && !self.configured_voters.is_empty()
-            && self.ticks < CONNECTED_TIMEOUTS * self.election_ticks;
+        let is_early =
+            self.may_have_grown(own) && self.ticks < CONNECTED_TIMEOUTS * self.election_ticks;
         let is_complete = self.missing_voters(own).next().is_none() && !is_early;
         let term = self.reports.values().map(|received| received.first_term).max().unwrap_or(0);
         // A learner has only entries that it received from a voter.
@@ -199,7 +205,7 @@ impl CatchUp {
             .unwrap_or_default();
         let is_new_cluster = is_complete && self.is_blank && term == 0;
         let is_known = if self.doubt.is_none() {
-            self.missing_voters(own).all(|voter| self.ticks >= self.wait_end(voter))
+            !is_early && self.missing_voters(own).all(|voter| self.ticks >= self.wait_end(voter))
         } else if voters.contains(&self.id) {
             is_new_cluster || (is_complete && self.is_doubt_covered(voters))
         } else {

@@ -289,7 +289,7 @@ fn the_first_broker_of_a_grown_cluster_does_not_lead_alone() {
         world.crash(first);
         world.disks.insert(first, copy);
         world.configured_voters = vec![first];
-        if !is_empty {
+        if are_others_down {
             world.configured_voters.extend(others);
         }
         if is_marked {

@@ -143,8 +143,11 @@ fn restore_the_metadata_of_a_single_broker() {
     }
     cluster.terminate_all();
     fs::remove_dir_all(data.join("metadata")).unwrap();
-    let refusal = cluster.broker(1).begin_restart().wait_refused();
-    assert!(refusal.contains("from a backup") && refusal.contains("mark-restored"), "{refusal}");
+    let waiting = cluster.broker(1).begin_restart();
+    waiting.wait_for_log("from a backup, and run 'varve storage mark-restored'");
+    waiting.signal_terminate();
+    waiting.wait_for_end();
+    fs::remove_dir_all(data.join("metadata")).unwrap();
     fs::create_dir_all(data.join("metadata")).unwrap();
     restore(&backup.join("metadata"), &data.join("metadata"));
     mark_restored(&cluster, 1);
