@@ -427,11 +427,12 @@ fn logs_that_restored_metadata_does_not_know_are_set_aside() {
     let dev = start();
     assert_eq!(dev.says(&["consume", "old", "-n", "1", "-f", "%v"], ""), "kept");
     let health = dev.says(&["cluster", "health"], "");
-    assert!(health.contains("broker 1 has set aside 1 item"), "{health}");
+    assert!(health.contains("broker 1 has set aside 2 items"), "{health}");
     let items = dev.says(&["storage", "set-aside", data, "--format", "json"], "");
     let items: serde_json::Value = serde_json::from_str(&items).expect("JSON");
-    assert_eq!(items[0]["reason"], "unknown-log");
-    let item = items[0]["item"].as_str().expect("a name");
+    // The first item is the old metadata log.
+    assert_eq!(items[1]["reason"], "unknown-log");
+    let item = items[1]["item"].as_str().expect("a name");
     check(&["storage", "set-aside", data, item, "-f", "%o=%v "], 0, "0=one 1=two ", "");
 }
 

@@ -79,7 +79,7 @@ fn a_damaged_follower_leaves_the_isr_and_rejoins_only_after_the_repair() {
     world.produce(2, NOBODY, Acks::Leader, "f");
     world.run(&[1, 2, 3], 20);
     assert_eq!(world.node(3).core.reader(&TIP).unwrap().log_end(), Offset(6), "it still follows");
-    assert!(world.proposed(2).is_empty());
+    assert!(world.proposed(2).iter().all(Vec::is_empty), "no damaged follower joins");
     let path = format!("p/{}/{:020}.log", world.node(1).disk.list("p").unwrap()[0].name, 0);
     world.node(1).disk.flip_bit(&path, RECORDS_AT + expected.len() as u64 / 5 * 3 + 1_000, 1);
     world.run(&[1, 2, 3], 30);

@@ -222,11 +222,6 @@ static EFFECTS: &[Effect] = &[
         .with(FAST_SCRUB),
     effect(FAST_SCRUB, corrupt_byte, ("not found", "found")),
     effect(&[("storage.set_aside_retention_ms", "\"1s\"")], set_aside_item, ("kept", "removed")),
-    effect(
-        &[("storage.compaction_bytes_max", "\"1MiB\"")],
-        topic_keys::large_updates,
-        ("compacted", "kept"),
-    ),
     effect(&[("storage.maintenance_ms", "\"1h\"")], short_retention, ("deleted", "kept")),
     effect(
         &[("groups.initial_rebalance_delay_ms", "\"5s\"")],
@@ -271,6 +266,11 @@ static UNSEEN: &[(&str, &str, &str)] = &[
         "memory.page_cache_bytes_max",
         "file systems in memory ignore it; the tests of the storage crate check what stays in the \
          page cache",
+        "broker/src/broker/start.rs",
+    ),
+    (
+        "storage.compaction_bytes_max",
+        "it changes only the number of passes; the tests of the storage crate measure the memory",
         "broker/src/broker/start.rs",
     ),
     (

@@ -270,21 +270,6 @@ fn updates(trial: &Trial<'_>) -> String {
     compacted(trial, || count(&mut connection, trial, "a", true) < 20)
 }
 
-/// As [`updates`], with batches that need 100 KB after decompression.
-pub(super) fn large_updates(trial: &Trial<'_>) -> String {
-    let settings: Settings = &[
-        ("cleanup.policy", "compact"),
-        ("internal.segment.bytes", "4096"),
-        ("compression.type", "zstd"),
-    ];
-    let trial = &Trial { name: trial.name.clone(), topic: settings, ..*trial };
-    let mut connection = topic(trial);
-    for _ in 0..120 {
-        put(&mut connection, trial, "a", Some(&[b'v'; 100_000]));
-    }
-    compacted(trial, || count(&mut connection, trial, "a", true) < 60)
-}
-
 /// Whether a log with few new records is compacted again.
 fn few_updates(trial: &Trial<'_>) -> String {
     let mut connection = topic(trial);
