@@ -36,6 +36,8 @@ pub(crate) struct Confirmation {
     pub(crate) log: LogId,
     pub(crate) generation: u32,
     pub(crate) epoch: LeaderEpoch,
+    /// The durable end of the log at that time.
+    pub(crate) end_offset: i64,
     /// The first checkpoint that contains it.
     pub(crate) checkpoint: u64,
 }

@@ -58,6 +58,13 @@ impl Candidacy {
         self.recovery
     }
 
+    /// The epoch that a log confirms when it reaches the start of `leader_epoch`. While the election
+    /// is undecided, the log only equals the elected one. The decision starts another leader epoch.
+    pub(crate) fn epoch_to_confirm(&self, leader_epoch: LeaderEpoch) -> Option<LeaderEpoch> {
+        let elected = self.recovery.and_then(|recovery| recovery.log_end);
+        elected.map_or(Some(leader_epoch), |elected| elected.epoch)
+    }
+
     /// Whether the partition has no leader, or one that this replica could still replace.
     pub(crate) fn is_election_due(&self) -> bool {
         self.leaderless_since_ms.is_some() || (self.is_eligible && self.undecided().is_some())
@@ -90,21 +97,13 @@ impl Candidacy {
         let later = log.epochs.iter().find(|it| is_later(it.epoch));
         let offset = later.map_or(log.end, |it| it.start_offset.min(log.end));
         let last = log.epochs.iter().rfind(|it| it.start_offset.max(log.start) < offset);
-        let confirmed = match log.confirmed_epoch {
-            // The log may have lost the records that it had when it confirmed the epoch.
-            _ if log.doubt == Some(Doubt::Damaged) => None,
-            // The log is a copy of the elected one.
-            Some(epoch) if is_later(epoch) => {
-                let elected = self.recovery.and_then(|recovery| recovery.log_end);
-                elected.filter(|elected| elected.offset == offset).and_then(|it| it.epoch)
-            }
-            confirmed => confirmed,
-        };
+        // A damaged log may have lost the records that it had when it confirmed the epoch.
+        let confirmed = log.confirmed_epoch.filter(|_| log.doubt != Some(Doubt::Damaged));
         LogEnd { epoch: last.and_then(|last| confirmed.max(Some(last.epoch))), offset }
     }
 
     /// The last election, if the partition could not commit records since.
-    fn undecided(&self) -> Option<Recovery> {
+    pub(crate) fn undecided(&self) -> Option<Recovery> {
         self.recovery.filter(|recovery| recovery.log_end.is_some())
     }
 }

@@ -33,7 +33,14 @@ impl<D: Disk> LogShard<D> {
             let log = self.logs.get_mut(tp).expect("it was just found");
             (log.confirming_epoch, log.is_changed) = (Some(epoch), true);
             let (generation, checkpoint) = (log.generation(), self.checkpoints.taken() + 1);
-            self.confirmations.push(Confirmation { log: log.id(), generation, epoch, checkpoint });
+            let end_offset = log.durable_end().0;
+            self.confirmations.push(Confirmation {
+                log: log.id(),
+                generation,
+                epoch,
+                end_offset,
+                checkpoint,
+            });
             if !self.do_confirmations_fit() {
                 self.checkpoints.request();
             }
@@ -42,7 +49,7 @@ impl<D: Disk> LogShard<D> {
     }
 
     fn do_confirmations_fit(&self) -> bool {
-        let len = self.confirmations.len() * MARK_BYTES + 2 * ENTRY_HEADER_BYTES;
+        let len = 2 * self.confirmations.len() * MARK_BYTES + 3 * ENTRY_HEADER_BYTES;
         len as u64 <= self.journal.room() / 2
     }
 
@@ -54,18 +61,24 @@ impl<D: Disk> LogShard<D> {
         self.confirmations.partition_point(|it| it.checkpoint <= self.checkpoints.done())
     }
 
-    /// Takes the confirmations for a commit, and the journal entry for those that need one.
-    pub(super) fn take_confirmations(&mut self) -> (Vec<Confirmation>, Option<OutgoingEntry>) {
+    /// Takes the confirmations for a commit, and the journal entries for those that need them. The
+    /// durable end comes first, so that a start notices if a log has lost confirmed records.
+    pub(super) fn take_confirmations(&mut self) -> (Vec<Confirmation>, Vec<OutgoingEntry>) {
         let taken: Vec<_> = self.confirmations.drain(..self.due_confirmation_count()).collect();
         let unsaved = taken.iter().filter(|it| it.checkpoint > self.checkpoints.done());
-        let mark = |it: &Confirmation| DurableMark {
-            tp: it.log.tp,
-            generation: it.generation,
-            value: it.epoch.0.into(),
+        let entry = |kind, value: fn(&Confirmation) -> i64| {
+            let mark = |it: &Confirmation| DurableMark {
+                tp: it.log.tp,
+                generation: it.generation,
+                value: value(it),
+            };
+            let marks: Vec<_> = unsaved.clone().map(mark).collect();
+            (!marks.is_empty()).then(|| encode_durable_marks(kind, &marks))
         };
-        let marks: Vec<_> = unsaved.map(mark).collect();
-        let entry = (!marks.is_empty()).then(|| encode_durable_marks(EntryKind::Epochs, &marks));
-        (taken, entry)
+        let ends = entry(EntryKind::Marks, |it| it.end_offset);
+        let entries =
+            ends.into_iter().chain(entry(EntryKind::Epochs, |it| it.epoch.0.into())).collect();
+        (taken, entries)
     }
 
     /// A confirmation is durable. Returns its log with the durable end, unless the log is deleted.

@@ -6,6 +6,7 @@ use varve_replication::sabotage::{self, Sabotage};
 
 use super::partition_changes::{
     BrokerState, PartitionChangePlanner, TopicRule, change, finish_reassignment,
+    starts_leader_epoch,
 };
 use crate::metadata::MetadataImage;
 use crate::metadata::PartitionImage;
@@ -146,7 +147,7 @@ fn check_members(
 
 /// The state of a partition after `next` has been applied to `old`.
 fn altered(old: &PartitionImage, next: &PartitionImage) -> AlteredPartition {
-    let is_new_epoch = next.leader != old.leader || next.replicas.len() < old.replicas.len();
+    let is_new_epoch = starts_leader_epoch(old, next);
     AlteredPartition {
         leader: next.leader,
         leader_epoch: LeaderEpoch(old.leader_epoch.0 + i32::from(is_new_epoch)),

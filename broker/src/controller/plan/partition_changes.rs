@@ -195,8 +195,7 @@ pub(super) fn change(
 ) -> Option<MetadataRecord> {
     let differs = |old: &Vec<BrokerId>, next: &Vec<BrokerId>| (old != next).then(|| next.clone());
     let pairs = || next.replicas.iter().copied().zip(next.directories.iter().copied()).collect();
-    let is_shorter = old.replicas.iter().any(|id| !next.replicas.contains(id));
-    let is_led_anew = is_new_epoch || is_shorter || old.leader != next.leader;
+    let is_led_anew = is_new_epoch || starts_leader_epoch(old, next);
     let record = PartitionChangeRecord {
         leader: is_led_anew.then_some(next.leader),
         isr: differs(&old.isr, &next.isr),
@@ -208,6 +207,14 @@ pub(super) fn change(
         ..PartitionChangeRecord::new(name.topic_id, name.partition)
     };
     (!record.is_empty()).then_some(MetadataRecord::PartitionChange(record))
+}
+
+/// Whether a change needs a new leader epoch. Replicas confirm no epoch of an undecided election, so
+/// its decision needs one too.
+pub(super) fn starts_leader_epoch(old: &PartitionImage, next: &PartitionImage) -> bool {
+    let is_shorter = old.replicas.iter().any(|id| !next.replicas.contains(id));
+    let is_undecided = |it: &PartitionImage| it.recovery.is_some_and(|it| it.log_end.is_some());
+    is_shorter || old.leader != next.leader || (is_undecided(old) && !is_undecided(next))
 }
 
 /// Every partition, by topic, with its rule.

@@ -117,12 +117,17 @@ fn records_that_a_later_leader_commits_outrank_an_old_copy() {
 }
 
 #[test]
-fn the_winner_of_an_undecided_election_keeps_its_rank() {
+fn replicas_keep_their_rank_during_an_undecided_election() {
     let mut world = World::with_longer_log();
     world.elect_shorter_log();
     world.node(2).commit();
+    world.catch_up(3);
+    let elected = world.recovery.unwrap().log_end.unwrap();
+    // A longer log takes over.
+    let log_end = Some(LogEnd { offset: Offset(3), ..elected });
+    world.recovery = world.recovery.map(|recovery| Recovery { log_end, ..recovery });
     world.lose_leader();
-    assert_eq!(Some(world.reported_end(2)), world.recovery.unwrap().log_end);
+    assert_eq!([2, 3].map(|id| world.reported_end(id)), [elected; 2]);
 }
 
 #[test]

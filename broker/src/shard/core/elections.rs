@@ -46,7 +46,8 @@ impl<D: Disk, A> ShardCore<D, A> {
 
     /// Lets a leader commit records once it has stored its epoch as confirmed.
     pub(super) fn confirm_leader_epoch(&mut self, tp: &TopicIdPartition) {
-        let leader = self.partitions.get_mut(tp).and_then(Partition::leader_mut);
+        let partition = self.partitions.get_mut(tp).filter(|it| it.candidacy.undecided().is_none());
+        let leader = partition.and_then(Partition::leader_mut);
         if let Some(leader) = leader.filter(|leader| leader.is_epoch_unconfirmed())
             && self.logs.confirm_epoch(tp, leader.epoch(), leader.epoch_start())
         {

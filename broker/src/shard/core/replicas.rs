@@ -366,7 +366,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         }
         let (positions, epoch_start) = (follower.positions(), follower.epoch_start());
         if positions.durable_end >= epoch_start
-            && !self.logs.confirm_epoch(tp, follower.epoch(), epoch_start)
+            && let Some(epoch) = partition.candidacy.epoch_to_confirm(follower.epoch())
+            && !self.logs.confirm_epoch(tp, epoch, epoch_start)
         {
             return;
         }

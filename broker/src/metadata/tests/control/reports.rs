@@ -71,7 +71,7 @@ fn an_empty_disk_that_starts_first_does_not_lead() {
     controller.report(3, LogState::Intact, 100, "3@2 3/1,2");
     assert_eq!(controller.recovery(), Some((2, Some(100))));
     alter(&mut controller.image, 0, &[1, 3]).unwrap();
-    check(&controller.image, 0, "3@2 1,3/");
+    check(&controller.image, 0, "3@3 1,3/");
     assert_eq!(controller.recovery(), Some((2, None)));
 }
 
@@ -87,7 +87,7 @@ fn a_better_log_takes_over_until_the_partition_can_commit() {
     assert_eq!(controller.recovery(), Some((2, Some(100))));
     alter(&mut controller.image, 0, &[1, 2]).unwrap();
     controller.start(3);
-    controller.report(3, LogState::Intact, 200, "2@3 1,2/");
+    controller.report(3, LogState::Intact, 200, "2@4 1,2/");
 }
 
 #[test]
