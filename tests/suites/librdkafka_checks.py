@@ -437,22 +437,61 @@ def read_committed_reads_what_is_not_transactional():
     assert len(read(topic, 1, isolation_level="read_committed")) == 1
 
 
-@check
-def recreated_topic_is_read_from_its_start():
-    topic = made()
-    produce(topic, [{"value": b"old"}] * 3)
+def recreate(topic):
     results(ADMIN.delete_topics([topic]))
     until = time.monotonic() + 20
     while True:
         try:
-            results(ADMIN.create_topics([NewTopic(topic, 1, 1)]))
-            break
+            return results(ADMIN.create_topics([NewTopic(topic, 1, 1)]))
         except KafkaException as error:
             assert error.args[0].code() == KafkaError.TOPIC_ALREADY_EXISTS, error
             assert time.monotonic() < until
             time.sleep(0.1)
+
+
+@check
+def recreated_topic_is_read_from_its_start():
+    topic = made()
+    produce(topic, [{"value": b"old"}] * 3)
+    recreate(topic)
     produce(topic, [{"value": b"new"}])
     assert [message.value() for message in read(topic, 1)] == [b"new"]
+
+
+@check
+def idempotent_producer_continues_in_a_recreated_topic():
+    """The new log refuses a first batch whose sequence is not 0."""
+    topic = made()
+    producer = Producer(client(enable_idempotence=True, batch_num_messages=1))
+    values = [str(index).encode() for index in range(50)]
+    for is_recreated in (False, True):
+        if is_recreated:
+            recreate(topic)
+        for value in values:
+            producer.produce(topic, value)
+        assert producer.flush(30) == 0
+        assert [message.value() for message in read(topic, 50)] == values
+
+
+@check
+def first_batches_of_many_new_partitions_keep_their_order():
+    topic, partitions, offsets = fresh("topic"), 1200, {}
+    producer = Producer(client(enable_idempotence=True, batch_num_messages=1))
+    # The producer does not wait until the logs exist.
+    created = ADMIN.create_topics([NewTopic(topic, partitions, 1)])
+    eventually(lambda: producer.list_topics(timeout=10).topics.get(topic), 30)
+
+    def delivered(error, message):
+        offsets[message.partition(), int(message.value())] = error or message.offset()
+
+    for index in range(3):
+        for partition in range(partitions):
+            producer.produce(topic, str(index).encode(), partition=partition, on_delivery=delivered)
+    assert producer.flush(60) == 0
+    results(created)
+    wrong = {key: offset for key, offset in offsets.items() if offset != key[1]}
+    assert len(offsets) == 3 * partitions and not wrong, list(wrong.items())[:5]
+    results(ADMIN.delete_topics([topic]))
 
 
 @check
