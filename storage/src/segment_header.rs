@@ -210,7 +210,7 @@ impl Seal {
     }
 }
 
-/// The last batch of a segment that starts a leader epoch or follows a gap in the offsets.
+/// The last batch of a segment that starts it, starts a leader epoch, or follows a gap in the offsets.
 ///
 /// The CRC of a batch covers neither its base offset nor its epoch. Until a checkpoint has the
 /// checksum of the headers, only this sector tells such a jump from a flipped bit. It is written

@@ -13,6 +13,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 
 use super::{AppendError, Log, NextCommit, PendingBatches, RolledSegment};
 use crate::config::LogConfig;
+use crate::epochs::EpochStart;
 use crate::file::{Disk, DiskFile, is_full};
 use crate::producer_state::{SequenceError, SequenceOutcome, TransactionError};
 use crate::sabotage::{self, Sabotage};
@@ -199,7 +200,10 @@ impl<D: Disk> Log<D> {
         headers: impl IntoIterator<Item = &'a BatchHeader>,
     ) -> io::Result<()> {
         let log_end = self.log_end();
-        let latest = self.latest_epoch().filter(|latest| latest.start_offset < log_end);
+        let continues = |latest: &EpochStart| {
+            latest.start_offset < log_end && self.active.segment.size_bytes() > 0
+        };
+        let latest = self.latest_epoch().filter(continues);
         let (mut expected, mut jump) = (latest.map(|latest| (log_end, latest.epoch)), None);
         for header in headers {
             if expected != Some((header.base_offset, header.partition_leader_epoch)) {

@@ -73,7 +73,7 @@ struct LiveFile {
     path: String,
     seal: Option<Seal>,
     last_jump: Option<LastJump>,
-    /// The positions that the journal has a copy of.
+    /// The positions that the journal has a copy of, in ascending order.
     journalled: Vec<Range<u64>>,
     len: u64,
     /// Recovery has written to the file, or read data that may not be on the disk.

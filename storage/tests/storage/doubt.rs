@@ -361,6 +361,9 @@ fn a_flipped_offset_or_epoch_after_the_checkpoint_never_makes_a_log_better() {
     for (position, bit) in bytes.flat_map(|position| [0, 2, 6].map(|bit| (position, bit))) {
         let disk = intact.after_kill();
         disk.flip_bit(&path, position, bit);
+        if bit == 6 {
+            CHECKPOINTS.iter().for_each(|path| disk.remove(path).unwrap());
+        }
         let shard = open(&disk);
         let (log, context) = (shard.log(&partition(0)).unwrap(), format!("{position}, bit {bit}"));
         let (count, doubt) = state(&shard, 0);

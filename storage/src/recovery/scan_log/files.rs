@@ -59,9 +59,6 @@ impl<D: Disk> Recovery<'_, D> {
             Some(header) if header.tp != self.tp || header.base_offset != base_offset => {
                 Some("belongs to another partition or offset".to_owned())
             }
-            Some(header) if self.is_foreign(header) => {
-                Some("belongs to another cluster".to_owned())
-            }
             Some(_) => None,
         };
         // The last one is the first that is needed again.
@@ -95,11 +92,6 @@ impl<D: Disk> Recovery<'_, D> {
             }
         }
         Ok(())
-    }
-
-    pub(super) fn is_foreign(&self, header: &SegmentHeader) -> bool {
-        let ours = self.context.cluster_id;
-        ours != [0; 16] && header.cluster_id != [0; 16] && header.cluster_id != ours
     }
 
     /// Drops what a truncation or reset after the checkpoint has invalidated, and finds the durable

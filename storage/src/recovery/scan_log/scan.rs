@@ -12,7 +12,7 @@ use crate::file::{Disk, DiskFile};
 use crate::producer_state::ProducerStates;
 use crate::sabotage::{self, Sabotage};
 use crate::scan::{CheckedScan, ScanError, ScannedBatch, is_damage};
-use crate::segment_header::Seal;
+use crate::segment_header::{JUMP_POSITION, LastJump, Seal};
 
 /// The state of the log at the end of the scan.
 pub(super) struct ScannedLog {
@@ -99,7 +99,7 @@ impl<D: Disk> Recovery<'_, D> {
         self.uncache(number, seal.end_position)?;
         let (file, appended_ms) = (self.open(number)?, self.appended_ms(number));
         let base_offset = self.live[number].identity.base_offset;
-        let (mut scanned_bytes, mut is_refuted) = (0, false);
+        let (mut scanned_bytes, mut is_refuted, mut last_journalled) = (0, false, None);
         let mut scan = CheckedScan::new(&*file, seal.end_position, self.live[number].len);
         while let Some(batch) = scan.next_batch()? {
             let header = &batch.header;
@@ -118,8 +118,9 @@ impl<D: Disk> Recovery<'_, D> {
             {
                 break;
             }
-            let is_journalled = || self.live[number].is_journalled(&batch);
-            *before_jump = (is_jump && !is_journalled()).then_some(*seal);
+            let is_journalled = self.live[number].is_journalled(&batch);
+            last_journalled = is_journalled.then_some(*header).or(last_journalled);
+            *before_jump = (is_jump && !is_journalled).then_some(*seal);
             // The scan has just checked the CRC, so the batch is not corrupt.
             if let Err(ScanError::Io(error)) =
                 producers.apply_stored((&*file, base_offset), &batch, self.now_ms)
@@ -129,6 +130,13 @@ impl<D: Disk> Recovery<'_, D> {
             epochs.assign(epoch, header.base_offset);
             scanned_bytes += header.size() as u64;
             seal.extend(&batch, appended_ms);
+        }
+        // A power failure can remove the jump of a journalled batch. A start without a checkpoint
+        // needs it.
+        if let Some(header) = last_journalled
+            && !self.live[number].last_jump.is_some_and(|jump| jump.covers(&header))
+        {
+            file.write_at(JUMP_POSITION, &[&LastJump::of(&header).encode()])?;
         }
         self.scanned_bytes += scanned_bytes;
         let is_unsynced = self.synced_end.is_none_or(|end| seal.next_offset > end);
@@ -147,7 +155,8 @@ impl<D: Disk> Recovery<'_, D> {
         let live = &self.live[number];
         let is_first = epoch.is_none() && batch.header.base_offset.0 == expected;
         // Compaction and repairs write whole files, without jumps.
-        let is_unchecked = !self.has_jumps || live.identity.rewrite > 0;
+        let is_unchecked =
+            (!self.has_jumps && live.last_jump.is_none()) || live.identity.rewrite > 0;
         let is_noted = live.last_jump.map_or(is_first, |jump| jump.covers(&batch.header));
         is_unchecked
             || is_noted
@@ -189,6 +198,7 @@ impl<D: Disk> Recovery<'_, D> {
 
 impl LiveFile {
     fn is_journalled(&self, batch: &ScannedBatch) -> bool {
-        self.journalled.iter().any(|positions| positions.contains(&batch.position))
+        let index = self.journalled.partition_point(|positions| positions.end <= batch.position);
+        self.journalled.get(index).is_some_and(|positions| positions.contains(&batch.position))
     }
 }
