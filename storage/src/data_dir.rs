@@ -48,7 +48,9 @@ pub enum DataDirError {
         found: String,
     },
     /// The directory contains files, but neither a format file nor a shard.
-    #[error("{path} is not empty and not a data directory of varve; choose another directory")]
+    #[error(
+        "{path} is not a data directory of varve; choose another one, or an empty one for a new broker"
+    )]
     Foreign {
         /// The directory.
         path: PathBuf,

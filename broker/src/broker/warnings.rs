@@ -35,8 +35,8 @@ impl Broker {
         let own = self.metadata.broker_id();
         if self.metadata.quorum_status().membership.voters == [own] {
             return (self.metadata.image().brokers().count() >= 3).then_some(
-                "is the only voter, so the cluster stops if its disk fails; add two voters with \
-                 `varve cluster quorum add-voter`",
+                "is the only voter, so the loss of its disk stops the cluster and can lose committed \
+                 offsets; add two voters with `varve cluster quorum add-voter`",
             );
         }
         matches!(&self.config.cluster.voters[..], [voter] if voter.id == own.0).then_some(

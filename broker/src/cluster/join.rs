@@ -98,8 +98,8 @@ impl Membership {
                 "waiting for the other brokers: this broker is the only voter in its metadata log, \
                  and that log may be old. Start all brokers of cluster.voters. If they run, the \
                  cluster has no other voter: stop all brokers, replace the directory 'metadata' of \
-                 this one by a copy from the broker that stopped last, or else from a backup, and \
-                 run 'varve storage mark-restored' on this one"
+                 this one by a copy from the broker that stopped last. Only if there is no other broker, \
+                 take it from a backup. Then run 'varve storage mark-restored' on this one"
             );
             return;
         }

@@ -140,9 +140,10 @@ pub enum OpenError {
     /// Entries are missing, and no other broker has them.
     #[error(
         "the metadata log has lost entries, and no other broker has a copy: {reason}. Nothing was \
-         changed. Restore the directory '{METADATA_DIRECTORY}' from a recent backup, or keep it to \
-         continue with its first {readable} entries. Then run 'varve storage mark-restored'. The \
-         broker sets aside the logs of topics that the remaining metadata does not know"
+         changed. Restore the directory '{METADATA_DIRECTORY}' from a recent backup{}. Then run \
+         'varve storage mark-restored'. The broker sets aside the logs of topics that the remaining \
+         metadata does not know",
+        if *readable > 0 { format!(", or keep it to continue with its first {readable} entries") } else { String::new() }
     )]
     Lost {
         /// What is damaged.
@@ -259,8 +260,12 @@ impl<D: Disk> MetadataStore<D> {
         }
         let mut found = FoundLog::read(&disk)?;
         let owner = match found.owner.take() {
-            // An operator has copied the log of another broker.
-            Some(other) if found.is_restored && other.broker != owner.broker => {
+            // An operator has copied the log of another broker, but not its whole data directory.
+            Some(other)
+                if found.is_restored
+                    && other.broker != owner.broker
+                    && found.keeper != Some(other.broker) =>
+            {
                 LogOwner { voters: other.voters, ..owner }
             }
             Some(found) => check_owner(found, &owner)?,
@@ -379,6 +384,8 @@ struct FoundLog<D: Disk> {
     content: RecoveredEntries,
     hard_state: Option<HardState>,
     owner: Option<LogOwner>,
+    /// The broker that has used this data directory last, if the log is marked as restored.
+    keeper: Option<BrokerId>,
     /// What is wrong with the log.
     damage: Option<String>,
     /// Nothing shows that an entry is missing.
@@ -394,6 +401,11 @@ impl<D: Disk> FoundLog<D> {
             let vote = vote.map_err(|reason| OpenError::Entry { place: Place::HardState, reason });
             vote.map(|vote| vote.map_or((None, None), |(state, owner)| (Some(state), owner)))
         };
+        let names = disk.list(METADATA_DIRECTORY).unwrap_or_default();
+        let is_restored = names.iter().any(|entry| entry.name == RESTORED_FILE);
+        // Opening the log replaces its synced end.
+        let left = is_restored.then(|| EntryLog::salvage(disk, METADATA_DIRECTORY)).transpose()?;
+        let (_, keeper) = decode(left.and_then(|left| left.synced_hard_state).as_ref())?;
         let (log, content, copy, damage, is_complete) =
             match EntryLog::open(disk.clone(), METADATA_DIRECTORY) {
                 Ok((log, content)) => (Some(log), content, None, None, true),
@@ -409,7 +421,6 @@ impl<D: Disk> FoundLog<D> {
         // The commit index of the copy may refer to other entries than the remaining ones.
         let commit = own.map_or(0, |state| state.commit);
         let newest = own.into_iter().chain(copy).max_by_key(|state| (state.term, state.vote));
-        let names = disk.list(METADATA_DIRECTORY).map_err(io_error)?;
         let mut found = Self {
             log,
             content,
@@ -417,7 +428,8 @@ impl<D: Disk> FoundLog<D> {
             owner: copy_owner.or(own_owner),
             damage,
             is_complete,
-            is_restored: names.iter().any(|entry| entry.name == RESTORED_FILE),
+            keeper: keeper.map(|owner| owner.broker),
+            is_restored,
         };
         let last = found.last();
         if commit > last {

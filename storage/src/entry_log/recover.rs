@@ -152,7 +152,8 @@ impl Scan {
             Some(end) if end.record > (number, scan.replay.sequence) => {
                 let (last, synced) = (scan.last().0, end.last.0);
                 let reason = format!(
-                    "its end is lost: it ends at entry {last}, and was synced at entry {synced}"
+                    "its end is lost, or it is a copy: it ends at entry {last}, and the log that \
+                     was synced last ended at entry {synced}"
                 );
                 scan.note(&path, reason);
             }

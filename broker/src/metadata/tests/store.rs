@@ -425,6 +425,16 @@ fn a_torn_write_leaves_no_doubt() {
     }
 }
 
+/// The mark let a broker take over the whole data directory of another one.
+#[test]
+fn the_mark_admits_the_log_of_another_broker_but_not_its_directory() {
+    let (disk, other) = (disk_of_a_voter(), LogOwner { broker: BrokerId(2), ..voter(8) });
+    mark_restored(&disk, 1, METADATA_DIRECTORY).unwrap();
+    assert!(matches!(open(&disk, other.clone(), u64::MAX), Err(OpenError::OtherBroker { .. })));
+    disk.remove("metadata.synced").unwrap();
+    assert_eq!(open(&disk, other.clone(), u64::MAX).unwrap().0.owner(), &other);
+}
+
 #[test]
 fn the_mark_of_a_restored_log_becomes_a_durable_doubt() {
     let disk = disk_of_a_voter();
