@@ -147,6 +147,12 @@ impl<'a> FieldReader<'a> {
         Ok(i32::from_be_bytes(self.array()?))
     }
 
+    /// Reads the partition that a file belongs to. It must be `expected`, if that is known.
+    pub(crate) fn owner(&mut self, expected: Option<TopicIdPartition>) -> Result<(), FieldError> {
+        let found = self.partition()?;
+        if expected.is_some_and(|expected| expected != found) { Err(self.error()) } else { Ok(()) }
+    }
+
     /// A generation, or a number of rewrites: at most [`GENERATION_MAX`].
     pub(crate) fn generation(&mut self) -> Result<u32, FieldError> {
         let generation = self.u32()?;

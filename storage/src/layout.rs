@@ -72,6 +72,11 @@ pub(crate) fn parse_partition_dir(name: &str) -> Option<TopicIdPartition> {
     (partition_dir(&tp).strip_prefix("p/") == Some(name)).then_some(tp)
 }
 
+/// The partition whose log is in `dir`. `None` for other directories.
+pub(crate) fn partition_of_dir(dir: &str) -> Option<TopicIdPartition> {
+    parse_partition_dir(dir.rsplit('/').next()?)
+}
+
 pub(crate) fn segment_name(base_offset: i64) -> String {
     format!("{base_offset:020}.log")
 }

@@ -8,16 +8,16 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use varve_protocol::vocabulary::LeaderEpoch;
+use varve_protocol::vocabulary::{LeaderEpoch, TopicIdPartition};
 
 use crate::epochs::{EpochCache, EpochStart};
 use crate::fields::{EnvelopeError, FieldReader, FieldWriter, open_envelope, seal_envelope};
 use crate::file::Disk;
-use crate::layout::{STATE_FILE, parent};
+use crate::layout::{STATE_FILE, parent, partition_of_dir};
 use crate::small_file::{read_file, replace_file};
 
 const MAGIC: [u8; 8] = *b"VRVPSTAT";
-/// Version 1 has no cleaned end.
+/// Version 1 has no cleaned end and no partition.
 const VERSION: u32 = 2;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
@@ -43,15 +43,16 @@ pub(crate) enum PartitionStateError {
 }
 
 impl PartitionState {
-    fn encode(&self) -> Vec<u8> {
+    fn encode(&self, tp: &TopicIdPartition) -> Vec<u8> {
         let mut body = FieldWriter::with_capacity(64 + self.epochs.len() * 12);
         body.u32(self.generation).i64(self.log_start);
         EpochCache::encode(&self.epochs, &mut body);
-        body.i64(self.cleaned_end);
+        body.i64(self.cleaned_end).partition(tp);
         seal_envelope(MAGIC, VERSION, &body.bytes)
     }
 
-    fn decode(file: &[u8]) -> Result<Self, EnvelopeError> {
+    /// A file of another partition than `owner` is corrupt: its log start would delete records.
+    fn decode(file: &[u8], owner: Option<TopicIdPartition>) -> Result<Self, EnvelopeError> {
         let (body, has_cleaned_end) = match open_envelope(MAGIC, VERSION, file) {
             Err(EnvelopeError::Version { found: 1, .. }) => (open_envelope(MAGIC, 1, file)?, false),
             body => (body?, true),
@@ -63,6 +64,9 @@ impl PartitionState {
             epochs: EpochCache::decode(&mut reader)?,
             cleaned_end: if has_cleaned_end { reader.i64()? } else { 0 },
         };
+        if has_cleaned_end {
+            reader.owner(owner)?;
+        }
         reader.end()?;
         Ok(state)
     }
@@ -70,7 +74,7 @@ impl PartitionState {
     /// Loads the state of the partition in `dir`. `None` if there is no such file.
     pub(crate) fn load<D: Disk>(disk: &D, dir: &str) -> Result<Option<Self>, PartitionStateError> {
         match read_file(disk, &format!("{dir}/{STATE_FILE}"), FILE_BYTES_MAX) {
-            Ok(file) => Ok(Some(Self::decode(&file)?)),
+            Ok(file) => Ok(Some(Self::decode(&file, partition_of_dir(dir))?)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -169,7 +173,8 @@ impl StateWrite {
             return Ok(());
         }
         let path = format!("{}/{STATE_FILE}", self.dir);
-        replace_file(disk, &path, &[&self.state.encode()])?;
+        let tp = partition_of_dir(&self.dir).expect("a log's directory is named after it");
+        replace_file(disk, &path, &[&self.state.encode(&tp)])?;
         if self.is_dir_new {
             disk.sync_dir(parent(&self.dir))?;
         }
@@ -191,9 +196,10 @@ mod tests {
     fn both_versions_are_read() {
         let mut body = FieldWriter::default();
         body.u32(3).i64(70).u32(0);
-        let state = PartitionState::decode(&seal_envelope(MAGIC, 1, &body.bytes)).unwrap();
+        let state = PartitionState::decode(&seal_envelope(MAGIC, 1, &body.bytes), None).unwrap();
         assert_eq!((state.generation, state.log_start, state.cleaned_end), (3, 70, 0));
         let state = PartitionState { cleaned_end: 90, ..state };
-        assert_eq!(PartitionState::decode(&state.encode()).unwrap(), state);
+        let tp = TopicIdPartition::default();
+        assert_eq!(PartitionState::decode(&state.encode(&tp), Some(tp)).unwrap(), state);
     }
 }

@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use varve_protocol::records::{BatchHeader, EndTransactionMarker};
-use varve_protocol::vocabulary::{Offset, ProducerEpoch, ProducerId};
+use varve_protocol::vocabulary::{Offset, ProducerEpoch, ProducerId, TopicIdPartition};
 
 use crate::file::DiskFile;
 use crate::sabotage::{self, Sabotage};
@@ -320,8 +320,13 @@ impl ProducerStates {
     }
 
     /// The snapshot file for these states. `None` if they are not complete.
-    pub(crate) fn snapshot(&self, offset: i64, generation: u32) -> Option<Vec<u8>> {
-        self.unknown.is_none().then(|| self.encode_snapshot(offset, generation))
+    pub(crate) fn snapshot(
+        &self,
+        tp: &TopicIdPartition,
+        offset: i64,
+        generation: u32,
+    ) -> Option<Vec<u8>> {
+        self.unknown.is_none().then(|| self.encode_snapshot(tp, offset, generation))
     }
 
     /// Updates the state with a batch of a segment file. `base_offset` is that of the segment.

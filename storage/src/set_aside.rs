@@ -11,7 +11,7 @@ use std::ops::Range;
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 
 use crate::file::{Disk, DiskFile, OpenMode, SECTOR_BYTES, is_full, is_unreadable};
-use crate::layout::{PARTITIONS_DIR, SET_ASIDE_DIR, parent, parse_partition_dir};
+use crate::layout::{PARTITIONS_DIR, SET_ASIDE_DIR, parent, parse_partition_dir, partition_of_dir};
 use crate::reserve::with_reserve;
 use crate::segment_header::HEADER_PAGE_BYTES;
 use crate::small_file::read_lossy;
@@ -208,7 +208,7 @@ impl SetAsideItem {
     /// The partition of one of the item's files. An item with all logs of a broker has several.
     #[must_use]
     pub fn partition_of(&self, path: &str) -> Option<TopicIdPartition> {
-        self.partition().or_else(|| parse_partition_dir(file_name(parent(path))))
+        self.partition().or_else(|| partition_of_dir(parent(path)))
     }
 
     fn parse(name: &str) -> Option<Self> {

@@ -9,7 +9,7 @@ use super::replayed::Replayed;
 use super::{CheckReport, Remedy, Severity};
 use crate::file::{DirEntry, Disk, DiskFile, OpenMode};
 use crate::index::{IndexEntry, SegmentIndex};
-use crate::layout::{STATE_FILE, parse_offset_name, segment_name, snapshot_name};
+use crate::layout::{STATE_FILE, parse_offset_name, partition_of_dir, segment_name, snapshot_name};
 use crate::partition_state::PartitionState;
 use crate::producer_state::ProducerStates;
 use crate::recovery::{
@@ -220,7 +220,7 @@ impl CheckReport {
             Err(error) if is_damage(&error) => Vec::new(),
             file => file?,
         };
-        if let Err(error) = ProducerStates::decode_snapshot(&file, offset) {
+        if let Err(error) = ProducerStates::decode_snapshot(&file, partition_of_dir(dir), offset) {
             self.note(&path, None, Remedy::NextStart, error);
         }
         Ok(())

@@ -389,7 +389,7 @@ impl<D: Disk> Log<D> {
         old.set_transactions(self.producers.segment_transactions());
         self.rolled.push(RolledSegment {
             seal: self.seal_of_active(),
-            snapshot: self.producers.snapshot(base_offset, self.generation),
+            snapshot: self.producers.snapshot(&self.shared.tp, base_offset, self.generation),
             segment: old,
             is_truncated: false,
         });

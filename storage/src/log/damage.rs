@@ -238,7 +238,8 @@ impl<D: Disk> Log<D> {
     /// Writes the snapshot at an offset. Returns false if the states are incomplete, or if the disk
     /// is full.
     fn save_producers(&self, end: i64, now: TimestampMs) -> io::Result<bool> {
-        let snapshot = self.replay_producers(end, now)?.snapshot(end, self.generation);
+        let snapshot =
+            self.replay_producers(end, now)?.snapshot(&self.shared.tp, end, self.generation);
         let Some(snapshot) = snapshot else { return Ok(false) };
         let (_guarded, path) = (self.guard.lock(), format!("{}/{}", self.dir, snapshot_name(end)));
         match replace_file(&self.context.disk, &path, &[&snapshot]) {

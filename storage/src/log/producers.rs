@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::file::{Disk, DiskFile};
-use crate::layout::{parse_offset_name, snapshot_name};
+use crate::layout::{parse_offset_name, partition_of_dir, snapshot_name};
 use crate::producer_state::ProducerStates;
 use crate::scan::{CheckedScan, HeaderScan, ScanError, headers_crc_append, is_damage};
 use crate::segment::Segment;
@@ -156,9 +156,9 @@ pub(crate) fn newest_snapshot<D: Disk>(
     offsets.sort_unstable();
     for offset in offsets.into_iter().rev() {
         let path = format!("{dir}/{}", snapshot_name(offset));
-        let decoded = read_file(disk, &path, SNAPSHOT_BYTES_MAX)
-            .ok()
-            .and_then(|file| ProducerStates::decode_snapshot(&file, offset).ok());
+        let decoded = read_file(disk, &path, SNAPSHOT_BYTES_MAX).ok().and_then(|file| {
+            ProducerStates::decode_snapshot(&file, partition_of_dir(dir), offset).ok()
+        });
         if let Some((producers, generation)) = decoded
             && is_valid(generation, offset)
         {

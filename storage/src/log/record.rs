@@ -44,7 +44,7 @@ impl<D: Disk> Log<D> {
     }
 
     pub(crate) fn producers_snapshot(&self) -> Vec<u8> {
-        self.producers.encode_snapshot(self.log_end().0, self.generation)
+        self.producers.encode_snapshot(&self.shared.tp, self.log_end().0, self.generation)
     }
 
     /// Whether the producer states are stored in a snapshot file instead of the checkpoint.

@@ -128,7 +128,7 @@ impl<D: Disk> Log<D> {
             producers.note_gap(kept.end..cut.end_offset, producers.first_open(), log_start.0);
         }
         let generation = self.context.take_generation();
-        let snapshot = producers.snapshot(cut.end_offset, generation);
+        let snapshot = producers.snapshot(&self.shared.tp, cut.end_offset, generation);
         // No readable record remains.
         let is_emptied = cut.end_offset <= log_start.0;
         let synced = self.sync_below(cut.end_offset);

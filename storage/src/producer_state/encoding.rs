@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use varve_protocol::vocabulary::{Offset, ProducerId};
+use varve_protocol::vocabulary::{Offset, ProducerId, TopicIdPartition};
 
 use super::{BATCHES_RETAINED, BatchMetadata, LastMarker, ProducerEntry, ProducerStates};
 use crate::fields::{
@@ -74,17 +74,27 @@ impl ProducerStates {
     }
 
     /// Encodes the snapshot file for the state at `offset`.
-    pub(crate) fn encode_snapshot(&self, offset: i64, generation: u32) -> Vec<u8> {
+    pub(crate) fn encode_snapshot(
+        &self,
+        tp: &TopicIdPartition,
+        offset: i64,
+        generation: u32,
+    ) -> Vec<u8> {
         let size = 64 + self.producers.len() * 120 + self.aborted.len() * 24;
         let mut body = FieldWriter::with_capacity(size);
         body.i64(offset).u32(generation);
         self.encode_body(&mut body);
+        body.partition(tp);
         seal_envelope(MAGIC, VERSION, &body.bytes)
     }
 
     /// Decodes the snapshot file for `offset`. Also returns the log's generation: the snapshot is
     /// void if a later generation has truncated the log below `offset`.
-    pub(crate) fn decode_snapshot(file: &[u8], offset: i64) -> Result<(Self, u32), EnvelopeError> {
+    pub(crate) fn decode_snapshot(
+        file: &[u8],
+        owner: Option<TopicIdPartition>,
+        offset: i64,
+    ) -> Result<(Self, u32), EnvelopeError> {
         let (format, body) = match open_envelope(MAGIC, VERSION, file) {
             Err(EnvelopeError::Version { found: VERSION_WITHOUT_MARKERS, .. }) => {
                 let body = open_envelope(MAGIC, VERSION_WITHOUT_MARKERS, file)?;
@@ -102,6 +112,9 @@ impl ProducerStates {
         }
         let generation = reader.generation()?;
         let states = Self::decode_body(&mut reader, format)?;
+        if format == ProducersFormat::Latest {
+            reader.owner(owner)?;
+        }
         reader.end()?;
         Ok((states, generation))
     }

@@ -74,7 +74,13 @@ fn an_unknown_producer_begins_at_zero_unless_the_log_may_have_forgotten_it() {
     states.expire(2, 10, 10);
     assert!(is_refused(&states, 3, 5));
     assert!(!states.lacks_first_batch(&header(1, 0, 2, 1, -1), Offset(5)));
-    let stored = ProducerStates::decode_snapshot(&states.encode_snapshot(5, 1), 5).unwrap().0;
+    let stored = ProducerStates::decode_snapshot(
+        &states.encode_snapshot(&TopicIdPartition::default(), 5, 1),
+        None,
+        5,
+    )
+    .unwrap()
+    .0;
     assert!(is_refused(&stored, 3, 5));
 
     let losses: [fn(&mut ProducerStates); 3] = [
@@ -142,11 +148,11 @@ fn the_snapshot_holds_everything() {
         states.apply(&header(1, 0, sequence, 1, i64::from(sequence)), None, 5);
     }
     states.apply(&header(2, 7, 0, 10, 9), None, 6);
-    let file = states.encode_snapshot(19, 3);
-    assert_eq!(ProducerStates::decode_snapshot(&file, 19).unwrap(), (states, 3));
-    assert!(ProducerStates::decode_snapshot(&file, 20).is_err());
+    let file = states.encode_snapshot(&TopicIdPartition::default(), 19, 3);
+    assert_eq!(ProducerStates::decode_snapshot(&file, None, 19).unwrap(), (states, 3));
+    assert!(ProducerStates::decode_snapshot(&file, None, 20).is_err());
     for end in 0..file.len() {
-        assert!(ProducerStates::decode_snapshot(&file[..end], 19).is_err());
+        assert!(ProducerStates::decode_snapshot(&file[..end], None, 19).is_err());
     }
 }
 
@@ -274,7 +280,13 @@ fn a_snapshot_contains_transactions() {
     };
     assert_eq!(states.aborted(), [aborted]);
     assert!(ended(COMMIT, 3).aborted().is_empty());
-    let decoded = ProducerStates::decode_snapshot(&states.encode_snapshot(31, 1), 31).unwrap().0;
+    let decoded = ProducerStates::decode_snapshot(
+        &states.encode_snapshot(&TopicIdPartition::default(), 31, 1),
+        None,
+        31,
+    )
+    .unwrap()
+    .0;
     assert_eq!(decoded, states);
     assert_eq!(decoded.first_unstable_offset(Offset(20)), Some(Offset(10)));
     assert_eq!(decoded.first_unstable_offset(Offset(21)), Some(Offset(30)));
@@ -291,7 +303,7 @@ fn a_snapshot_without_markers_is_read() {
     let file = seal_envelope(*b"VRVPRODS", 2, &body.bytes);
     let mut expected = ProducerStates::default();
     expected.apply(&header(1, 3, 0, 5, 10), None, 7);
-    assert_eq!(ProducerStates::decode_snapshot(&file, 31).unwrap(), (expected, 1));
+    assert_eq!(ProducerStates::decode_snapshot(&file, None, 31).unwrap(), (expected, 1));
 }
 
 /// It does not show whether the log has forgotten a producer.
@@ -306,5 +318,5 @@ fn a_snapshot_without_timestamps_is_read() {
     let mut expected = ProducerStates::default();
     expected.apply(&header(1, 3, 0, 5, 0), None, 7);
     let expected = ProducerStates { complete_end: 0, ..expected };
-    assert_eq!(ProducerStates::decode_snapshot(&file, 5).unwrap(), (expected, 1));
+    assert_eq!(ProducerStates::decode_snapshot(&file, None, 5).unwrap(), (expected, 1));
 }

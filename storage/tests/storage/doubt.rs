@@ -433,3 +433,31 @@ fn a_lowered_last_offset_at_the_end_of_a_segment_skips_no_record() {
     let reader = world.shard().log(&partition(0)).unwrap().reader();
     assert!(reader.read(Offset(next - 3), 1 << 20, reader.log_end(), true).is_err());
 }
+
+/// Both files named no partition. The log start of another log deleted records on all replicas, and
+/// its producers showed aborted records.
+#[test]
+fn the_state_and_the_snapshots_of_another_log_count_as_corrupt() {
+    let mut world = World::filled();
+    world.create(1).unwrap();
+    for _ in 0..40 {
+        world.append(1, 10, 60, Some(8)).unwrap();
+        world.commit().unwrap();
+    }
+    world.advance_start(1, 15).unwrap();
+    world.maintain(10_000).unwrap();
+    world.shard().close().unwrap();
+    let disk = world.disk.after_kill();
+    let (own, other) = (first_dir(&disk), format!("p/{}", disk.list("p").unwrap()[1].name));
+    let mut copied = Vec::new();
+    for name in disk.list(&other).unwrap().into_iter().map(|entry| entry.name) {
+        if name.ends_with(".snapshot") || name == "partition.state" {
+            copied.push(format!("{own}/{name}"));
+            replace(&disk, &format!("{own}/{name}"), &content(&disk, &format!("{other}/{name}")));
+        }
+    }
+    let problems = check(&disk, 1, |_| {}).unwrap().problems;
+    assert!(copied.len() >= 2);
+    assert!(copied.iter().all(|path| problems.iter().any(|it| it.path == *path)), "{problems:?}");
+    assert_eq!(state(&open(&disk), 0), (40, DAMAGED));
+}

@@ -171,7 +171,7 @@ impl<D: Disk> Recovery<'_, D> {
         let seal = std::mem::replace(&mut scanned.seal, Seal::empty(end_offset));
         live.needs_sync |= live.seal.is_none();
         live.seal = Some(seal);
-        let snapshot = scanned.producers.snapshot(end_offset, live.identity.generation);
+        let snapshot = scanned.producers.snapshot(&self.tp, end_offset, live.identity.generation);
         scanned.closed.push(ClosedSegment { number, seal, snapshot });
     }
 

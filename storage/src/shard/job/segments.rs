@@ -104,7 +104,12 @@ fn merge_snapshots<D: Disk>(
     }
     producers.set_aborted(base_offset, aborted);
     let path = format!("{dir}/{}", snapshot_name(end_offset));
-    write_derived(disk, &path, &producers.encode_snapshot(end_offset, generation), true)?;
+    write_derived(
+        disk,
+        &path,
+        &producers.encode_snapshot(&segment.tp, end_offset, generation),
+        true,
+    )?;
     ignore_deleted(disk.sync_dir(dir))?;
     for offset in within {
         // If this fails, the next compaction of the segment tries again.
