@@ -23,6 +23,7 @@ mod catch_up;
 mod convert;
 mod entry;
 mod guard;
+mod malformed;
 mod message;
 mod node;
 mod raft_ids;
@@ -32,16 +33,18 @@ mod start;
 mod status;
 mod step;
 mod store;
+mod terms;
 #[cfg(test)]
 mod tests;
 mod timeouts;
 mod vocabulary;
 
 pub use entry::{
-    HardState, LogEntry, MalformedBytes, Membership, MembershipChange, Payload, QuorumDoubt,
-    QuorumSnapshot,
+    HardState, LogEntry, Membership, MembershipChange, Payload, QuorumDoubt, QuorumSnapshot,
 };
+pub use malformed::MalformedBytes;
 pub use node::Quorum;
+pub use terms::TermHistory;
 pub use vocabulary::{
     MessageError, Persist, ProposeError, Proposed, QuorumDone, QuorumOptions, QuorumRole,
     QuorumStatus, QuorumStep, RecoveredQuorum,

@@ -4,8 +4,10 @@
 //! parser reads it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use thiserror::Error;
 use varve_protocol::vocabulary::BrokerId;
+
+use super::malformed::{MalformedBytes, SHORT};
+use super::terms::TermHistory;
 
 /// One entry of the quorum's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -82,14 +84,11 @@ pub struct QuorumSnapshot {
     pub term: u64,
     /// The members as of that entry.
     pub membership: Membership,
+    /// The terms of the entries that it covers.
+    pub terms: TermHistory,
     /// The state machine.
     pub data: Bytes,
 }
-
-/// Bytes that no version of this program writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("{0}")]
-pub struct MalformedBytes(pub &'static str);
 
 const VERSION: u8 = 1;
 /// The hard state of a log in doubt, followed by an unused index. Only earlier versions write it.
@@ -103,6 +102,8 @@ const KIND_DATA: u8 = 0xf1;
 const KIND_ADD_VOTER: u8 = 0xf2;
 const KIND_ADD_LEARNER: u8 = 0xf3;
 const KIND_REMOVE: u8 = 0xf4;
+/// A snapshot with terms. Earlier ones begin with [`KIND_DATA`].
+const KIND_SNAPSHOT: u8 = 0xf5;
 /// The maximum number of members, which limits what a decoder allocates.
 const MEMBERS_MAX: usize = 4_096;
 
@@ -207,9 +208,9 @@ impl QuorumSnapshot {
     #[must_use]
     pub fn encode_data(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(self.data.len() + 64);
-        out.put_u8(KIND_DATA);
+        out.put_u8(KIND_SNAPSHOT);
         self.membership.encode(&mut out);
-        out.put_slice(&self.data);
+        out.put_slice(&self.terms.join(&self.data));
         out.freeze()
     }
 
@@ -224,12 +225,16 @@ impl QuorumSnapshot {
         mut bytes: Bytes,
         bootstrap: &Membership,
     ) -> Result<Self, MalformedBytes> {
-        if bytes.first() != Some(&KIND_DATA) {
-            return Ok(Self { index, term, membership: bootstrap.clone(), data: bytes });
+        let (kind, mut membership) = (bytes.first().copied(), bootstrap.clone());
+        if let Some(KIND_DATA | KIND_SNAPSHOT) = kind {
+            bytes.advance(1);
+            membership = Membership::decode(&mut bytes)?;
         }
-        bytes.advance(1);
-        let membership = Membership::decode(&mut bytes)?;
-        Ok(Self { index, term, membership, data: bytes })
+        let (terms, data) = match kind {
+            Some(KIND_SNAPSHOT) => TermHistory::split(bytes)?,
+            _ => (TermHistory::default(), bytes),
+        };
+        Ok(Self { index, term, membership, terms, data })
     }
 }
 
@@ -272,5 +277,3 @@ impl Membership {
         Ok(Self { voters, learners })
     }
 }
-
-pub(super) const SHORT: MalformedBytes = MalformedBytes("the data is truncated");

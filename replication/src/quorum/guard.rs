@@ -6,6 +6,7 @@ use raft::eraftpb::{ConfState, Message, MessageType};
 use raft::{Raft, StateRole, Storage};
 
 use super::report::Position;
+use super::terms::TermHistory;
 
 /// # Errors
 /// Returns what is wrong with the message.
@@ -16,6 +17,7 @@ pub(super) fn check_message<S: Storage>(
     match message.msg_type {
         MessageType::MsgAppend => check_entries(message),
         MessageType::MsgSnapshot => {
+            TermHistory::split(message.get_snapshot().data.clone()).map_err(|error| error.0)?;
             check_members(message.get_snapshot().get_metadata().get_conf_state())
         }
         MessageType::MsgAppendResponse
@@ -46,8 +48,10 @@ pub(super) fn shows_divergence<S: Storage>(raft: &Raft<S>, message: &Message) ->
         }
         MessageType::MsgHeartbeat => contradicts(message.commit_term, message.commit),
         MessageType::MsgSnapshot => {
-            let snapshot = message.get_snapshot().get_metadata();
-            contradicts(snapshot.term, snapshot.index)
+            let (snapshot, committed) = (message.get_snapshot(), raft.raft_log.committed);
+            let (terms, _) = TermHistory::split(snapshot.data.clone()).unwrap_or_default();
+            contradicts(snapshot.get_metadata().term, snapshot.get_metadata().index)
+                || terms.term_at(committed).is_some_and(|term| contradicts(term, committed))
         }
         _ => false,
     }

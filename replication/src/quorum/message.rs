@@ -6,7 +6,8 @@ use protobuf::ProtobufEnum;
 use raft::eraftpb::{Message, MessageType, Snapshot};
 
 use super::convert::{conf_state, entry_of, membership_of, raft_entry};
-use super::entry::{LogEntry, MalformedBytes, Membership, Payload, SHORT};
+use super::entry::{LogEntry, Membership, Payload};
+use super::malformed::{MalformedBytes, SHORT};
 
 const VERSION: u8 = 1;
 const HAS_SNAPSHOT: u8 = 1;

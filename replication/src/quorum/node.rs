@@ -297,8 +297,8 @@ impl Quorum {
     pub fn snapshot(&mut self, data: Bytes) -> QuorumSnapshot {
         let membership = self.membership();
         let (index, term) = (self.applied, self.applied_term);
-        self.node.mut_store().compact(index, term, &membership, data.clone());
-        QuorumSnapshot { index, term, membership, data }
+        let terms = self.node.mut_store().compact(index, term, &membership, &data);
+        QuorumSnapshot { index, term, membership, terms, data }
     }
 
     /// Probes followers that have not acknowledged a snapshot for too long.

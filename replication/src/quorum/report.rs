@@ -4,7 +4,8 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::entry::{MalformedBytes, Membership, QuorumDoubt, SHORT};
+use super::entry::{Membership, QuorumDoubt};
+use super::malformed::{MalformedBytes, SHORT};
 
 /// The first byte of a message. Raft's messages begin with 1.
 const KIND_QUERY: u8 = 2;

@@ -11,6 +11,7 @@ use super::guard::position;
 use super::message;
 use super::node::{OpenStep, Quorum};
 use super::raft_ids::{broker_id, raft_id};
+use super::terms::TermHistory;
 use super::vocabulary::{Persist, QuorumDone, QuorumStep};
 
 impl Quorum {
@@ -152,10 +153,12 @@ impl Quorum {
 
 fn snapshot_of(snapshot: &eraftpb::Snapshot) -> QuorumSnapshot {
     let metadata = snapshot.get_metadata();
+    let (terms, data) = TermHistory::split(snapshot.data.clone()).expect("its message was checked");
     QuorumSnapshot {
         index: metadata.index,
         term: metadata.term,
         membership: membership_of(metadata.get_conf_state()),
-        data: snapshot.data.clone(),
+        terms,
+        data,
     }
 }

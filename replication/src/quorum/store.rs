@@ -12,6 +12,7 @@ use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError, u
 
 use super::convert::{conf_state, membership_of};
 use super::entry::{Membership, QuorumSnapshot};
+use super::terms::TermHistory;
 
 #[derive(Debug)]
 pub(super) struct Store {
@@ -23,6 +24,7 @@ pub(super) struct Store {
     snapshot_index: u64,
     snapshot_term: u64,
     snapshot_conf_state: ConfState,
+    /// The terms and the state, as a leader sends them.
     snapshot_data: Bytes,
     /// The entries after the snapshot, without gaps.
     entries: VecDeque<Entry>,
@@ -45,7 +47,7 @@ impl Store {
             snapshot_index: snapshot.map_or(0, |snapshot| snapshot.index),
             snapshot_term: snapshot.map_or(0, |snapshot| snapshot.term),
             snapshot_conf_state: conf_state(membership),
-            snapshot_data: snapshot.map(|snapshot| snapshot.data.clone()).unwrap_or_default(),
+            snapshot_data: snapshot.map(|it| it.terms.join(&it.data)).unwrap_or_default(),
             entries,
             snapshot_wanted: Cell::new(false),
         }
@@ -93,14 +95,23 @@ impl Store {
     }
 
     /// Stores a snapshot of this state machine, and drops the entries up to it.
-    pub(super) fn compact(&mut self, index: u64, term: u64, membership: &Membership, data: Bytes) {
+    /// Returns the terms that it covers.
+    pub(super) fn compact(
+        &mut self,
+        index: u64,
+        term: u64,
+        membership: &Membership,
+        data: &[u8],
+    ) -> TermHistory {
+        let mut terms = TermHistory::split(self.snapshot_data.clone()).unwrap_or_default().0;
         let kept = self.place(index + 1).min(self.entries.len());
-        self.entries.drain(..kept);
+        self.entries.drain(..kept).for_each(|entry| terms.push(entry.index, entry.term));
         self.snapshot_wanted.set(false);
         self.snapshot_index = index;
         self.snapshot_term = term;
         self.snapshot_conf_state = conf_state(membership);
-        self.snapshot_data = data;
+        self.snapshot_data = terms.join(data);
+        terms
     }
 
     /// Installs a leader's snapshot, and drops all entries.

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use thiserror::Error;
 use varve_protocol::vocabulary::BrokerId;
 
-use super::entry::{HardState, LogEntry, MalformedBytes, Membership, QuorumDoubt, QuorumSnapshot};
+use super::entry::{HardState, LogEntry, Membership, QuorumDoubt, QuorumSnapshot};
+use super::malformed::MalformedBytes;
 
 /// The settings of a quorum.
 #[derive(Clone, Debug)]

@@ -128,7 +128,13 @@ impl Store {
         }
         let membership = Membership { voters: vec![BrokerId(1)], learners: Vec::new() };
         let data = encode_batch(&image.to_records()).into();
-        self.inner.compact(&QuorumSnapshot { index: self.last, term: 1, membership, data })
+        self.inner.compact(&QuorumSnapshot {
+            index: self.last,
+            term: 1,
+            membership,
+            terms: <_>::default(),
+            data,
+        })
     }
 }
 
@@ -369,7 +375,15 @@ fn disk_of_a_voter() -> SimDisk {
         if index == 1 {
             let membership = Membership { voters: voter(7).voters, learners: Vec::new() };
             let data = encode_batch(&[]).into();
-            store.compact(&QuorumSnapshot { index, term: 1, membership, data }).unwrap();
+            store
+                .compact(&QuorumSnapshot {
+                    index,
+                    term: 1,
+                    membership,
+                    terms: <_>::default(),
+                    data,
+                })
+                .unwrap();
         }
     }
     disk.after_kill()

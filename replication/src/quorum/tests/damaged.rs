@@ -182,6 +182,10 @@ fn a_broker_with_replaced_entries_discards_its_log_and_joins() {
             world.propose(leader, "c").unwrap();
         }
         world.turn(3);
+        if seed >= 12 {
+            // The snapshot replaced its entries, and it kept logs of the other history.
+            [old, behind].into_iter().for_each(|id| world.take_snapshot(id));
+        }
         world.start(intact);
         world.check_all_reach(&format!("a{}", "c".repeat(entries)));
         assert_eq!(world.discarded, [intact], "seed {seed}");
