@@ -21,6 +21,9 @@ pub struct LogReport {
     pub end: LogEnd,
     /// How far the log can be trusted.
     pub state: LogState,
+    /// The highest leader epoch that the log knows. It is above that of the metadata only if the
+    /// metadata is an old copy.
+    pub newest_epoch: LeaderEpoch,
     /// How long the replica has been without a leader, in milliseconds.
     pub waited_ms: i64,
 }
@@ -175,7 +178,7 @@ mod tests {
         };
         let epoch = epoch.first().map(|epoch| LeaderEpoch(epoch.parse().unwrap()));
         let end = LogEnd { epoch, offset: Offset(end.parse().unwrap()) };
-        Some(LogReport { end, state, waited_ms })
+        Some(LogReport { end, state, newest_epoch: LeaderEpoch(0), waited_ms })
     }
 
     /// Brokers 1 and 2 are the candidates. `expected` is the leader at once and after ten seconds;

@@ -6,7 +6,9 @@ use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
 use varve_replication::LogState;
 use varve_replication::quorum::{MembershipChange, Quorum};
 
-use super::plan::{PlanSettings, plan_cluster_settings, plan_reported_election};
+use super::plan::{
+    PlanSettings, plan_cluster_settings, plan_reported_election, plan_skipped_epochs,
+};
 use super::reports::LogReports;
 use crate::metadata::record::MetadataRecord;
 use crate::metadata::{Delta, MetadataImage};
@@ -54,6 +56,7 @@ impl<'a> Planning<'a> {
     /// Elects leaders for these partitions, where the reports allow it.
     pub(super) fn elect_from_reports(&mut self, partitions: &[TopicIdPartition]) {
         for name in partitions {
+            self.apply(plan_skipped_epochs(self.image, self.reports, *name));
             let planned = plan_reported_election(self.image, self.fixed(), self.reports, *name);
             if let Some(record) = planned {
                 self.log_election(name, &record);

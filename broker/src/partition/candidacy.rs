@@ -13,6 +13,10 @@ pub(crate) struct Candidacy {
     /// Whether this replica has been in the ISR since the broker started.
     was_in_sync: bool,
     is_eligible: bool,
+    /// The highest leader epoch that the log had when it was opened.
+    newest_epoch: LeaderEpoch,
+    /// The metadata has a lower epoch, so it is an old copy. The log accepts no records of that epoch.
+    is_ahead: bool,
     recovery: Option<Recovery>,
     /// Since when the partition has had no leader while this replica is not in the ISR.
     leaderless_since_ms: Option<i64>,
@@ -30,11 +34,13 @@ pub(crate) struct StoredLog {
 }
 
 impl Candidacy {
-    pub(super) fn new(broker: BrokerId) -> Self {
+    pub(super) fn new(broker: BrokerId, newest_epoch: LeaderEpoch) -> Self {
         Self {
             broker,
             was_in_sync: false,
             is_eligible: false,
+            newest_epoch,
+            is_ahead: false,
             recovery: None,
             leaderless_since_ms: None,
         }
@@ -46,6 +52,8 @@ impl Candidacy {
         let is_leaderless = role.leader.is_none() && !is_in_sync;
         Self {
             broker: self.broker,
+            newest_epoch: self.newest_epoch,
+            is_ahead: self.newest_epoch > role.leader_epoch,
             was_in_sync: self.was_in_sync || is_in_sync,
             is_eligible: role.elr.contains(&self.broker),
             recovery: role.recovery,
@@ -65,9 +73,12 @@ impl Candidacy {
         elected.map_or(Some(leader_epoch), |elected| elected.epoch)
     }
 
-    /// Whether the partition has no leader, or one that this replica could still replace.
+    /// Whether the partition has no leader, one that this replica could still replace, or an epoch
+    /// that is too low.
     pub(crate) fn is_election_due(&self) -> bool {
-        self.leaderless_since_ms.is_some() || (self.is_eligible && self.undecided().is_some())
+        self.is_ahead
+            || self.leaderless_since_ms.is_some()
+            || (self.is_eligible && self.undecided().is_some())
     }
 
     /// How far a log with this doubt can be trusted.
@@ -84,10 +95,15 @@ impl Candidacy {
     /// election and has a better log.
     pub(crate) fn report(&self, log: &StoredLog, now_ms: i64) -> Option<LogReport> {
         let waited_ms = self.leaderless_since_ms.map_or(0, |since_ms| now_ms - since_ms);
-        let report = LogReport { end: self.end_of(log), state: self.state(log.doubt), waited_ms };
+        let report = LogReport {
+            end: self.end_of(log),
+            state: self.state(log.doubt),
+            newest_epoch: self.newest_epoch,
+            waited_ms,
+        };
         let elected = self.recovery.and_then(|recovery| recovery.log_end);
         let is_better = self.is_eligible && elected.is_some_and(|end| report.end.is_after(end));
-        (self.leaderless_since_ms.is_some() || is_better).then_some(report)
+        (self.leaderless_since_ms.is_some() || is_better || self.is_ahead).then_some(report)
     }
 
     /// The end by which an election ranks the log. Nothing was committed since an undecided

@@ -10,7 +10,7 @@ mod refusals;
 mod repair;
 mod waiting;
 
-use varve_protocol::vocabulary::{BrokerId, Offset};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
 use varve_replication::{
     AckRule, Assignment, Durability, Effect, FollowerReplica, IsrProposal, LeaderReplica,
     Positions, Replica, ReplicaSettings, Role, RoleChange,
@@ -49,6 +49,8 @@ pub(crate) struct RecoveredLog {
     pub(crate) high_watermark: Offset,
     pub(crate) durable_end: Offset,
     pub(crate) log_end: Offset,
+    /// The highest leader epoch that the log knows; -1 if there is none.
+    pub(crate) newest_epoch: LeaderEpoch,
 }
 
 /// An action that the replica of a partition requests.
@@ -82,7 +84,7 @@ impl Partition {
             replica: Replica::new(settings, positions),
             waiting: Waiting::default(),
             refusals: Refusals::default(),
-            candidacy: Candidacy::new(broker),
+            candidacy: Candidacy::new(broker, log.newest_epoch),
             repair: None,
             leader: None,
             isr: Vec::new(),
@@ -208,9 +210,9 @@ impl Partition {
             Role::Follower(follower) => {
                 follower.pending_log_start().is_none() && self.is_in_sync(broker)
             }
-            Role::Offline(_) => !self.candidacy.is_election_due(),
+            Role::Offline(_) => true,
         };
-        is_replica_settled && self.repair.is_none()
+        is_replica_settled && self.repair.is_none() && !self.candidacy.is_election_due()
     }
 
     /// What this replica fetches instead of its log end, during a repair.

@@ -142,6 +142,7 @@ fn encode_report(report: &LogReport) -> ReplicaLog {
         epoch: report.end.epoch.map_or(-1, |epoch| epoch.0),
         end_offset: report.end.offset.0,
         state: state.expect("every state has a number").0,
+        newest_epoch: report.newest_epoch.0,
         waited_ms: report.waited_ms,
     }
 }
@@ -153,6 +154,7 @@ pub(crate) fn decode_report(log: &ReplicaLog) -> Option<LogReport> {
     (log.end_offset >= 0).then(|| LogReport {
         end: LogEnd { epoch, offset: Offset(log.end_offset) },
         state: state.copied().unwrap_or(LogState::Damaged),
+        newest_epoch: LeaderEpoch(log.newest_epoch),
         waited_ms: log.waited_ms,
     })
 }

@@ -23,7 +23,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use varve_protocol::records::BatchHeader;
-use varve_protocol::vocabulary::{Acks, BrokerId, Offset, TimestampMs, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    Acks, BrokerId, LeaderEpoch, Offset, TimestampMs, TopicIdPartition,
+};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_replication::{IsrProposal, LeaderReplica};
 use varve_storage::config::LogConfig;
@@ -103,7 +105,9 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     fn take_over(&self, log: &Log<D>) -> Partition {
+        let newest_epoch = log.latest_epoch().map(|it| it.epoch).max(log.confirmed_epoch());
         let recovered = RecoveredLog {
+            newest_epoch: newest_epoch.unwrap_or(LeaderEpoch(-1)),
             log_start: log.log_start(),
             high_watermark: log.recovered_high_watermark(),
             durable_end: log.durable_end(),

@@ -38,6 +38,7 @@ message! {
         epoch: i32 = -1, 2..;
         end_offset: i64 = -1, 2..;
         state: i8 = 0, 2..;
+        newest_epoch: i32 = -1, 2..;
         waited_ms: i64 = 0, 2..;
     }
 

@@ -19,6 +19,9 @@ use crate::topic_config::StaticConfig;
 /// Partitions whose preferred leaders are restored by one entry of the metadata log.
 const BALANCED_PARTITIONS_MAX: usize = 1_000;
 
+/// Leader epochs that one report can skip. The replica reports again if that is not enough.
+const SKIPPED_EPOCHS_MAX: i32 = 64;
+
 /// What is to be elected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Election {
@@ -135,6 +138,25 @@ pub fn plan_reported_election(
     let mut next = old.clone();
     lead(&planner, &mut next, leader, reports.get(&name, leader, image), rule);
     change(name, old, &next, false)
+}
+
+/// Plans new leader epochs if a replica has a higher one than the metadata, which is an old copy then.
+#[must_use]
+pub fn plan_skipped_epochs(
+    image: &MetadataImage,
+    reports: &LogReports,
+    name: TopicIdPartition,
+) -> Vec<MetadataRecord> {
+    let Some(old) = image.partition(&name) else { return Vec::new() };
+    let logs = old.replicas.iter().filter_map(|broker| reports.get(&name, *broker, image));
+    let newest = logs.map(|log| log.newest_epoch.0).max().unwrap_or(-1);
+    // The partition must not stop at that epoch itself, which another leader may have had.
+    let count = match newest.saturating_sub(old.leader_epoch.0) {
+        ..=0 => 0,
+        behind @ 1..=SKIPPED_EPOCHS_MAX => behind + 1,
+        _ => SKIPPED_EPOCHS_MAX,
+    };
+    (0..count).filter_map(|_| change(name, old, old, true)).collect()
 }
 
 /// Every replica, with its report if its broker is alive. Those that should lead come first.

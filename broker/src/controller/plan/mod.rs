@@ -32,7 +32,7 @@ pub use configs::{
 };
 pub use elections::{
     Election, ElectionRefused, plan_election, plan_preferred_leaders, plan_reported_election,
-    unbalanced,
+    plan_skipped_epochs, unbalanced,
 };
 pub use error::TopicError;
 pub use in_sync::{AlteredPartition, IsrChange, plan_alter_partition};

@@ -136,6 +136,11 @@ fn restore_the_metadata_of_a_single_broker() {
     let folder = tempfile::tempdir().unwrap();
     let (mut cluster, data) = stopped_single_broker(folder.path());
     let backup = back_up(&cluster, 1);
+    // The log gets leader epochs that the backup does not know.
+    for _ in 0..3 {
+        cluster.restart_all();
+        cluster.terminate_all();
+    }
     cluster.restart_all();
     create(&cluster, "newer", 1, &[]);
     for number in 0..OLD_RECORDS {
@@ -152,7 +157,8 @@ fn restore_the_metadata_of_a_single_broker() {
     restore(&backup.join("metadata"), &data.join("metadata"));
     mark_restored(&cluster, 1);
     cluster.restart_all();
-    check_records(&cluster, 0..RECORDS);
+    write(&cluster, RECORDS..RECORDS + 1);
+    check_records(&cluster, 0..RECORDS + 1);
     check_set_aside(&data, 0..OLD_RECORDS);
 }
 

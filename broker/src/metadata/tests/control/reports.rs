@@ -47,7 +47,7 @@ impl Controller {
             broker: BrokerId(id),
             broker_epoch: epoch(&self.image, id),
             leader_epoch: partition(&self.image, 0).leader_epoch,
-            log: LogReport { end, state, waited_ms },
+            log: LogReport { end, state, newest_epoch: LeaderEpoch(0), waited_ms },
         };
         self.reports.insert(report, &self.image);
         let record = plan_reported_election(&self.image, &fixed(), &self.reports, name(0));
