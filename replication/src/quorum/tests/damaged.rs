@@ -187,6 +187,8 @@ fn a_broker_with_replaced_entries_discards_its_log_and_joins() {
             [old, behind].into_iter().for_each(|id| world.take_snapshot(id));
         }
         world.start(intact);
+        // The leader repeats a snapshot only after a pause.
+        world.turn(200);
         world.check_all_reach(&format!("a{}", "c".repeat(entries)));
         assert_eq!(world.discarded, [intact], "seed {seed}");
     }
