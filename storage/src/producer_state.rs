@@ -103,6 +103,8 @@ pub(crate) enum SequenceError {
     OutOfOrder { expected: i32, found: i32 },
     /// A newer epoch of the producer has already written.
     OldEpoch { current: i16, found: i16 },
+    /// The sequence is that of a batch whose transaction has ended.
+    Reused,
 }
 
 /// Why a batch does not fit the transaction of its producer.
@@ -211,6 +213,13 @@ impl ProducerStates {
             batch.base_sequence == found && batch.last_sequence == header.last_sequence()
         });
         if let Some(batch) = repeated {
+            // Nobody waits for a retry from an ended transaction. librdkafka uses the sequences of
+            // unacknowledged records again after an abort, so these can be new records.
+            if header.attributes.is_transactional()
+                && entry.last_marker.is_some_and(|marker| marker.offset > batch.last_offset)
+            {
+                return Err(SequenceError::Reused);
+            }
             return Ok(SequenceOutcome::Duplicate(*batch));
         }
         let expected = match entry.batches().last() {

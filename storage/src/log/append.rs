@@ -83,6 +83,9 @@ impl<D: Disk> Log<D> {
                 Err(SequenceError::OutOfOrder { expected, found }) => {
                     return Err(AppendError::OutOfOrderSequence { expected, found });
                 }
+                Err(SequenceError::Reused) => {
+                    return Err(AppendError::UnknownProducer { found: batch.header.base_sequence });
+                }
                 Err(SequenceError::OldEpoch { current, found }) => {
                     return Err(AppendError::InvalidProducerEpoch { current, found });
                 }

@@ -23,8 +23,9 @@ pub enum AppendError {
         /// The sequence of the batch.
         found: i32,
     },
-    /// The log has never had a batch of the producer, and this one cannot be the first.
-    #[error("out-of-order sequence number {found}, expected 0 from a new producer")]
+    /// The producer needs a new epoch. The log has never had a batch of it, and this one cannot be
+    /// the first; or the sequence belongs to a transaction that has ended.
+    #[error("out-of-order sequence number {found}, expected 0 in a new producer epoch")]
     UnknownProducer {
         /// The sequence of the batch.
         found: i32,

@@ -253,6 +253,13 @@ fn a_marker_in_a_new_epoch_restarts_the_sequence() {
     assert_eq!(ended(COMMIT, 3).validate(&transactional(1, 3, 1, -1), None), APPEND);
 }
 
+/// It was acknowledged as a duplicate of the aborted batch, so a committed record was lost.
+#[test]
+fn a_sequence_of_an_ended_transaction_is_no_duplicate() {
+    let states = ended(ABORT, 3);
+    assert_eq!(states.validate(&transactional(1, 3, 0, -1), None), Err(SequenceError::Reused));
+}
+
 #[test]
 fn late_markers_are_rejected() {
     let mut states = ended(COMMIT, 4);
