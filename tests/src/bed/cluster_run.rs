@@ -127,6 +127,8 @@ impl<'a> ClusterRun<'a> {
         round.acknowledged = self.context.recorder.acked() - acked;
         if !self.is_broken {
             round.wrong.extend(self.new_anomalies());
+            // Not earlier: the history must have no acknowledgement after its last complete read.
+            self.client_threads.go();
         }
         round.wrong.extend(self.panics());
         round
@@ -203,7 +205,7 @@ impl<'a> ClusterRun<'a> {
         }
     }
 
-    /// Waits until every sent record has a result and every reader has reached the end.
+    /// Holds the producers, and waits until every sent record has a result and every reader has reached the end.
     fn wait_until_idle(&mut self) -> Result<(), String> {
         self.client_threads.hold(&self.context, LIVENESS_LIMIT)?;
         let ends = read_everything(&self.context, READ_LIMIT)?;
@@ -218,9 +220,7 @@ impl<'a> ClusterRun<'a> {
             }
             pause(Duration::from_millis(20));
         }
-        self.cluster.check()?;
-        self.client_threads.go();
-        Ok(())
+        self.cluster.check()
     }
 
     /// Waits until every producer has an acknowledgement from every partition for a record that it
