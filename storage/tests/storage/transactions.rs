@@ -58,8 +58,9 @@ fn a_late_batch_does_not_open_a_transaction() {
     // The partition was verified for the transaction that has just ended.
     let refused = append(&mut world, &records(0, 1), Some(0));
     assert_eq!(refused, Err(AppendError::TransactionNotVerified));
-    // A repeated batch is still answered.
-    assert!(append(&mut world, &records(0, 0), Some(0)).unwrap().duplicate);
+    // These can be new records with a sequence that was used before.
+    let refused = append(&mut world, &records(0, 0), Some(0));
+    assert_eq!(refused, Err(AppendError::UnknownProducer { found: 0 }));
     let _ = append(&mut world, &records(0, 1), Some(2)).unwrap();
     let fenced = append(&mut world, &end(0, true, 2), None);
     assert_eq!(fenced, Err(AppendError::CoordinatorFenced { current: 3, found: 2 }));
