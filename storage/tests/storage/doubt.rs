@@ -461,3 +461,22 @@ fn the_state_and_the_snapshots_of_another_log_count_as_corrupt() {
     assert!(copied.iter().all(|path| problems.iter().any(|it| it.path == *path)), "{problems:?}");
     assert_eq!(state(&open(&disk), 0), (40, DAMAGED));
 }
+
+/// The replay of the journal replaced the header, and the log served the other log's large batch.
+#[test]
+fn the_open_segment_of_another_log_is_not_adopted() {
+    let mut world = World::open(SimDisk::new(3), tiny_options()).unwrap();
+    world.create(0).unwrap();
+    world.create(1).unwrap();
+    world.shard().close().unwrap();
+    for (number, value_bytes) in [(0, 50), (1, 50), (0, 800), (1, 800)] {
+        world.append(number, 2, value_bytes, None).unwrap();
+        world.commit().unwrap();
+    }
+    let disk = world.disk.after_kill();
+    let mut segments: Vec<_> = disk.files().into_iter().filter(|it| it.ends_with(".log")).collect();
+    segments.sort();
+    replace(&disk, &segments[0], &content(&disk, &segments[1]));
+    let shard = open(&disk);
+    assert_eq!((state(&shard, 0), state(&shard, 1)), ((1, DAMAGED), (2, None)));
+}

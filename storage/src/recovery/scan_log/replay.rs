@@ -3,16 +3,18 @@
 use std::io;
 
 use varve_protocol::records::BatchHeader;
+use varve_protocol::vocabulary::TimestampMs;
 
 use super::{FIRST, LiveFile, Recovery};
+use crate::doubt::Doubt;
 use crate::file::{Disk, DiskFile, OpenMode};
 use crate::journal::ReplayEntry;
 use crate::layout::segment_name;
 use crate::recovery::generations::{VoidRange, void_range};
 use crate::reserve::with_reserve;
-use crate::scan::is_damage;
 use crate::segment::create_segment_file;
 use crate::segment_header::SegmentHeader;
+use crate::set_aside::set_aside_corrupt;
 use crate::small_file::read_lossy;
 
 impl<D: Disk> Recovery<'_, D> {
@@ -39,8 +41,8 @@ impl<D: Disk> Recovery<'_, D> {
             let is_it = identity.generation == target.generation && identity.rewrite == 0;
             return Ok(is_it.then_some(number));
         }
-        let headerless =
-            self.headerless.iter().position(|file| file.base_offset == target.base_offset);
+        let found = self.headerless.iter().position(|file| file.base_offset == target.base_offset);
+        let headerless = found.filter(|number| !self.headerless[*number].is_foreign);
         let is_older = self.record.as_ref().is_some_and(|record| {
             // The active segment of the checkpoint had batches, but it is missing.
             let is_lost = headerless.is_none()
@@ -60,13 +62,14 @@ impl<D: Disk> Recovery<'_, D> {
         let header = SegmentHeader { resets: target.resets, is_rolled, ..plain };
         self.close()?;
         let path = format!("{}/{}", self.dir, segment_name(target.base_offset));
-        if let Some(number) = headerless {
+        if found.map(|number| self.headerless.remove(number)).is_some_and(|file| file.is_foreign) {
+            // With a new header, the batches of another log would count as those of this one.
+            self.raise_doubt(Doubt::Damaged)?;
+            set_aside_corrupt(self.disk(), &path, TimestampMs(self.now_ms))?;
+        }
+        if headerless.is_some() {
             // The header was never synced, or is corrupt. The scan checks the data after it.
-            let file = match self.disk().open(&path, OpenMode::Write) {
-                Err(error) if is_damage(&error) => return Ok(None),
-                file => file?,
-            };
-            self.headerless.remove(number);
+            let file = self.disk().open(&path, OpenMode::Write)?;
             with_reserve(self.disk(), || file.allocate(FIRST))?;
             file.write_at(0, &[&header.encode()])?;
             file.sync()?;
