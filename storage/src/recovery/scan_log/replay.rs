@@ -1,5 +1,6 @@
 //! Replays the journal's entries into a log's segments.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use varve_protocol::records::BatchHeader;
@@ -19,13 +20,19 @@ use crate::small_file::read_lossy;
 
 impl<D: Disk> Recovery<'_, D> {
     pub(super) fn replay(&mut self, entries: &[ReplayEntry]) -> io::Result<()> {
+        // Segments that cannot be written again. Each attempt can cost a new file and a sync.
+        let mut lost = BTreeSet::new();
         for entry in entries {
             let void = void_range(&self.identities, entry.target.generation);
             let (len, _) = payload_below(&entry.payload, void);
-            if len == 0 {
+            let segment = (entry.target.base_offset, entry.target.generation);
+            if len == 0 || lost.contains(&segment) {
                 continue;
             }
-            let Some(number) = self.replay_target(entry)? else { continue };
+            let Some(number) = self.replay_target(entry)? else {
+                lost.insert(segment);
+                continue;
+            };
             self.apply(number, entry.target.position, &entry.payload[..len])?;
         }
         self.live.sort_by_key(|live| live.identity.base_offset);
