@@ -8,7 +8,7 @@ use varve_protocol::vocabulary::BrokerId;
 
 use super::join_error::JoinError;
 use super::membership::Membership;
-use super::registration::{ask_registration, registration_request};
+use super::registration::{REQUEST_TIMEOUT, ask_registration, registration_request};
 use crate::clock;
 use crate::controller::BrokerRegistration;
 
@@ -59,12 +59,14 @@ impl Membership {
                     tokio::time::sleep(REGISTER_PAUSE).await;
                 }
                 (Some(ErrorCode::None), Some(response)) => {
-                    self.wait_until_registered(response.broker_epoch).await;
+                    let registered = self.wait_until_registered(response.broker_epoch);
+                    let _ = tokio::time::timeout(REQUEST_TIMEOUT, registered).await;
                     if self.peers.epoch() >= response.broker_epoch {
                         return Ok(());
                     }
-                    // A delayed registration of an earlier process replaced this one: register
-                    // again.
+                    // The metadata is late, a delayed registration of an earlier process replaced
+                    // this one, or a broker with old metadata has answered.
+                    tokio::time::sleep(REGISTER_PAUSE).await;
                 }
                 (
                     Some(ErrorCode::DuplicateBrokerRegistration | ErrorCode::InconsistentClusterId),
@@ -95,11 +97,10 @@ impl Membership {
             tracing::warn!(
                 ?connected,
                 last_index = last,
-                "waiting for the other brokers: this broker is the only voter in its metadata log, \
-                 and that log may be old. Start all brokers of cluster.voters. If they run, the \
-                 cluster has no other voter: stop all brokers, replace the directory 'metadata' of \
-                 this one by a copy from the broker that stopped last. Only if there is no other broker, \
-                 take it from a backup. Then run 'varve storage mark-restored' on this one"
+                "waiting for the other brokers: this broker is the only voter, and its metadata \
+                 log may be old. Start all brokers of cluster.voters. If they run, stop them and \
+                 copy the directory 'metadata' from the one that stopped last. If there is no \
+                 other broker, take it from a backup. Then run 'varve storage mark-restored'"
             );
             return;
         }

@@ -22,7 +22,9 @@
 //! better, and two intact voters must be able to elect a leader.
 //!
 //! A sole voter has no other voter to ask. Its log may be from before the cluster grew, so it waits
-//! for the voters of its configuration instead, and its bound includes the logs of learners.
+//! for the voters of its configuration instead, and its bound includes the logs of learners. If its
+//! configuration is as old as its log, it may lead alone. The other voters then ignore it, elect a
+//! leader, and replace its log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,6 +53,8 @@ pub(super) struct CatchUp {
     /// Brokers that have sent a query before their report.
     queries: BTreeSet<BrokerId>,
     reports: BTreeMap<BrokerId, Received>,
+    /// The last leader that lacked an entry that this broker has committed, and its term.
+    contradicting_leader: Option<(BrokerId, u64)>,
 }
 
 #[derive(Debug)]
@@ -95,6 +99,7 @@ impl CatchUp {
             connected: BTreeMap::new(),
             queries: BTreeSet::new(),
             reports: BTreeMap::new(),
+            contradicting_leader: None,
         }
     }
 
@@ -161,16 +166,40 @@ impl CatchUp {
         all.copied().filter(|peer| *peer != self.id).collect()
     }
 
-    /// Whether a majority of the voters has committed other entries than this broker.
+    pub(super) fn on_contradicting_leader(&mut self, leader: BrokerId, term: u64) {
+        self.contradicting_leader = Some((leader, term));
+    }
+
+    /// Whether a majority of the voters, or a leader that other voters have elected, has committed
+    /// other entries than this broker.
     pub(super) fn has_diverged(&self, own: OwnLog<'_>) -> bool {
         let voters = &own.membership.voters;
+        let is_elected = |peer| self.is_contradicting_leader(peer) && !self.has_led_alone(peer, own);
         self.reports_of(voters).filter(|report| report.has_diverged).count() > voters.len() / 2
+            || self.reports.keys().copied().any(is_elected)
+    }
+
+    /// Whether a broker has committed other entries as the sole voter, although this broker's log
+    /// has other voters. One old disk is enough for that, so those entries do not count.
+    pub(super) fn has_led_alone(&self, peer: BrokerId, own: OwnLog<'_>) -> bool {
+        self.reports.get(&peer).is_some_and(|Received { latest, .. }| {
+            latest.membership.voters == [peer]
+                && own.membership.voters != [peer]
+                && (latest.has_diverged || self.is_contradicting_leader(peer))
+        })
+    }
+
+    /// Only a report from the same term shows the voters of that leader.
+    fn is_contradicting_leader(&self, peer: BrokerId) -> bool {
+        let reported = self.reports.get(&peer).map(|received| (peer, received.latest.term));
+        reported.is_some() && reported == self.contradicting_leader
     }
 
     /// Whether a running voter has committed an entry that this broker lacks. In plain Raft such a
     /// broker cannot win an election. After a divergence it can, if its terms are later.
     pub(super) fn lacks_committed(&self, own: OwnLog<'_>) -> bool {
-        let mut received = own.membership.voters.iter().filter_map(|voter| self.reports.get(voter));
+        let voters = own.membership.voters.iter().filter(|id| !self.has_led_alone(**id, own));
+        let mut received = voters.filter_map(|voter| self.reports.get(voter));
         received.any(|received| received.is_ahead && self.ticks < received.expiry)
     }
 

@@ -155,8 +155,11 @@ impl Quorum {
             return Err(MessageError::Local);
         }
         check_message(&self.node.raft, &message).map_err(MessageError::Contradiction)?;
+        if self.has_led_alone(from) {
+            return Ok(());
+        }
         if shows_divergence(&self.node.raft, &message) {
-            self.has_diverged = true;
+            self.on_contradicting_leader(from, message.term);
             return Ok(());
         }
         // The commit index of a heartbeat is an entry that this broker has acknowledged.

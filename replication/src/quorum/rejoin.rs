@@ -104,13 +104,27 @@ impl Quorum {
         if is_kept || self.doubt().is_some() {
             return is_kept;
         }
+        self.resume_catch_up().on_entries_lost();
+        self.has_unsaved_state = true;
+        false
+    }
+
+    /// The current leader lacks an entry that this broker has committed. Its report shows whether
+    /// other voters have elected it.
+    pub(super) fn on_contradicting_leader(&mut self, leader: BrokerId, term: u64) {
+        self.resume_catch_up().on_contradicting_leader(leader, term);
+        self.send_query(leader);
+    }
+
+    pub(super) fn has_led_alone(&self, peer: BrokerId) -> bool {
+        self.catch_up.as_ref().is_some_and(|catch_up| catch_up.has_led_alone(peer, self.own_log()))
+    }
+
+    fn resume_catch_up(&mut self) -> &mut CatchUp {
         if self.catch_up.is_none() {
             self.nonce = self.nonce.wrapping_add(1);
         }
-        let options = &self.options;
-        self.catch_up.get_or_insert_with(|| CatchUp::new(options, None, false)).on_entries_lost();
-        self.has_unsaved_state = true;
-        false
+        self.catch_up.get_or_insert_with(|| CatchUp::new(&self.options, None, false))
     }
 
     /// Repeats the queries as often as a leader sends heartbeats.

@@ -310,6 +310,46 @@ fn the_first_broker_of_a_grown_cluster_does_not_lead_alone() {
     }
 }
 
+/// The other voters started after its wait had ended, and discarded their logs on its word.
+#[test]
+fn voters_do_not_follow_a_broker_that_has_led_alone() {
+    let (first, others) = (BrokerId(1), [2, 3].map(BrokerId));
+    for seed in 0..40 {
+        let mut world = World::new(&[1], seed);
+        world.propose(first, "a").unwrap();
+        others.into_iter().for_each(|id| world.join(id));
+        let copy = world.disks[&first].clone();
+        others.into_iter().for_each(|id| world.change(MembershipChange::AddVoter(id)));
+        world.propose(first, "b").unwrap();
+        world.turn(3);
+        // An entry after "b" makes it durable that "b" is committed.
+        world.propose(first, "c").unwrap();
+        world.turn(3);
+        let were_running = seed % 2 == 0;
+        world.crash(first);
+        for id in others {
+            if were_running {
+                world.cut.extend([(first, id), (id, first)]);
+            } else {
+                world.crash(id);
+            }
+        }
+        world.disks.insert(first, copy);
+        world.configured_voters = vec![first];
+        world.may_diverge = true;
+        world.start(first);
+        world.turn(100);
+        world.propose(first, "x").unwrap();
+        world.cut.clear();
+        for id in others {
+            if were_running { world.connect(first, id) } else { world.start(id) }
+            world.turn(50);
+        }
+        world.check_all_reach("abc");
+        assert_eq!(world.discarded, [first], "seed {seed}");
+    }
+}
+
 /// It led with its old log, and the learners set all their data aside.
 #[test]
 fn a_restored_sole_voter_does_not_lead_with_less_than_a_learner_has() {
