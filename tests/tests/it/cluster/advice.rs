@@ -266,7 +266,8 @@ fn check_advice(data: &Path, advice: &str) {
 fn check_set_aside(data: &Path, numbers: std::ops::Range<usize>) {
     let (_, list) = storage("set-aside", data, &[]);
     let names = list.lines().filter_map(|line| line.split_whitespace().next());
-    let items = names.filter(|name| data.join("set-aside").join(name).exists());
+    let items = names
+        .filter(|name| data.join("set-aside").join(name).exists() && !name.contains(".metadata."));
     let printed = items.map(|item| storage("set-aside", data, &[item, "-f", r"%v\n"]).1);
     let expected: String = numbers.map(|number| format!("record {number}\n")).collect();
     assert_eq!(printed.collect::<String>(), expected, "{list}");

@@ -273,21 +273,19 @@ fn updates(trial: &Trial<'_>) -> String {
 /// Whether a log with few new records is compacted again.
 fn few_updates(trial: &Trial<'_>) -> String {
     let mut connection = topic(trial);
-    let mut number = 0;
-    let mut put_another = |connection: &mut Connection| {
-        number += 1;
-        put(connection, trial, &format!("key-{number}"), Some(&[b'v'; 500]));
-    };
-    (0..100).for_each(|_| put_another(&mut connection));
-    put(&mut connection, trial, "first", Some(&[b'v'; 500]));
-    put(&mut connection, trial, "first", Some(&[b'v'; 500]));
-    let is_first_done = || {
-        // One round may have covered only a part, and another round starts only after enough new
-        // records.
-        put_another(&mut connection);
-        count(&mut connection, trial, "first", true) < 2
-    };
-    assert!(within(PATIENCE, is_first_done), "what is new as a whole is compacted");
+    let mut keys = (0..).map(|number| format!("key-{number}"));
+    // A round may cover only a part, and the next one needs as many new records. Nothing is written
+    // during the wait, so that few records are new afterwards.
+    let is_compacted = [100, 200, 400].into_iter().any(|records| {
+        let mut written: Vec<String> = keys.by_ref().take(records).collect();
+        // The last keys fill the segment.
+        written.splice(records - 8..records - 8, ["first".to_owned(), "first".to_owned()]);
+        for key in &written {
+            put(&mut connection, trial, key, Some(&[b'v'; 500]));
+        }
+        within(2 * CLEANED_WITHIN, || count(&mut connection, trial, "first", true) < 2)
+    });
+    assert!(is_compacted, "a log that consists of new records is compacted");
     for _ in 0..24 {
         put(&mut connection, trial, "second", Some(&[b'v'; 500]));
     }
