@@ -35,7 +35,7 @@ use crate::write_back::write_paced;
 const LOG_MAGIC: [u8; 8] = *b"VRVENTRY";
 const SNAPSHOT_MAGIC: [u8; 8] = *b"VRVESNAP";
 const SNAPSHOT_VERSION: u32 = 1;
-/// The version of a log file whose directory may have no file `synced` yet.
+/// The version of a log file whose directory may have no `.synced` file yet.
 const LOG_VERSION_FIRST: u32 = 1;
 const LOG_VERSION: u32 = 2;
 const RECORD_MAGIC: u32 = 0x5652_4552;
@@ -158,7 +158,7 @@ pub struct EntryLog<D: Disk> {
     disk: D,
     dir: String,
     file: D::File,
-    /// The file `synced`.
+    /// The `.synced` file.
     synced_file: D::File,
     /// The file number and the sequence that it stores.
     synced_record: (u64, u64),
@@ -344,7 +344,7 @@ impl<D: Disk> EntryLog<D> {
     }
 
     /// Writes a log with a new number, which replaces the earlier ones. It is durable on return,
-    /// but the file `synced` does not name it yet.
+    /// but the `.synced` file does not name it yet.
     fn write_new(
         disk: &D,
         dir: &str,

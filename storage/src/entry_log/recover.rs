@@ -113,7 +113,7 @@ impl<D: Disk> EntryLog<D> {
     }
 }
 
-/// Creates the first log file. Its version shows that the file `synced` may still be missing.
+/// Creates the first log file. Its version shows that the `.synced` file may still be missing.
 fn begin<D: Disk>(disk: &D, dir: &str) -> io::Result<()> {
     let scratch = scratch_path(dir, 1);
     create(disk, &scratch, &file_header(LOG_VERSION_FIRST, 1, (0, 0)))?.sync()?;
@@ -299,7 +299,7 @@ pub(crate) struct InspectedEntries {
     pub(crate) end: u64,
     /// Whether the next start erases data after the last record.
     pub(crate) is_torn: bool,
-    /// The path of the file `synced`, if one of its copies is invalid. The next start replaces it.
+    /// The path of the `.synced` file, if one of its copies is invalid. The next start replaces it.
     pub(crate) invalid_copy: Option<String>,
     /// Files that the next start removes.
     pub(crate) remains: Vec<String>,
@@ -444,7 +444,7 @@ impl Replay {
     }
 
     /// Decides whether the log ends after the last applied record, or has a torn tail or corrupt
-    /// data there. This does not depend on the file `synced`, which may have lost a write. The log
+    /// data there. This does not depend on the `.synced` file, which may have lost a write. The log
     /// is only appended to, over zeros, so a power failure leaves whole sectors of zeros.
     fn judge_end(&self, content: &Bytes, number: u64) -> Result<(), String> {
         let position = self.end;
