@@ -174,7 +174,8 @@ impl CatchUp {
     /// other entries than this broker.
     pub(super) fn has_diverged(&self, own: OwnLog<'_>) -> bool {
         let voters = &own.membership.voters;
-        let is_elected = |peer| self.is_contradicting_leader(peer) && !self.has_led_alone(peer, own);
+        let is_elected =
+            |peer| self.is_contradicting_leader(peer) && !self.has_led_alone(peer, own);
         self.reports_of(voters).filter(|report| report.has_diverged).count() > voters.len() / 2
             || self.reports.keys().copied().any(is_elected)
     }

@@ -7,6 +7,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, TopicIdPartition};
 
 use super::replayed::Replayed;
 use super::{CheckReport, Remedy, Severity};
+use crate::epochs::EpochCache;
 use crate::file::{DirEntry, Disk, DiskFile, OpenMode};
 use crate::index::{IndexEntry, SegmentIndex};
 use crate::layout::{STATE_FILE, parse_offset_name, partition_of_dir, segment_name, snapshot_name};
@@ -15,7 +16,7 @@ use crate::producer_state::ProducerStates;
 use crate::recovery::{
     LogEvidence, SegmentIdentity, VoidRange, is_void, payload_below, payload_end, void_range,
 };
-use crate::scan::{CheckedScan, headers_crc_append, is_damage};
+use crate::scan::{CheckedScan, ScannedBatch, headers_crc_append, is_damage};
 use crate::segment_header::{HEADER_PAGE_BYTES, LastJump, Seal, SegmentHeader};
 use crate::small_file::{read_file, read_lossy};
 
@@ -32,6 +33,33 @@ struct SegmentFile {
     identity: SegmentIdentity,
     file: Replayed,
     seal: Option<Seal>,
+    last_jump: Option<LastJump>,
+}
+
+impl SegmentFile {
+    /// Whether the base offset and epoch of a batch are as they were written, by the rule of a
+    /// start. Its CRC covers neither. `previous` is the state of the walk before the batch.
+    fn has_known_position(
+        &self,
+        batch: &ScannedBatch,
+        previous: &Walk,
+        known: &DurableBounds,
+    ) -> bool {
+        let header = &batch.header;
+        let (offset, epoch) = (header.base_offset, header.partition_leader_epoch);
+        if known.jumps_from.is_none_or(|from| offset.0 < from) || self.identity.rewrite > 0 {
+            return true;
+        }
+        let least =
+            known.epochs.epoch_at(offset).map_or(previous.epoch, |it| it.max(previous.epoch));
+        let is_first = least.0 < 0;
+        let is_next = offset.0 == previous.next_offset;
+        (is_next && epoch == least)
+            || self
+                .last_jump
+                .map_or(is_next && is_first, |jump| jump.covers(header) && epoch >= least)
+            || self.file.is_journalled(batch.position)
+    }
 }
 
 /// The part of a log that is known to be durable, independent of its segment files.
@@ -46,6 +74,9 @@ struct DurableBounds {
     /// The active segment of the checkpoint, if it had batches. The journal does not create it
     /// again.
     written_base: Option<i64>,
+    /// Only the jump sectors protect the headers of batches from this offset on.
+    jumps_from: Option<i64>,
+    epochs: EpochCache,
 }
 
 impl DurableBounds {
@@ -165,7 +196,7 @@ impl CheckReport {
                     };
                     let what = "missing file or header, which the journal restores";
                     self.note(&path, Some(0), Remedy::NextStart, what);
-                    live.push(SegmentFile { path, identity, file, seal: None });
+                    live.push(SegmentFile { path, identity, file, seal: None, last_jump: None });
                     live.len() - 1
                 }
             };
@@ -257,7 +288,8 @@ impl CheckReport {
             let what = "corrupt seal, which the broker ignores";
             self.note(&path, Some(sector as u64), Remedy::NextStart, what);
         }
-        let jump_bytes = LastJump::decode(&page[SECTORS_BYTES..]).map_or(0, |_| sector);
+        let last_jump = LastJump::decode(&page[SECTORS_BYTES..]);
+        let jump_bytes = last_jump.map_or(0, |_| sector);
         if !is_zero(&page[SECTORS_BYTES + jump_bytes..]) {
             let what = "unknown data in the header page";
             self.note(&path, Some(SECTORS_BYTES as u64), Remedy::None, what);
@@ -270,7 +302,7 @@ impl CheckReport {
             resets: header.resets,
         };
         let file = Replayed::over(&path, len);
-        Ok(Ok(SegmentFile { path, identity, file, seal }))
+        Ok(Ok(SegmentFile { path, identity, file, seal, last_jump }))
     }
 
     /// Reads all batches of a segment. `limit` is the base offset of the next segment.
@@ -282,7 +314,7 @@ impl CheckReport {
         known: &DurableBounds,
         walk: &mut Walk,
     ) -> io::Result<()> {
-        let SegmentFile { path, identity, file, seal } = segment;
+        let SegmentFile { path, identity, file, seal, .. } = segment;
         // A seal from before a truncation is void. The next checkpoint writes a new one.
         let seal = seal.filter(|seal| limit.is_none_or(|limit| seal.next_offset <= limit));
         let (len, file) = (file.len(), file.open(disk)?);
@@ -299,7 +331,8 @@ impl CheckReport {
             // check.
             let follows = header.base_offset.0 >= next_offset
                 && limit.is_none_or(|limit| header.next_offset().0 <= limit)
-                && (seal.is_some() || header.partition_leader_epoch >= epoch);
+                && (seal.is_some() || header.partition_leader_epoch >= epoch)
+                && segment.has_known_position(&batch, &Walk { next_offset, epoch }, known);
             if !follows {
                 break;
             }
@@ -384,7 +417,8 @@ fn known(
     let durable_end = ends.chain(cuts).max();
     // Data that a reset has made void does not contain the log start.
     let counts = |generation| void(generation) != VoidRange::All;
-    let of_state = state.filter(|state| counts(state.generation)).map(|state| state.log_start);
+    let state = state.filter(|state| counts(state.generation));
+    let of_state = state.as_ref().map(|state| state.log_start);
     let of_record = evidence.record.as_ref().filter(|record| counts(record.generation));
     let starts = [of_state, of_record.map(|record| record.log_start)];
     let log_start = starts.into_iter().flatten().max();
@@ -395,7 +429,16 @@ fn known(
     let replay_from = record.map(|record| record.active_base);
     let written = record.filter(|record| record.position > FIRST);
     let written_base = written.map(|record| record.active_base);
-    DurableBounds { log_start, durable_end, replay_from, written_base }
+    let jumps_from = record.and_then(|record| record.end_offset).filter(|_| evidence.has_jumps);
+    let mut epochs = EpochCache::default();
+    let state_epochs = state.iter().map(|state| (&state.epochs, state.generation));
+    let record_epochs = of_record.map(|record| (&record.epochs, record.generation));
+    for (starts, generation) in state_epochs.chain(record_epochs) {
+        for start in starts.iter().filter(|it| !void(generation).contains(it.start_offset.0)) {
+            epochs.assign(start.epoch, start.start_offset);
+        }
+    }
+    DurableBounds { log_start, durable_end, replay_from, written_base, jumps_from, epochs }
 }
 
 /// Checks the index of a segment while its batches are read. Every entry must match a batch.

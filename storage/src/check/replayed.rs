@@ -46,6 +46,10 @@ impl Replayed {
         self.len
     }
 
+    pub(super) fn is_journalled(&self, position: u64) -> bool {
+        self.patches.iter().any(|(at, bytes)| (*at..at + bytes.len() as u64).contains(&position))
+    }
+
     /// Writes `bytes` at `position`. Returns whether the file did not contain them yet.
     pub(super) fn apply<D: Disk>(
         &mut self,

@@ -373,6 +373,19 @@ fn a_flipped_offset_or_epoch_after_the_checkpoint_never_makes_a_log_better() {
     }
 }
 
+/// The check found no problem where a start cut the log.
+#[test]
+fn the_check_reports_a_flipped_offset_epoch_or_jump_after_the_checkpoint() {
+    let (intact, path, positions) = synced_directly();
+    assert!(check(&intact, 1, |_| {}).unwrap().problems.is_empty());
+    for position in [1024, positions[4] + 6, positions[4] + 14] {
+        let disk = intact.after_kill();
+        disk.flip_bit(&path, position, 0);
+        let problems = check(&disk, 1, |_| {}).unwrap().problems;
+        assert!(problems.iter().any(|problem| problem.position >= Some(4096)), "{problems:?}");
+    }
+}
+
 /// The old segment still has the truncated records. Only a mark shows that they are void.
 #[test]
 fn a_log_that_has_lost_the_segment_of_a_truncation_is_damaged() {

@@ -342,7 +342,11 @@ fn voters_do_not_follow_a_broker_that_has_led_alone() {
         world.propose(first, "x").unwrap();
         world.cut.clear();
         for id in others {
-            if were_running { world.connect(first, id) } else { world.start(id) }
+            if were_running {
+                world.connect(first, id)
+            } else {
+                world.start(id)
+            }
             world.turn(50);
         }
         world.check_all_reach("abc");
