@@ -44,7 +44,7 @@ pub enum LogState {
 /// The end of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogEnd {
-    /// The confirmed epoch, or that of the last record if it is higher. `None` if the log is empty.
+    /// The confirmed epoch, or that of the last record if it is higher. `None` if the log has no epochs.
     pub epoch: Option<LeaderEpoch>,
     /// The log end offset.
     pub offset: Offset,
@@ -58,7 +58,7 @@ pub struct Recovery {
     /// can commit records again.
     pub epoch: LeaderEpoch,
     /// The end of the elected log before `epoch`. `None` once the partition can commit records.
-    /// Until then, a candidate with a better log can still take over.
+    /// Until then, a replica with a better log can still take over.
     pub log_end: Option<LogEnd>,
 }
 
@@ -83,7 +83,7 @@ pub enum Divergence {
 }
 
 impl LogEnd {
-    /// Compares epochs first, then offsets (Raft §5.4.1). An empty log has only an offset.
+    /// Compares epochs first, then offsets (Raft §5.4.1). A log without an epoch has only an offset.
     #[must_use]
     pub fn is_after(self, other: Self) -> bool {
         match (self.epoch, other.epoch) {
@@ -118,7 +118,12 @@ pub fn choose_reported_leader(
         let may_lead_alone = report.state == LogState::Intact && has_waited(report);
         let is_enough =
             candidates().count() >= 2 || have_all_reported || may_lead_alone || rule.is_unclean;
-        return best(candidates()).filter(|_| is_enough).map(|(id, _)| id);
+        // A better log of another replica has all that a single candidate has, and shows that the
+        // candidate may be an old copy.
+        let (id, report) = best(candidates()).filter(|_| is_enough)?;
+        let is_single = candidates().count() == 1;
+        let better = reported().filter(|(_, other)| is_single && other.end.is_after(report.end));
+        return Some(best(better).map_or(id, |(id, _)| id));
     }
     // No candidate is known to have all committed records.
     let (id, report) = best(reported())?;
@@ -220,6 +225,15 @@ mod tests {
         check(DEFAULT, ["torn 1 9", "-", "intact 1 5"], [0, 0]);
         check(DEFAULT, ["damaged 0", "-", "intact 1 5"], [0, 0]);
         check(ElectionRule { wait_ms: None, ..DEFAULT }, ["intact 1 9", "-", "-"], [0, 0]);
+    }
+
+    /// An old copy led, and a running replica with all records set them aside.
+    #[test]
+    fn a_single_candidate_gives_way_to_any_better_log() {
+        check(DEFAULT, ["intact 1 5", "-", "intact 1 25"], [0, 3]);
+        check(DEFAULT, ["intact 0", "-", "running 1 25"], [0, 3]);
+        check(DEFAULT, ["intact 1 5", "-", "intact 1 5"], [0, 1]);
+        check(DEFAULT, ["intact 2 5", "-", "intact 1 25"], [0, 1]);
     }
 
     #[test]

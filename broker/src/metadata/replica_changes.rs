@@ -55,8 +55,10 @@ fn count(
             continue;
         };
         if is_controller && new.leader_epoch > old.leader_epoch {
-            match new.leader {
-                Some(leader) if old.isr.contains(&leader) || old.elr.contains(&leader) => {
+            // An unclean election leaves no eligible replica.
+            let is_clean = |id| old.isr.contains(id) || old.elr.contains(id) || !new.elr.is_empty();
+            match &new.leader {
+                Some(leader) if is_clean(leader) => {
                     metrics.elections.increment();
                 }
                 Some(_) => metrics.unclean_elections.increment(),

@@ -12,7 +12,7 @@ pub(crate) struct Candidacy {
     broker: BrokerId,
     /// Whether this replica has been in the ISR since the broker started.
     was_in_sync: bool,
-    is_eligible: bool,
+    is_in_sync: bool,
     /// The highest leader epoch that the log had when it was opened.
     newest_epoch: LeaderEpoch,
     /// The metadata has a lower epoch, so it is an old copy. The log accepts no records of that epoch.
@@ -38,7 +38,7 @@ impl Candidacy {
         Self {
             broker,
             was_in_sync: false,
-            is_eligible: false,
+            is_in_sync: false,
             newest_epoch,
             is_ahead: false,
             recovery: None,
@@ -55,7 +55,7 @@ impl Candidacy {
             newest_epoch: self.newest_epoch,
             is_ahead: self.newest_epoch > role.leader_epoch,
             was_in_sync: self.was_in_sync || is_in_sync,
-            is_eligible: role.elr.contains(&self.broker),
+            is_in_sync,
             recovery: role.recovery,
             leaderless_since_ms: is_leaderless.then(|| self.leaderless_since_ms.unwrap_or(now_ms)),
         }
@@ -78,7 +78,7 @@ impl Candidacy {
     pub(crate) fn is_election_due(&self) -> bool {
         self.is_ahead
             || self.leaderless_since_ms.is_some()
-            || (self.is_eligible && self.undecided().is_some())
+            || (!self.is_in_sync && self.undecided().is_some())
     }
 
     /// How far a log with this doubt can be trusted.
@@ -102,7 +102,7 @@ impl Candidacy {
             waited_ms,
         };
         let elected = self.recovery.and_then(|recovery| recovery.log_end);
-        let is_better = self.is_eligible && elected.is_some_and(|end| report.end.is_after(end));
+        let is_better = !self.is_in_sync && elected.is_some_and(|end| report.end.is_after(end));
         (self.leaderless_since_ms.is_some() || is_better || self.is_ahead).then_some(report)
     }
 
@@ -113,6 +113,9 @@ impl Candidacy {
         let later = log.epochs.iter().find(|it| is_later(it.epoch));
         let offset = later.map_or(log.end, |it| it.start_offset.min(log.end));
         let last = log.epochs.iter().rfind(|it| it.start_offset.max(log.start) < offset);
+        // If all records are deleted, the epoch of the last one is still known.
+        let is_deleted = |it: &&EpochStart| it.start_offset <= log.start && !is_later(it.epoch);
+        let last = last.or_else(|| log.epochs.iter().rfind(is_deleted));
         // A damaged log may have lost the records that it had when it confirmed the epoch.
         let confirmed = log.confirmed_epoch.filter(|_| log.doubt != Some(Doubt::Damaged));
         LogEnd { epoch: last.and_then(|last| confirmed.max(Some(last.epoch))), offset }

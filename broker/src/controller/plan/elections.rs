@@ -107,15 +107,14 @@ pub fn plan_election(
                 .or_else(|| choose_leader(&old.replicas, &old.elr, is_alive))
                 .or_else(|| choose_leader(&old.replicas, &old.replicas, is_alive))
                 .ok_or(ElectionRefused::NoReplicaAlive)?;
-            let log = reports.get(&name, leader, image);
-            lead(&planner, &mut next, leader, log, planner.rule(topic));
+            lead(&planner, &mut next, leader, &logs, planner.rule(topic));
         }
     }
     Ok(change(name, old, &next, false).into_iter().collect())
 }
 
 /// Plans the election that the reports for a partition allow. If the partition has a leader, only a
-/// candidate that missed its election can replace it: one with a better log, before anything is
+/// replica that missed its election can replace it: one with a better log, before anything is
 /// committed.
 #[must_use]
 pub fn plan_reported_election(
@@ -133,10 +132,10 @@ pub fn plan_reported_election(
     } else {
         let elected = old.recovery?.log_end?;
         let is_better = |log: &LogReport| log.end.is_after(elected);
-        logs.iter().find(|(id, log)| old.elr.contains(id) && log.is_some_and(is_better))?.0
+        logs.iter().find(|(id, log)| old.leader != Some(*id) && log.is_some_and(is_better))?.0
     };
     let mut next = old.clone();
-    lead(&planner, &mut next, leader, reports.get(&name, leader, image), rule);
+    lead(&planner, &mut next, leader, &logs, rule);
     change(name, old, &next, false)
 }
 
@@ -173,18 +172,27 @@ fn reported_logs<'a>(
 }
 
 /// Makes a replica from outside the in-sync set the leader. It is alone in sync at first. If it was
-/// eligible, the other candidates stay so.
+/// eligible, or its log is better than a trusted one, the other candidates stay so.
 fn lead(
     planner: &PartitionChangePlanner<'_>,
     next: &mut PartitionImage,
     leader: BrokerId,
-    log: Option<&LogReport>,
+    logs: &[(BrokerId, Option<&LogReport>)],
     rule: TopicRule,
 ) {
-    let is_candidate = next.elr.contains(&leader);
-    let log = log.filter(|_| is_candidate);
+    let reported = || logs.iter().filter_map(|(id, log)| Some((*id, (*log)?)));
+    let log = reported().find_map(|(id, log)| (id == leader).then_some(log));
     let undecided = next.recovery.filter(|recovery| recovery.log_end.is_some());
-    if undecided.is_some() || log.is_none_or(|log| log.state != LogState::KeptRunning) {
+    let mut trusted = reported()
+        .filter(|(id, log)| next.elr.contains(id) && log.state < LogState::Damaged)
+        .map(|(_, log)| log.end)
+        .chain(undecided.and_then(|recovery| recovery.log_end));
+    let is_eligible = next.elr.contains(&leader);
+    let is_candidate =
+        is_eligible || log.is_some_and(|log| trusted.any(|end| log.end.is_after(end)));
+    let log = log.filter(|_| is_candidate);
+    let is_certain = is_eligible && log.is_some_and(|log| log.state == LogState::KeptRunning);
+    if undecided.is_some() || !is_certain {
         let new_epoch = LeaderEpoch(next.leader_epoch.0 + 1);
         let epoch = undecided.map_or(new_epoch, |recovery| recovery.epoch);
         next.recovery = Some(Recovery { epoch, log_end: log.map(|log| log.end) });

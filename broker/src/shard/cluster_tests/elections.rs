@@ -28,9 +28,8 @@ impl World {
         self.nodes.insert(id, Node::new(id, disk));
     }
 
-    /// The partition loses its leader. All replicas are eligible.
+    /// The partition loses its leader.
     fn lose_leader(&mut self) {
-        self.elr = (1..=3).map(BrokerId).collect();
         (self.leader_epoch, self.partition_epoch) =
             (self.leader_epoch + 1, self.partition_epoch + 1);
         let (role, now_ms) = (PartitionRole { leader: None, ..self.role(&[]) }, self.now_ms);
@@ -43,7 +42,6 @@ impl World {
     fn elect_shorter_log(&mut self) {
         let log_end = Some(LogEnd { epoch: Some(LeaderEpoch(1)), offset: Offset(1) });
         self.recovery = Some(Recovery { epoch: LeaderEpoch(self.leader_epoch + 1), log_end });
-        self.elr = vec![BrokerId(1), BrokerId(3)];
         self.elect(2, &[2]);
     }
 
@@ -73,7 +71,6 @@ fn replicas_report_their_logs_until_there_is_a_leader() {
     assert_eq!(world.report(3), Some((LogState::Damaged, 0, 0)));
     world.tick(700);
     assert_eq!(world.report(2), Some((LogState::Intact, 1, 700)));
-    world.elr.clear();
     world.elect(1, &[1]);
     world.tick(700);
     assert_eq!(world.report(2), None);
@@ -154,7 +151,6 @@ fn a_better_log_that_missed_the_election_is_reported_and_not_truncated() {
     assert_eq!(world.report(3), None);
 
     // The partition can commit again, so the election is final.
-    world.elr.clear();
     world.recovery = world.recovery.map(|recovery| Recovery { log_end: None, ..recovery });
     world.assign(&[2, 3]);
     world.catch_up(1);

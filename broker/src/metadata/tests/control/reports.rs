@@ -90,6 +90,29 @@ fn a_better_log_takes_over_until_the_partition_can_commit() {
     controller.report(3, LogState::Intact, 200, "2@4 1,2/");
 }
 
+/// Regression: an old copy led, and a running replica that was not eligible set its records aside.
+#[test]
+fn a_better_log_than_that_of_a_single_candidate_leads_although_it_is_not_eligible() {
+    for is_late in [false, true] {
+        let mut image = world(&[&[1, 2, 3]], &[]);
+        for id in [3, 2, 1] {
+            fence(&mut image, id);
+        }
+        let mut controller = Controller { image, reports: LogReports::default() };
+        [1, 3].into_iter().for_each(|id| controller.start(id));
+        if !is_late {
+            controller.report_after(0, 3, LogState::Intact, 25);
+        }
+        controller.report_after(10_000, 1, LogState::Intact, 5);
+        if is_late {
+            controller.report_after(0, 3, LogState::Intact, 25);
+        }
+        let partition = partition(&controller.image, 0);
+        assert_eq!((partition.leader, partition.elr.len()), (Some(BrokerId(3)), 2));
+        assert_eq!(controller.recovery(), Some((2, Some(25))));
+    }
+}
+
 #[test]
 fn the_wait_for_a_second_candidate_can_be_unlimited() {
     let mut controller =
