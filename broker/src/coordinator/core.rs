@@ -70,11 +70,16 @@ impl<M: StateMachine, R> CoordinatorCore<M, R> {
             return false;
         }
         self.epoch = Some(epoch);
+        self.machine.on_leader_epoch(epoch);
+        self.restart();
+        true
+    }
+
+    /// Fails all pending requests, and reads the log once all its records are committed.
+    fn restart(&mut self) {
         self.must_load = true;
         self.drop_appends();
-        self.machine.on_leader_epoch(epoch);
         self.machine.on_elected();
-        true
     }
 
     /// Another broker leads the partition, or it was deleted. Returns whether that is new.
@@ -189,10 +194,18 @@ impl<M: StateMachine, R> CoordinatorCore<M, R> {
             return;
         }
         assert_eq!(self.running.len(), results.len(), "each batch has a result");
+        if M::NEEDS_ALL_RECORDS && results.iter().any(may_be_in_log) {
+            return self.restart();
+        }
         for (ids, result) in std::mem::take(&mut self.running).into_iter().zip(results) {
             for id in ids {
                 self.machine.on_appended(now, id, *result);
             }
         }
     }
+}
+
+/// Whether a batch has failed, but may be committed later under the same leader.
+fn may_be_in_log(result: &Result<(), ErrorCode>) -> bool {
+    matches!(result, Err(ErrorCode::NotEnoughReplicasAfterAppend | ErrorCode::RequestTimedOut))
 }

@@ -377,8 +377,8 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         true
     }
 
-    /// Waits until this broker leads the partition in the epoch of the election and knows all
-    /// records that earlier leaders committed. Returns the log, or none if the election is over
+    /// Waits until this broker leads the partition in the epoch of the election and all records
+    /// of the log are committed. Returns the log, or none if the election is over
     /// before that.
     async fn readable_log(&self, epoch: LeaderEpoch) -> Option<PartitionHandle> {
         let waiter = Arc::new(Waiter::default());
@@ -394,7 +394,8 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
             // Register before the check, so that no later change is missed.
             waiter.take_changed();
             let is_led = handle.is_leader() && handle.leader_epoch() == epoch;
-            if is_led && handle.is_high_watermark_current() {
+            let is_committed = handle.high_watermark() >= handle.reader().log_end();
+            if is_led && handle.is_high_watermark_current() && is_committed {
                 return Some(handle);
             }
             tokio::select! {

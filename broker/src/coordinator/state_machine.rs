@@ -35,6 +35,10 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     /// Something to log, count, or do outside of the state machine.
     type Event: fmt::Debug;
 
+    /// Whether the state must reflect every record of the log, because a later change need not
+    /// overwrite it. A failed append can still be committed, so such a machine loads its log again.
+    const NEEDS_ALL_RECORDS: bool = false;
+
     /// Whether it can answer requests.
     fn phase(&self) -> Phase;
 

@@ -128,8 +128,9 @@ impl<M: StateMachine, R> SteppedCoordinator<M, R> {
             let role = core.role(&tp)?;
             let end = core.high_watermark(&tp)?;
             let is_led = role.name == ReplicaRole::Leader && role.leader_epoch == epoch;
-            let is_current = end >= role.epoch_start || sabotage::is_on(Sabotage::LoadGroupsEarly);
-            Some((core.reader(&tp)?, end)).filter(|_| is_led && is_current)
+            let reader = core.reader(&tp)?;
+            let is_current = end >= reader.log_end() || sabotage::is_on(Sabotage::LoadGroupsEarly);
+            Some((reader, end)).filter(|_| is_led && is_current)
         });
         let Some((reader, end)) = log else { return };
         self.core.on_load_started();

@@ -136,6 +136,9 @@ impl StateMachine for Coordinator {
     type Answer = Answer;
     type Event = GroupEvent;
 
+    /// A deletion writes tombstones only for the offsets that the coordinator has.
+    const NEEDS_ALL_RECORDS: bool = true;
+
     fn phase(&self) -> Phase {
         self.phase
     }

@@ -77,6 +77,8 @@ impl StateMachine for Counter {
     /// The total after each addition.
     type Event = i64;
 
+    const NEEDS_ALL_RECORDS: bool = true;
+
     fn phase(&self) -> Phase {
         self.phase
     }

@@ -44,6 +44,10 @@ impl Broker {
 
     fn elect(&mut self, epoch: LeaderEpoch) {
         assert!(self.core.on_elected(epoch));
+        self.load(epoch);
+    }
+
+    fn load(&mut self, epoch: LeaderEpoch) {
         assert_eq!(self.core.epoch_to_load(), Some(epoch));
         self.core.on_load_started();
         self.sync();
@@ -57,7 +61,7 @@ impl Broker {
     }
 
     /// Writes the next append to the log, without a sync.
-    fn write(&mut self) {
+    fn write(&mut self) -> Vec<AppendId> {
         assert!(self.answers().is_empty());
         let (epoch, append) = self.core.start_append().expect("records are queued");
         let ids = append.ids();
@@ -72,9 +76,10 @@ impl Broker {
             origin: AppendOrigin::Coordinator,
             acks: Acks::All,
             deadline_ms: i64::MAX,
-            answer: ids,
+            answer: ids.clone(),
         };
         self.shard.on_command(command, SHARD_NOW);
+        ids
     }
 
     fn sync(&mut self) {
@@ -148,4 +153,19 @@ fn an_append_of_an_earlier_election_is_not_counted_twice() {
     assert_eq!(broker.answers(), []);
     assert_eq!(broker.core.machine().total(), 3);
     assert!(broker.core.start_append().is_none());
+}
+
+/// Regression: a failed commit of an offset became durable later. The deletion of its group did not
+/// cover it, so the next coordinator brought the group back.
+#[test]
+fn an_append_with_an_unknown_outcome_is_loaded_from_the_log() {
+    for error in [ErrorCode::NotEnoughReplicasAfterAppend, ErrorCode::RequestTimedOut] {
+        let mut broker = Broker::start(SimDisk::new(1), LeaderEpoch(0));
+        broker.add(1, 3);
+        let ids = broker.write();
+        broker.core.on_appended(NOW, &ids, &[Err(error)]);
+        assert_eq!(broker.answers(), [(1, Err(ErrorCode::NotCoordinator))]);
+        broker.load(LeaderEpoch(0));
+        assert_eq!(broker.core.machine().total(), 3);
+    }
 }
