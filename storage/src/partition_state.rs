@@ -1,10 +1,11 @@
-//! The file `partition.state`: the log start, the leader epochs and the cleaned end of one
-//! partition. It is always replaced as a whole.
+//! The file `partition.state`: the log start, the leader epochs, the cleaned end and the rewritten
+//! segments of one partition. It is always replaced as a whole.
 //!
 //! It is written when the log start or the cleaned end moves, and when the checkpoint would otherwise
 //! contain many epochs. Other partitions do not have this file.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -17,7 +18,7 @@ use crate::layout::{STATE_FILE, parent, partition_of_dir};
 use crate::small_file::{read_file, replace_file};
 
 const MAGIC: [u8; 8] = *b"VRVPSTAT";
-/// Version 1 has no cleaned end and no partition.
+/// Version 1 has only the generation, the log start and the epochs.
 const VERSION: u32 = 2;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
@@ -31,6 +32,9 @@ pub(crate) struct PartitionState {
     pub(crate) epochs: Vec<EpochStart>,
     /// See [`Log::cleaned_end`](crate::Log::cleaned_end).
     pub(crate) cleaned_end: i64,
+    /// The offsets of each rewritten segment, and how often it was rewritten. An earlier version of
+    /// such a segment can have records whose tombstones and markers are gone.
+    pub(crate) rewrites: Vec<(Range<i64>, u32)>,
 }
 
 /// Why the file could not be read.
@@ -43,11 +47,22 @@ pub(crate) enum PartitionStateError {
 }
 
 impl PartitionState {
+    /// How often the segment of a generation at this offset has been rewritten at least.
+    pub(crate) fn rewrite_min(&self, base_offset: i64, generation: u32) -> u32 {
+        let after = self.rewrites.partition_point(|(offsets, _)| offsets.end <= base_offset);
+        let found = self.rewrites.get(after).filter(|(offsets, _)| offsets.contains(&base_offset));
+        found.filter(|_| generation <= self.generation).map_or(0, |(_, rewrite)| *rewrite)
+    }
+
     fn encode(&self, tp: &TopicIdPartition) -> Vec<u8> {
         let mut body = FieldWriter::with_capacity(64 + self.epochs.len() * 12);
         body.u32(self.generation).i64(self.log_start);
         EpochCache::encode(&self.epochs, &mut body);
-        body.i64(self.cleaned_end).partition(tp);
+        body.i64(self.cleaned_end).count(self.rewrites.len());
+        for (offsets, rewrite) in &self.rewrites {
+            body.i64(offsets.start).i64(offsets.end).u32(*rewrite);
+        }
+        body.partition(tp);
         seal_envelope(MAGIC, VERSION, &body.bytes)
     }
 
@@ -58,13 +73,17 @@ impl PartitionState {
             body => (body?, true),
         };
         let mut reader = FieldReader::new(body);
-        let state = Self {
+        let mut state = Self {
             generation: reader.generation()?,
             log_start: reader.i64()?,
             epochs: EpochCache::decode(&mut reader)?,
             cleaned_end: if has_cleaned_end { reader.i64()? } else { 0 },
+            rewrites: Vec::new(),
         };
         if has_cleaned_end {
+            for _ in 0..reader.count(20)? {
+                state.rewrites.push((reader.i64()?..reader.i64()?, reader.generation()?));
+            }
             reader.owner(owner)?;
         }
         reader.end()?;
@@ -174,6 +193,10 @@ impl StateWrite {
         }
         let path = format!("{}/{STATE_FILE}", self.dir);
         let tp = partition_of_dir(&self.dir).expect("a log's directory is named after it");
+        if !self.state.rewrites.is_empty() {
+            // A power failure must not bring back the files that these segments have replaced.
+            disk.sync_dir(&self.dir)?;
+        }
         replace_file(disk, &path, &[&self.state.encode(&tp)])?;
         if self.is_dir_new {
             disk.sync_dir(parent(&self.dir))?;
@@ -198,7 +221,7 @@ mod tests {
         body.u32(3).i64(70).u32(0);
         let state = PartitionState::decode(&seal_envelope(MAGIC, 1, &body.bytes), None).unwrap();
         assert_eq!((state.generation, state.log_start, state.cleaned_end), (3, 70, 0));
-        let state = PartitionState { cleaned_end: 90, ..state };
+        let state = PartitionState { cleaned_end: 90, rewrites: vec![(70..80, 2)], ..state };
         let tp = TopicIdPartition::default();
         assert_eq!(PartitionState::decode(&state.encode(&tp), Some(tp)).unwrap(), state);
     }

@@ -178,6 +178,7 @@ impl<D: Disk> Segment<D> {
     pub(crate) fn split_missing(&self, offset: i64) -> [Arc<Self>; 2] {
         [self.base_offset..offset, offset..self.next_offset()].map(|offsets| {
             let start = SegmentStart::missing(self.tp, offsets, self.generation, self.newest_ms());
+            let start = SegmentStart { rewrite: self.rewrite, ..start };
             Self::missing(&self.files, parent(&self.path), start)
         })
     }

@@ -137,6 +137,13 @@ impl CheckReport {
             let what = "replaced by a truncation or a compaction, which the broker removes";
             self.note(&segment.path, None, Remedy::NextStart, what);
         }
+        for SegmentFile { path, identity, .. } in &live {
+            let least =
+                |it: &PartitionState| it.rewrite_min(identity.base_offset, identity.generation);
+            if identity.rewrite < state.as_ref().map_or(0, least) {
+                self.note(path, None, Remedy::RestoreLog, "an old copy from before a compaction");
+            }
+        }
         let known = known(state, &evidence, &identities, &live);
         self.replay(disk, dir, (&evidence, &identities, &known), &mut live, &mut headerless)?;
         let reported = self.problems.len();

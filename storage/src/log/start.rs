@@ -55,14 +55,21 @@ impl<D: Disk> Log<D> {
         let mut epochs = self.shared.epochs.read().clone();
         epochs.truncate_from_start(log_start);
         let epochs = epochs.starts().to_vec();
+        let segments = self.segments();
+        let rewrites = segments.windows(2).filter_map(|pair| {
+            let offsets = pair[0].base_offset..pair[1].base_offset;
+            (pair[0].rewrite > 0 && offsets.end > log_start.0).then_some((offsets, pair[0].rewrite))
+        });
         let state = PartitionState {
             generation: self.generation,
             log_start: log_start.0,
             epochs,
             cleaned_end: self.cleaned_end().0,
+            rewrites: rewrites.collect(),
         };
         // The first sync of a segment's name also syncs the name of the directory.
-        let is_dir_new = !self.segments().iter().any(|segment| segment.is_name_synced());
+        let is_dir_new = !segments.iter().any(|segment| segment.is_name_synced());
+        drop(segments);
         self.state_writer.prepare(&self.dir, state, is_dir_new)
     }
 }

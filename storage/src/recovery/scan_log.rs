@@ -219,6 +219,7 @@ impl<D: Disk> Recovery<'_, D> {
         self.load_state()?;
         self.resolve_evidence(&evidence);
         self.drop_void()?;
+        self.set_aside_outdated()?;
         self.replay(&evidence.entries)?;
         self.rebuild_headers(&evidence)?;
         let newest = self.identities.iter().map(|it| it.generation).max();

@@ -135,7 +135,10 @@ impl<D: Disk> Recovery<'_, D> {
         let generation = earlier.map(|(_, it)| it.identity.generation).max().unwrap_or(0);
         let newest_ms = Some(self.live[number].created_ms.min(self.now_ms));
         let start = SegmentStart::missing(self.tp, offsets, generation, newest_ms);
-        Some(Segment::missing(&self.context.files, &self.dir, start))
+        // Nor may it look older than the segments that it replaces.
+        let rewrites = self.state.iter().flat_map(|state| &state.rewrites);
+        let rewrite = rewrites.map(|(_, rewrite)| *rewrite).max().unwrap_or(0);
+        Some(Segment::missing(&self.context.files, &self.dir, SegmentStart { rewrite, ..start }))
     }
 
     /// The segment `number` of the log; `active_end` is the end of the active one.

@@ -81,7 +81,10 @@ impl<D: Disk> Recovery<'_, D> {
         // All segments of a generation have the same flag.
         let resets =
             |live: &LiveFile| live.identity.generation == generation && live.identity.resets;
+        let rewrite = self.rewrite_min(base_offset, generation);
         SegmentHeader {
+            rewrite,
+            is_partly_compacted: rewrite > 0,
             resets: self.live.iter().any(resets) || (is_first && self.state.is_none()),
             is_rolled: !is_first,
             ..self.header_at(base_offset, generation)

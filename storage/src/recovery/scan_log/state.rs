@@ -31,6 +31,25 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(())
     }
 
+    /// Sets segments aside that are older than the state file says. Their offsets become a gap.
+    pub(super) fn set_aside_outdated(&mut self) -> io::Result<()> {
+        for live in std::mem::take(&mut self.live) {
+            let identity = &live.identity;
+            if identity.rewrite >= self.rewrite_min(identity.base_offset, identity.generation) {
+                self.live.push(live);
+                continue;
+            }
+            self.raise_doubt(Doubt::Damaged)?;
+            self.open = None;
+            set_aside_corrupt(self.disk(), &live.path, TimestampMs(self.now_ms))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn rewrite_min(&self, base_offset: i64, generation: u32) -> u32 {
+        self.state.as_ref().map_or(0, |state| state.rewrite_min(base_offset, generation))
+    }
+
     /// If the state file is lost, reads the epochs before `start` from the batches. If an epoch may
     /// start in an unreadable range, no copy could be verified, so the log ends before that range.
     pub(super) fn restore_epochs(&mut self, start: &ScanStart) -> io::Result<Option<DamagedEnd>> {

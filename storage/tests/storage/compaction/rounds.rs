@@ -1,8 +1,10 @@
 //! When a round of compaction starts, pauses and ends.
 
-use varve_protocol::vocabulary::TimestampMs;
-use varve_storage::config::{LogConfig, ShardOptions};
-use varve_storage::{MaintenanceJob, SimDisk};
+use varve_protocol::vocabulary::{Offset, TimestampMs};
+use varve_storage::config::{LogConfig, ShardId, ShardOptions};
+use varve_storage::{
+    Disk, DiskFile, LogShard, MaintenanceJob, OpenMode, SimDisk, check, list_set_aside,
+};
 
 use super::model::{Run, config, few_keys, tp};
 use crate::world::{Random, tiny_options};
@@ -149,4 +151,40 @@ fn no_round_starts_while_the_clock_is_not_trusted() {
         run.compact();
         assert_eq!(run.records().len() < 100, is_compacted);
     }
+}
+
+/// Regression: compaction skipped batches that were larger than its memory, but removed the
+/// tombstones of their keys.
+#[test]
+fn a_batch_that_is_larger_than_the_memory_is_compacted() {
+    let mut run = Run::with(SimDisk::new(2), few_keys(), config()).unwrap();
+    let large = |key: &str| (key.to_owned(), Some(".".repeat(100_000)));
+    run.append(vec![large("deleted"), large("kept")], false).unwrap();
+    run.append(vec![("deleted".to_owned(), None)], false).unwrap();
+    run.overwrite("other", 60);
+    run.compact();
+    let values = run.records().into_values().filter(|(_, value)| value.is_some());
+    let keys: Vec<_> = values.map(|(key, _)| key).filter(|key| key != "other").collect();
+    assert_eq!(keys, ["kept"]);
+}
+
+/// Regression: a segment from a backup brought back keys whose tombstones were gone, and aborted
+/// records whose markers were gone.
+#[test]
+fn a_segment_from_before_a_compaction_is_set_aside() {
+    let mut run = Run::new(SimDisk::new(2)).unwrap();
+    run.overwrite("key", 60);
+    let path = format!("p/{}/{:020}.log", run.disk.list("p").unwrap()[0].name, 0);
+    let file = run.disk.open(&path, OpenMode::Read).unwrap();
+    let mut old = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
+    file.read_at(0, &mut old).unwrap();
+    run.compact();
+    let disk = run.disk.after_kill();
+    disk.open(&path, OpenMode::Replace).unwrap().write_at(0, &[&old]).unwrap();
+    let problems = check(&disk, 1, |_| {}).unwrap().problems;
+    assert!(problems.iter().any(|problem| problem.what.contains("old copy")), "{problems:?}");
+    let now = TimestampMs(run.now);
+    let (shard, _) = LogShard::open(disk.clone(), ShardId(0), tiny_options(), now).unwrap();
+    assert_eq!(shard.log(&tp()).unwrap().first_unreadable(Offset(0)), Some(Offset(0)));
+    assert_eq!(list_set_aside(&disk).unwrap().len(), 1);
 }
