@@ -126,7 +126,9 @@ impl PartitionOverview {
                 let mut wanted = self.replicas.iter().filter(is_wanted);
                 wanted.any(|id| !self.isr.contains(id))
             }
-            PartitionState::UnderMinIsr => self.isr.len() < self.least() || self.leader.is_none(),
+            PartitionState::UnderMinIsr => {
+                self.isr.len() < self.min_insync_replicas || self.leader.is_none()
+            }
             PartitionState::AtMinIsr => has_spare && self.isr.len() == self.least(),
             PartitionState::Reassigning => !self.adding.is_empty() || !self.removing.is_empty(),
             PartitionState::NotPreferred => {
@@ -392,8 +394,13 @@ mod tests {
     }
 
     #[test]
+    fn a_minimum_above_the_number_of_replicas_is_not_healthy() {
+        assert_eq!(overview(&[(&[2], &[2], Some(2), 2)]).health().under_min_isr.len(), 1);
+    }
+
+    #[test]
     fn a_whole_cluster_is_healthy() {
-        let overview = overview(&[(&[1, 2, 3], &[3, 2, 1], Some(1), 2), (&[2], &[2], Some(2), 2)]);
+        let overview = overview(&[(&[1, 2, 3], &[3, 2, 1], Some(1), 2), (&[2], &[2], Some(2), 1)]);
         assert_eq!(overview.health().reasons, [""; 0]);
         assert_eq!(overview.in_state(PartitionState::AtMinIsr).count(), 0);
     }
