@@ -178,6 +178,8 @@ pub struct ShardOptions {
     /// The last broker epoch in which the cluster saw this broker serve; −1 if there is none. A
     /// shard whose checkpoint has a lower one is an old copy, and opens in doubt.
     pub broker_epoch_min: i64,
+    /// Whether retention and compaction are off, because the settings of the logs may be old.
+    pub is_cleanup_paused: bool,
 }
 
 impl Default for ShardOptions {
@@ -200,6 +202,7 @@ impl Default for ShardOptions {
             compaction_memory: CompactionMemory::default(),
             broker_epoch: -1,
             broker_epoch_min: -1,
+            is_cleanup_paused: false,
         }
     }
 }

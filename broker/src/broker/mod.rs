@@ -53,6 +53,8 @@ use crate::transaction_markers::MarkerWriter;
 pub struct Broker {
     /// The configuration at the start.
     pub config: Arc<BrokerConfig>,
+    /// Whether retention and compaction are off, because the metadata was restored from a backup.
+    pub is_cleanup_paused: bool,
     /// Topics, brokers and configurations of the cluster.
     pub metadata: MetadataHandle,
     /// The partitions that this broker hosts.

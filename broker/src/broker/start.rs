@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use varve_protocol::vocabulary::{BrokerId, TopicId};
 use varve_storage::config::{CompactionMemory, ShardOptions};
-use varve_storage::{DataDir, DataDirError, Disk, RESERVE_BYTES, SpaceLimits};
+use varve_storage::{DataDir, DataDirError, Disk, RESERVE_BYTES, RESTORED_FILE, SpaceLimits};
 
 use super::observer::BrokerMonitor;
 use super::serving::Serving;
@@ -27,8 +27,8 @@ use crate::lease::Lease;
 use crate::memory::Memory;
 use crate::metadata::OpenError;
 use crate::metadata::{
-    HostReady, MetadataHandle, MetadataOptions, OpenedMetadata, Reconciled, StartedMetadata,
-    count_replica_changes,
+    HostReady, METADATA_DIRECTORY, MetadataHandle, MetadataOptions, OpenedMetadata, Reconciled,
+    StartedMetadata, count_replica_changes,
 };
 use crate::metrics::Metrics;
 use crate::peers::{LocalIdentity, internal_address};
@@ -77,6 +77,8 @@ pub fn start(config: Arc<BrokerConfig>) -> Result<RunningBroker, StartError> {
     // The ID for a new data directory. An existing directory keeps its own ID.
     options.registration.directory = rand::random();
     options.registration.endpoints.extend(internal.as_ref().map(|port| port.endpoint().clone()));
+    // No other broker can correct the settings of a backup, and the logs may be newer.
+    let is_cleanup_paused = options.is_alone && is_marked_restored(&data_dir);
     let transport = Arc::new(PeersTransport::default());
     let mut registration = options.registration.clone();
     let (started, identity, addresses) = start_metadata(&data_dir, options, &transport)?;
@@ -111,6 +113,7 @@ pub fn start(config: Arc<BrokerConfig>) -> Result<RunningBroker, StartError> {
     crate::config::warn_about_ignored_keys(&metadata.layers(&metadata.image()));
 
     let mut settings = shard_settings(&config, &data_dir, &metadata, &metrics, runtime.handle());
+    settings.options.is_cleanup_paused = is_cleanup_paused;
     settings.options.open_files_max = descriptors.shard_files_max;
     settings.options.slice_files_max = descriptors.response_files_max;
     let (shards, partitions, reconciled) =
@@ -130,6 +133,7 @@ pub fn start(config: Arc<BrokerConfig>) -> Result<RunningBroker, StartError> {
         ),
         metadata_responses: ResponseCache::default(),
         config: Arc::clone(&config),
+        is_cleanup_paused,
         metadata,
         partitions,
         groups,
@@ -200,6 +204,11 @@ fn open_space_guard(config: &BrokerConfig, data_dir: &DataDir) {
     let disk = data_dir.disk();
     // Ignore an error here. The task that watches the free space would find and log it again.
     let _ = disk.space_guard().open(&disk, limits);
+}
+
+fn is_marked_restored(data_dir: &DataDir) -> bool {
+    let names = data_dir.disk().list(METADATA_DIRECTORY).unwrap_or_default();
+    names.iter().any(|entry| entry.name == RESTORED_FILE)
 }
 
 fn runtime(config: &BrokerConfig) -> std::io::Result<tokio::runtime::Runtime> {

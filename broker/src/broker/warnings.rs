@@ -26,6 +26,13 @@ impl Broker {
                     .to_owned(),
             );
         }
+        if self.is_cleanup_paused {
+            warnings.push(
+                "has paused retention and compaction, because its settings are from a backup; \
+                 correct the settings of the cluster and its topics, then restart it"
+                    .to_owned(),
+            );
+        }
         warnings.extend(self.voter_warning().map(str::to_owned));
         warnings
     }

@@ -87,7 +87,9 @@ impl<D: Disk> LogShard<D> {
             self.removals.add_segments(log.take_discarded());
             self.repairs.visit(log);
             // Without its settings, nothing of a log is deleted.
-            if let Some(config) = active_rules(log, self.is_clock_trusted) {
+            if let Some(mut config) = active_rules(log, self.is_clock_trusted) {
+                config.cleanup.delete &= !self.options.is_cleanup_paused;
+                config.cleanup.compact &= !self.options.is_cleanup_paused;
                 self.compactions.note_config(tp, &config);
                 log.expire_producers(&config, now_ms);
                 prepare(log, &config, self.options.fast_append_bytes, &mut work);

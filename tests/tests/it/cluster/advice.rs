@@ -53,10 +53,13 @@ fn a_single_broker_starts_without_its_checkpoints() {
 #[test]
 fn restore_a_segment_from_a_backup() {
     let folder = tempfile::tempdir().unwrap();
-    let (mut cluster, data) = stopped_single_broker(folder.path());
-    let backup = back_up(&cluster, 1);
+    let mut cluster = Cluster::start(folder.path(), 1, &[]);
+    create(&cluster, TOPIC, 1, &[("internal.segment.bytes", "1024")]);
+    write(&cluster, 0..RECORDS);
+    cluster.terminate_all();
+    let (data, backup) = (data(&cluster, 1), back_up(&cluster, 1));
     let segment = corrupt_record(&data);
-    check_advice(&data, "restore the file from a backup");
+    check_advice(&data, "Recover from corrupt data");
     cluster.restart_all();
     wait_for_corrupt_message(&cluster, 1);
     cluster.terminate_all();
@@ -160,6 +163,39 @@ fn restore_the_metadata_of_a_single_broker() {
     write(&cluster, RECORDS..RECORDS + 1);
     check_records(&cluster, 0..RECORDS + 1);
     check_set_aside(&data, 0..OLD_RECORDS);
+}
+
+/// Regression: the retention of the backup deleted the records at the start.
+#[test]
+fn correct_the_settings_of_restored_metadata_before_they_apply() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 1, &[]);
+    create(&cluster, TOPIC, 1, &[("retention.ms", "1")]);
+    cluster.terminate_all();
+    let (data, backup) = (data(&cluster, 1), back_up(&cluster, 1));
+    let keep_records = ["topic", "alter-config", TOPIC, "--set", "retention.ms=-1"];
+    cluster.restart_all();
+    order(&cluster, &keep_records);
+    write(&cluster, 0..RECORDS);
+    cluster.terminate_all();
+    restore(&backup.join("metadata"), &data.join("metadata"));
+    mark_restored(&cluster, 1);
+    cluster.restart_all();
+    wait_for_warning(&cluster, "has paused retention");
+    order(&cluster, &keep_records);
+    cluster.terminate_all();
+    cluster.restart_all();
+    check_records(&cluster, 0..RECORDS);
+}
+
+#[test]
+fn health_warns_while_a_grown_cluster_depends_on_its_first_disk() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = two_replicas_that_do_not_vote(folder.path());
+    wait_for_warning(&cluster, "is the only voter");
+    order(&cluster, &["cluster", "quorum", "add-voter", "2", "--allow-even"]);
+    order(&cluster, &["cluster", "quorum", "add-voter", "3"]);
+    wait_for_warning(&cluster, "would create a new cluster");
 }
 
 #[test]
@@ -279,6 +315,15 @@ fn wait_for_corrupt_message(cluster: &Cluster, broker: i32) {
         let offset = i64::try_from(CORRUPT).unwrap();
         let (code, ..) = connect_to(cluster, broker).fetch(TOPIC, 0, offset, 100).ok()?;
         (code == ErrorCode::CorruptMessage).then_some(())
+    });
+}
+
+#[track_caller]
+fn wait_for_warning(cluster: &Cluster, warning: &str) {
+    let address = cluster.brokers()[0].address().to_string();
+    wait_for(warning, PATIENCE, || {
+        let health = ["--brokers", &address, "cluster", "health"];
+        varve(Command::new(binary()).args(health)).1.contains(warning).then_some(())
     });
 }
 
