@@ -78,7 +78,7 @@ pub fn start(config: Arc<BrokerConfig>) -> Result<RunningBroker, StartError> {
     options.registration.directory = rand::random();
     options.registration.endpoints.extend(internal.as_ref().map(|port| port.endpoint().clone()));
     // No other broker can correct the settings of a backup, and the logs may be newer.
-    let is_cleanup_paused = options.is_alone && is_marked_restored(&data_dir);
+    let is_cleanup_paused = config.cluster.voters.len() <= 1 && is_marked_restored(&data_dir);
     let transport = Arc::new(PeersTransport::default());
     let mut registration = options.registration.clone();
     let (started, identity, addresses) = start_metadata(&data_dir, options, &transport)?;
