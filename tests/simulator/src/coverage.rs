@@ -290,8 +290,10 @@ impl Coverage {
         }
     }
 
-    /// The branches that never occurred.
-    pub fn missing(&self) -> impl Iterator<Item = Branch> + '_ {
-        Branch::ALL.iter().copied().filter(|branch| self.count(*branch) == 0)
+    /// The branches that never occurred, although this many seeds should reach them.
+    pub fn missing(&self, seeds: u64) -> impl Iterator<Item = Branch> + '_ {
+        // Only a few of 1,000 seeds end with an excused loss, and few of those cut a last copy.
+        let is_expected = move |it: &Branch| *it != Branch::LastCopySetAside || seeds >= 8_000;
+        Branch::ALL.iter().copied().filter(is_expected).filter(|branch| self.count(*branch) == 0)
     }
 }
