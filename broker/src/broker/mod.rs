@@ -27,6 +27,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 use tokio::sync::{oneshot, watch};
+use varve_protocol::error_code::ErrorCode;
 
 pub use error::StartError;
 pub use start::start;
@@ -92,6 +93,24 @@ impl Broker {
         if self.forwarder.is_some() {
             self.lease.wait_for_renewal_or_timeout().await;
         }
+    }
+
+    /// Runs a request that a coordinator may confirm from its memory. A replaced coordinator would
+    /// take it for the retry of an earlier one.
+    ///
+    /// # Errors
+    /// COORDINATOR_NOT_AVAILABLE without a lease, or the error of the request.
+    pub(crate) async fn with_lease<T>(
+        &self,
+        request: impl Future<Output = Result<T, ErrorCode>>,
+    ) -> Result<T, ErrorCode> {
+        if !self.is_up_to_date() {
+            self.until_up_to_date().await;
+            if !self.is_up_to_date() {
+                return Err(ErrorCode::CoordinatorNotAvailable);
+            }
+        }
+        request.await
     }
 }
 

@@ -16,7 +16,8 @@ pub(crate) async fn handle(
     context: &RequestContext,
     request: OffsetDeleteRequest,
 ) -> OffsetDeleteResponse {
-    match context.remotely(delete(broker, &request.group_id, request.topics)).await {
+    let deleted = broker.with_lease(delete(broker, &request.group_id, request.topics));
+    match context.remotely(deleted).await {
         Ok(topics) => OffsetDeleteResponse { topics, ..Default::default() },
         Err(error) => OffsetDeleteResponse { error_code: error.code(), ..Default::default() },
     }

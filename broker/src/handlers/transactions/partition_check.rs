@@ -118,10 +118,11 @@ pub(crate) async fn check_locally(
         // One of the two brokers has old metadata. The sender repeats the request.
         Err(ErrorCode::CoordinatorNotAvailable)
     } else if request.verify_only {
-        broker.transactions.verify_partitions(&id, producer, partitions.clone()).await
+        let verified = broker.transactions.verify_partitions(&id, producer, partitions.clone());
+        broker.with_lease(verified).await
     } else {
-        let added = broker.transactions.add_partitions(&id, producer, partitions.clone()).await;
-        added.map(|()| with_code(partitions.clone(), ErrorCode::None))
+        let added = broker.transactions.add_partitions(&id, producer, partitions.clone());
+        broker.with_lease(added).await.map(|()| with_code(partitions.clone(), ErrorCode::None))
     };
     let results = results.unwrap_or_else(|error| with_code(partitions, error));
     AddPartitionsToTxnResult { transactional_id: id, topic_results: results_by_topic(results) }
