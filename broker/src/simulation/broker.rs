@@ -125,7 +125,7 @@ pub struct SimulatedBroker {
 #[derive(Debug)]
 enum Maintenance {
     Job(Box<MaintenanceJob<SimDisk>>),
-    Done(MaintenanceDone<SimDisk>),
+    Done(Box<MaintenanceDone<SimDisk>>),
 }
 
 #[derive(Debug, Default)]
@@ -395,13 +395,13 @@ impl SimulatedBroker {
             Work::Maintain(number) => {
                 match (self.maintenance.remove(&number), &self.shard) {
                     (Some(Maintenance::Job(job)), _) => {
-                        self.maintenance.insert(number, Maintenance::Done(job.run()));
+                        self.maintenance.insert(number, Maintenance::Done(Box::new(job.run())));
                         self.outputs.push_back(Output::Work(Work::Maintain(number)));
                     }
                     (Some(Maintenance::Done(done)), Some(shard)) => {
                         // Ignore an error: the disk then reports its failure, which the simulator
                         // detects.
-                        let _ = shard.on_done(|core| core.on_maintained(done));
+                        let _ = shard.on_done(|core| core.on_maintained(*done));
                         if let Some(job) = shard.with(|core| core.poll_prompt_job()) {
                             self.start_maintenance(job);
                         }
