@@ -316,7 +316,12 @@ impl Node {
             LogState::Writable if !self.quorum.role().is_leader => ChangeError::NotController,
             LogState::Writable => {
                 let (quorum, log) = (&mut self.quorum, &mut *self.log);
-                committed.complete.extend(self.planner.plan_waiting(quorum, log, &self.image));
+                let complete = &mut committed.complete;
+                let planned = self.planner.plan_waiting(quorum, log, &self.image, complete);
+                // A controller that can write nothing must let the others elect another one.
+                if let Err(ChangeError::StoreFailed(reason)) = planned {
+                    self.on_log_failed(reason);
+                }
                 return;
             }
         };

@@ -124,19 +124,20 @@ impl Planner {
         }
     }
 
-    /// Plans and proposes the waiting changes, if this broker is the controller. Returns changes
-    /// that are complete already, because they have no effect and nothing is pending.
+    /// Plans and proposes the waiting changes, if this broker is the controller. Adds changes to
+    /// `complete` if they have no effect and nothing is pending. Stops at the first change whose
+    /// records cannot be proposed, and returns its error.
     pub(super) fn plan_waiting(
         &mut self,
         quorum: &mut Quorum,
         log: &mut dyn QuorumLog,
         applied: &MetadataImage,
-    ) -> Vec<Box<dyn PlannedChange>> {
-        let mut complete = Vec::new();
+        complete: &mut Vec<Box<dyn PlannedChange>>,
+    ) -> Result<(), ChangeError> {
         if self.waiting.is_empty() {
-            return complete;
+            return Ok(());
         }
-        let Some(mut image) = self.image.take() else { return complete };
+        let Some(mut image) = self.image.take() else { return Ok(()) };
         self.settings.voter_count = quorum.membership().voters.len();
         let mut waiting = std::mem::take(&mut self.waiting).into_iter();
         while let Some(change) = waiting.next() {
@@ -169,19 +170,19 @@ impl Planner {
                 }
                 Err(error) if records.is_empty() => change.refuse(error),
                 Err(error) => {
-                    change.refuse(error);
+                    change.refuse(error.clone());
                     self.waiting = waiting.collect();
                     // The image contains the rejected records. The other changes must be planned on
                     // the accepted state, at once if nothing is pending. This broker stays the
                     // controller in the meantime. Otherwise brokers would take it for a new
                     // controller after each rejection and repeat their requests at once.
                     self.image = self.pending.is_empty().then(|| applied.clone());
-                    return complete;
+                    return Err(error);
                 }
             }
         }
         self.image = Some(image);
-        complete
+        Ok(())
     }
 
     /// An entry is committed. Returns the changes that are complete now.

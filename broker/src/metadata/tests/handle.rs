@@ -219,6 +219,21 @@ fn a_failed_log_takes_no_more_changes_and_publishes_nothing() {
     });
 }
 
+/// Regression: it stayed the controller and rejected every change, so no leader could be replaced.
+#[test]
+fn a_controller_whose_directory_has_failed_resigns() {
+    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
+    with_metadata(&log, &host, async |handle| {
+        log.shared.lock().has_failed_directory = true;
+        // The second answer follows the step that has rejected the first change.
+        for name in ["a", "b"] {
+            let failed = handle.create_topics(vec![topic(name, 1)], false).await;
+            assert!(matches!(failed, Err(ChangeError::StoreFailed(_))), "{failed:?}");
+        }
+        assert!(!handle.is_controller());
+    });
+}
+
 #[test]
 fn a_log_that_cannot_be_created_is_created_at_the_next_start() {
     let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));

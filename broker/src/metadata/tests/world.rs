@@ -34,6 +34,8 @@ pub(crate) struct MemoryLogState {
     pub(crate) hard_state: Option<HardState>,
     pub(crate) syncs: usize,
     pub(crate) fails: bool,
+    /// Another part of the broker has found that the data directory has failed.
+    pub(crate) has_failed_directory: bool,
     pub(crate) is_full: bool,
     /// This number of writes fail for lack of space, although it was reserved.
     pub(crate) full_writes: usize,
@@ -49,7 +51,11 @@ impl MemoryLog {
 
 impl QuorumLog for MemoryLog {
     fn reserve(&mut self, _: usize) -> Result<(), AppendError> {
-        if self.shared.lock().is_full { Err(AppendError::Full) } else { Ok(()) }
+        let state = self.shared.lock();
+        if state.has_failed_directory {
+            return Err(AppendError::Failed("the data directory failed".to_owned()));
+        }
+        if state.is_full { Err(AppendError::Full) } else { Ok(()) }
     }
 
     fn persist(&mut self, persist: &Persist) -> Result<(), AppendError> {
