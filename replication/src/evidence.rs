@@ -44,7 +44,7 @@ pub enum LogState {
 /// The end of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogEnd {
-    /// The confirmed epoch, or that of the last record if it is higher. `None` if the log has no epochs.
+    /// The confirmed epoch, or that of the last record if it is higher. `None` without epochs.
     pub epoch: Option<LeaderEpoch>,
     /// The log end offset.
     pub offset: Offset,
@@ -83,7 +83,7 @@ pub enum Divergence {
 }
 
 impl LogEnd {
-    /// Compares epochs first, then offsets (Raft §5.4.1). A log without an epoch has only an offset.
+    /// Compares epochs first, then offsets (Raft §5.4.1). Without an epoch, only offsets count.
     #[must_use]
     pub fn is_after(self, other: Self) -> bool {
         match (self.epoch, other.epoch) {
@@ -118,8 +118,7 @@ pub fn choose_reported_leader(
         let may_lead_alone = report.state == LogState::Intact && has_waited(report);
         let is_enough =
             candidates().count() >= 2 || have_all_reported || may_lead_alone || rule.is_unclean;
-        // A better log of another replica has all that a single candidate has, and shows that the
-        // candidate may be an old copy.
+        // A single candidate may be an old copy. A better log has all its committed records.
         let (id, report) = best(candidates()).filter(|_| is_enough)?;
         let is_single = candidates().count() == 1;
         let better = reported().filter(|(_, other)| is_single && other.end.is_after(report.end));

@@ -310,7 +310,7 @@ fn the_first_broker_of_a_grown_cluster_does_not_lead_alone() {
     }
 }
 
-/// The other voters started after its wait had ended, and discarded their logs on its word.
+/// Regression: voters that started after the first broker had elected itself discarded their logs.
 #[test]
 fn voters_do_not_follow_a_broker_that_has_led_alone() {
     let (first, others) = (BrokerId(1), [2, 3].map(BrokerId));
