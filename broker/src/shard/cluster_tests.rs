@@ -137,7 +137,7 @@ impl Node {
     fn maintain(&mut self, now_ms: i64) {
         let now = Now { wall: TimestampMs(1_000 + now_ms), monotonic_ms: now_ms };
         for job in self.core.poll_maintenance(now) {
-            self.core.on_maintained(job.run()).unwrap();
+            self.core.on_maintained(job.run(), now).unwrap();
         }
         self.drain();
     }

@@ -315,8 +315,14 @@ impl<D: Disk, A> ShardCore<D, A> {
     pub(crate) fn on_maintained(
         &mut self,
         done: MaintenanceDone<D>,
+        now: Now,
     ) -> Result<(), DirectoryFailed> {
-        self.logs.finish_maintenance(done)
+        self.logs.finish_maintenance(done)?;
+        // A repair that waited for the next tick would copy only two responses in a second.
+        for tp in Vec::from_iter(self.logs.damaged_logs().copied()) {
+            self.repair(&tp, now);
+        }
+        Ok(())
     }
 
     /// Advances the clock. Requests whose deadline has passed get a response.

@@ -277,7 +277,7 @@ fn acknowledged_records_survive_a_power_failure() {
                 world.commit();
                 let now = world.now();
                 for job in world.core.poll_maintenance(now) {
-                    let _ = world.core.on_maintained(job.run());
+                    let _ = world.core.on_maintained(job.run(), now);
                 }
                 world.now_ms += 20_000;
                 for effect in world.core.take_effects() {
@@ -323,7 +323,7 @@ fn a_lost_log_continues_after_its_offsets() {
     world.now_ms = 60_000;
     let now = world.now();
     for job in world.core.poll_maintenance(now) {
-        world.core.on_maintained(job.run()).unwrap();
+        world.core.on_maintained(job.run(), now).unwrap();
     }
     let disk = world.disk.after_kill();
     let dirs = disk.list("p").unwrap().into_iter().map(|dir| dir.name);
@@ -362,7 +362,7 @@ fn the_records_of_an_idle_partition_expire() {
         world.now_ms = now_ms;
         let now = world.now();
         for job in world.core.poll_maintenance(now) {
-            world.core.on_maintained(job.run()).unwrap();
+            world.core.on_maintained(job.run(), now).unwrap();
         }
         world.core.partition(&tp(0)).unwrap().positions().log_start
     };

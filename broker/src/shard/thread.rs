@@ -221,7 +221,7 @@ impl ShardThread {
         storage.segments_deleted.add(segments_deleted);
         storage.compaction_runs.add(compaction_runs);
         storage.compaction_bytes_reclaimed.add(bytes_reclaimed);
-        if let Err(failed) = self.core.on_maintained(done) {
+        if let Err(failed) = self.core.on_maintained(done, now()) {
             self.note_failure(&failed);
         }
     }

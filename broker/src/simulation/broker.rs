@@ -401,7 +401,7 @@ impl SimulatedBroker {
                     (Some(Maintenance::Done(done)), Some(shard)) => {
                         // Ignore an error: the disk then reports its failure, which the simulator
                         // detects.
-                        let _ = shard.on_done(|core| core.on_maintained(*done));
+                        let _ = shard.on_done(|core| core.on_maintained(*done, self.now));
                         if let Some(job) = shard.with(|core| core.poll_prompt_job()) {
                             self.start_maintenance(job);
                         }

@@ -99,7 +99,8 @@ pub(crate) struct RepairJob<D: Disk> {
     pub(super) segment: Arc<Segment<D>>,
     /// [`SegmentHeader::resets`], in case that the old header is unreadable.
     pub(super) resets: bool,
-    /// The size at which a file for missing segments ends.
+    /// The size at which a file for missing segments ends. It takes the rest of the last response
+    /// too, so that no batch is fetched twice.
     pub(super) bytes_max: u64,
     pub(super) copies: Copies,
     /// `None` before the first job, and after one that has failed.
@@ -156,14 +157,19 @@ impl<D: Disk> RepairJob<D> {
             if sabotage::is_on(Sabotage::RepairWithoutCopies) {
                 break;
             }
-            let Some((header, batch)) = self.copies.take(next) else { return new.flush() };
-            if header.base_offset.0 >= end {
+            let copy = self.copies.take(next);
+            if copy.as_ref().is_some_and(|(header, _)| header.base_offset.0 >= end) {
                 break;
             }
-            if self.segment.is_missing && new.is_full_for(&header, self.bytes_max) {
+            let is_full = match &copy {
+                Some((header, _)) => new.is_full_for(header),
+                None => !new.is_empty() && new.size_bytes() >= self.bytes_max,
+            };
+            if self.segment.is_missing && is_full {
                 end = next;
                 break;
             }
+            let Some((header, batch)) = copy else { return new.flush() };
             new.put(header, &batch)?;
         }
         new.complete(&self.header(new.base_offset), end)
@@ -241,10 +247,14 @@ impl<D: Disk> Rewrite<D> {
         self.seal.first_append_ms.is_none()
     }
 
-    fn is_full_for(&self, header: &BatchHeader, bytes_max: u64) -> bool {
+    fn size_bytes(&self) -> u64 {
+        self.seal.end_position - Seal::empty(0).end_position
+    }
+
+    fn is_full_for(&self, header: &BatchHeader) -> bool {
         let is_wide = header.next_offset().0 - self.base_offset > SPAN_MAX;
-        let size = self.seal.end_position - Seal::empty(0).end_position + header.size() as u64;
-        !self.is_empty() && (is_wide || size > bytes_max)
+        let is_large = self.size_bytes() + header.size() as u64 > SPAN_MAX.unsigned_abs();
+        !self.is_empty() && (is_wide || is_large)
     }
 
     fn put_all(&mut self, mut batches: &[u8]) -> io::Result<()> {
@@ -263,7 +273,7 @@ impl<D: Disk> Rewrite<D> {
             self.base_offset = self.base_offset.min(header.base_offset.0);
         }
         let overlaps = !self.is_empty() && header.base_offset.0 < self.next_offset();
-        if overlaps || self.is_full_for(&header, SPAN_MAX.unsigned_abs()) {
+        if overlaps || self.is_full_for(&header) {
             return Err(io::ErrorKind::InvalidData.into());
         }
         let scanned = ScannedBatch { position: self.seal.end_position, header };

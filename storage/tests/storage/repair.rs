@@ -134,6 +134,20 @@ fn files_that_vanish_from_an_open_log_do_not_fail_the_directory() {
     assert!(read_all(&log(&mut open(&disk.after_power_cut(1))).reader()) == whole);
 }
 
+/// Regression: each small segment took a fetch of its own, and the rest of the response was dropped.
+#[test]
+fn one_response_repairs_several_missing_segments() {
+    let world = World::filled();
+    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let disk = world.disk.after_power_cut(1);
+    batches_of(&disk)[..2].iter().for_each(|(path, _)| disk.remove(path).unwrap());
+    let mut shard = open(&disk);
+    (0..2).for_each(|_| maintain(&mut shard).unwrap());
+    assert!(log(&mut shard).add_copies(Offset(0), &whole.concat().into()));
+    assert_eq!(repair(&mut shard, &whole), Ok(0));
+    assert!(read_all(&log(&mut shard).reader()) == whole);
+}
+
 #[test]
 fn a_repair_does_not_write_to_the_file_that_readers_have() {
     let (disk, whole) = damaged();

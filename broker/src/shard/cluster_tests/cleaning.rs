@@ -35,7 +35,7 @@ fn maintain(world: &mut World, id: i32, ahead_ms: i64, is_trusted: bool) {
         node.core.set_clock_trusted(is_trusted, now);
         let mut jobs = node.core.poll_maintenance(now);
         while let Some(job) = jobs.pop().or_else(|| node.core.poll_prompt_job()) {
-            node.core.on_maintained(job.run()).unwrap();
+            node.core.on_maintained(job.run(), now).unwrap();
         }
         node.commit();
     }

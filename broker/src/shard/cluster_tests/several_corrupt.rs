@@ -75,7 +75,7 @@ impl Cluster {
             for round in 1..=3 {
                 let now = Now { wall: TimestampMs(2_000), monotonic_ms: round * 20_000 };
                 for job in node.core.poll_maintenance(now) {
-                    node.core.on_maintained(job.run()).unwrap();
+                    node.core.on_maintained(job.run(), now).unwrap();
                 }
             }
             node.core.into_logs().close().unwrap();

@@ -35,6 +35,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         );
         self.effects.push(Effect::CorruptionFound);
         self.repair(&tp, now);
+        self.leave_isr(&tp, now);
     }
 
     /// Continues the repairs.
@@ -45,10 +46,11 @@ impl<D: Disk, A> ShardCore<D, A> {
         let tps: BTreeSet<_> = repairing.chain(self.logs.damaged_logs()).copied().collect();
         for tp in &tps {
             self.repair(tp, now);
+            self.leave_isr(tp, now);
         }
     }
 
-    fn repair(&mut self, tp: &TopicIdPartition, now: Now) {
+    pub(super) fn repair(&mut self, tp: &TopicIdPartition, now: Now) {
         let (Some(partition), Some(log)) = (self.partitions.get_mut(tp), self.logs.log(tp)) else {
             return;
         };
@@ -58,7 +60,6 @@ impl<D: Disk, A> ShardCore<D, A> {
             sources.retain(|id| *id != self.settings.broker);
             let repair = partition.repair.get_or_insert_default();
             repair.on_tick(&log.wanted_copies(), &sources, now.monotonic_ms);
-            self.leave_isr(tp, now);
         } else if partition.repair.take().is_some() {
             tracing::warn!(partition = %tp, "repaired corrupt records, or removed their range");
             self.effects.push(Effect::CorruptionRepaired);
@@ -104,8 +105,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.report_progress(tp);
     }
 
-    /// Asks the controller to remove this replica from the ISR. The last one asks only if followers
-    /// may be unable to catch up with it.
+    /// Asks the controller to remove a damaged replica from the ISR. The last one asks only if
+    /// followers may be unable to catch up with it.
     fn leave_isr(&mut self, tp: &TopicIdPartition, now: Now) {
         let broker = self.settings.broker;
         let (Some(partition), Some(log)) = (self.partitions.get_mut(tp), self.logs.log(tp)) else {
@@ -114,7 +115,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let view = partition.view();
         let is_blocking = log.first_unreadable(partition.high_watermark()).is_some();
         let may_leave = view.isr.len() > 1 || (is_blocking && partition.has_followers());
-        if !view.isr.contains(&broker) || !may_leave {
+        if !log.has_unreadable_range() || !view.isr.contains(&broker) || !may_leave {
             return;
         }
         if let Some(leader) = partition.leader_mut()

@@ -321,7 +321,7 @@ impl World {
     fn maintain(&mut self) {
         for job in self.shard.poll_maintenance(at(self.now_ms)) {
             // The power may have gone off.
-            let _ = self.shard.on_maintained(job.run());
+            let _ = self.shard.on_maintained(job.run(), at(self.now_ms));
         }
     }
 
