@@ -28,10 +28,12 @@ const JUMP_VERSION: u32 = 1;
 const JUMP_CRC_AT: usize = 8 + 4 + 8 + 4;
 const HEADER_MAGIC: [u8; 8] = *b"VRVSEGMT";
 const SEAL_MAGIC: [u8; 8] = *b"VRVSEAL\0";
-const HEADER_VERSION: u32 = 1;
+/// Headers of version 1 have no [`SegmentHeader::cleaned_end`].
+const HEADER_VERSION: u32 = 2;
 /// Seals of version 1 have no [`Seal::newest_ms`].
 const SEAL_VERSION: u32 = 2;
-const HEADER_CRC_AT: usize = 8 + 4 + 4 + 16 + 16 + 4 + 8 + 4 + 4 + 8 + 8;
+const HEADER_1_CRC_AT: usize = 8 + 4 + 4 + 16 + 16 + 4 + 8 + 4 + 4 + 8 + 8;
+const HEADER_CRC_AT: usize = HEADER_1_CRC_AT + 8;
 const SEAL_1_CRC_AT: usize = 8 + 4 + 4 + 8 + 8 + 8 + 8 + 4;
 const SEAL_CRC_AT: usize = SEAL_1_CRC_AT + 8;
 /// The size of the identity and of the seal, including padding.
@@ -60,6 +62,9 @@ pub(crate) struct SegmentHeader {
     /// Compaction has read only the keys below `covers_end`, and the next round continues there.
     /// Such a segment replaces only one segment.
     pub(crate) is_partly_compacted: bool,
+    /// Compaction may have removed tombstones and markers of this segment below this offset. A
+    /// state file with a lower cleaned end does not list the segments that they applied to.
+    pub(crate) cleaned_end: i64,
     /// The time of creation in milliseconds since 1970.
     pub(crate) created_ms: i64,
     /// The segment makes all data of lower generations void, whatever its offsets are.
@@ -81,12 +86,15 @@ impl SegmentHeader {
         );
         writer.raw(&self.cluster_id).partition(&self.tp).i64(self.base_offset);
         writer.u32(self.generation).u32(self.rewrite).i64(self.covers_end).i64(self.created_ms);
+        writer.i64(self.cleaned_end);
         finish(writer, HEADER_CRC_AT)
     }
 
-    /// Returns `None` if the bytes are not a valid header of this version.
+    /// Returns `None` if the bytes are not a valid header.
     pub(crate) fn decode(sector: &[u8]) -> Option<Self> {
-        let mut reader = checked(sector, HEADER_MAGIC, HEADER_VERSION, HEADER_CRC_AT)?;
+        let current = checked(sector, HEADER_MAGIC, HEADER_VERSION, HEADER_CRC_AT);
+        let has_cleaned_end = current.is_some();
+        let mut reader = current.or_else(|| checked(sector, HEADER_MAGIC, 1, HEADER_1_CRC_AT))?;
         let flags = reader.u32().ok()?;
         let mut cluster_id = [0; 16];
         cluster_id.copy_from_slice(reader.raw(16).ok()?);
@@ -98,6 +106,7 @@ impl SegmentHeader {
             rewrite: reader.generation().ok()?,
             covers_end: reader.i64().ok()?,
             created_ms: reader.i64().ok()?,
+            cleaned_end: if has_cleaned_end { reader.i64().ok()? } else { 0 },
             resets: flags & FLAG_RESETS != 0,
             is_rolled: flags & FLAG_ROLLED != 0,
             is_partly_compacted: flags & FLAG_PARTLY_COMPACTED != 0,
@@ -268,6 +277,18 @@ fn checked(sector: &[u8], magic: [u8; 8], version: u32, crc_at: usize) -> Option
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Existing data directories have headers of version 1.
+    #[test]
+    fn both_versions_of_the_header_are_read() {
+        let mut writer = FieldWriter::default();
+        writer.raw(&HEADER_MAGIC).u32(1).u32(FLAG_ROLLED).raw(&[0; 16]);
+        writer.partition(&TopicIdPartition::default()).i64(70).u32(2).u32(3).i64(90).i64(5);
+        let old = SegmentHeader::decode(&finish(writer, HEADER_1_CRC_AT)).unwrap();
+        assert_eq!((old.base_offset, old.rewrite, old.created_ms, old.cleaned_end), (70, 3, 5, 0));
+        let new = SegmentHeader { cleaned_end: 80, ..old };
+        assert_eq!(SegmentHeader::decode(&new.encode()), Some(new));
+    }
 
     /// Existing data directories have seals of version 1, and their records may have no timestamps.
     #[test]

@@ -231,6 +231,7 @@ impl<D: Disk> LogShard<D> {
             created_ms: self.clock.now_ms(),
             resets: true,
             is_partly_compacted: false,
+            cleaned_end: 0,
             is_rolled: false,
         };
         let parts = match LogParts::create(&self.context, &header) {

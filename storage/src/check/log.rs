@@ -34,6 +34,7 @@ struct SegmentFile {
     file: Replayed,
     seal: Option<Seal>,
     last_jump: Option<LastJump>,
+    cleaned_end: i64,
 }
 
 impl SegmentFile {
@@ -144,6 +145,12 @@ impl CheckReport {
                 self.note(path, None, Remedy::RestoreLog, "an old copy from before a compaction");
             }
         }
+        if let Some(state) = &state
+            && live.iter().any(|segment| segment.cleaned_end > state.cleaned_end)
+        {
+            let what = "does not match the compacted segments, so some of them may be old copies";
+            self.note(&format!("{dir}/{STATE_FILE}"), None, Remedy::RestoreLog, what);
+        }
         let known = known(state, &evidence, &identities, &live);
         self.replay(disk, dir, (&evidence, &identities, &known), &mut live, &mut headerless)?;
         let reported = self.problems.len();
@@ -203,7 +210,14 @@ impl CheckReport {
                     };
                     let what = "missing file or header, which the journal restores";
                     self.note(&path, Some(0), Remedy::NextStart, what);
-                    live.push(SegmentFile { path, identity, file, seal: None, last_jump: None });
+                    live.push(SegmentFile {
+                        path,
+                        identity,
+                        file,
+                        seal: None,
+                        last_jump: None,
+                        cleaned_end: 0,
+                    });
                     live.len() - 1
                 }
             };
@@ -248,6 +262,11 @@ impl CheckReport {
             let limit = live.get(number + 1).map(|next| next.identity.base_offset);
             self.walk_segment(disk, segment, limit, known, &mut walk)?;
             on_segment(self);
+        }
+        let is_closed = live.last().is_some_and(|last| last.seal.is_some());
+        if let Some(end) = known.durable_end.filter(|end| is_closed && *end > walk.next_offset) {
+            let what = format!("offsets {} to {end} are missing", walk.next_offset);
+            self.note(dir, None, Remedy::RestoreLog, what);
         }
         Ok(())
     }
@@ -309,7 +328,14 @@ impl CheckReport {
             resets: header.resets,
         };
         let file = Replayed::over(&path, len);
-        Ok(Ok(SegmentFile { path, identity, file, seal, last_jump }))
+        Ok(Ok(SegmentFile {
+            path,
+            identity,
+            file,
+            seal,
+            last_jump,
+            cleaned_end: header.cleaned_end,
+        }))
     }
 
     /// Reads all batches of a segment. `limit` is the base offset of the next segment.

@@ -108,6 +108,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
             rewrite,
             covers_end: dirty_from.unwrap_or(last.next_offset()),
             is_partly_compacted: dirty_from.is_some(),
+            cleaned_end: rules.cleaned_end.min(last.next_offset()),
             ..old
         };
         // A truncation to this offset would use another scratch name.

@@ -192,6 +192,7 @@ impl<D: Disk> RepairJob<D> {
             rewrite: segment.rewrite + 1,
             covers_end: base_offset,
             is_partly_compacted: true,
+            cleaned_end: self.reader.cleaned_end().0.min(segment.next_offset()),
             created_ms,
             resets,
             is_rolled,

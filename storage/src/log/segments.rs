@@ -134,6 +134,7 @@ impl<D: Disk> Log<D> {
             created_ms: now_ms,
             resets,
             is_partly_compacted: false,
+            cleaned_end: 0,
             is_rolled: true,
         };
         let disk = &self.context.disk;

@@ -251,6 +251,7 @@ impl<D: Disk> Log<D> {
             created_ms: now_ms,
             resets,
             is_partly_compacted: false,
+            cleaned_end: 0,
             is_rolled: false,
         };
         let file = with_reserve(disk, || create_segment_file(disk, &scratch, &header))

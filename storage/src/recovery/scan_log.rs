@@ -70,6 +70,8 @@ struct LiveFile {
     is_rolled: bool,
     /// See [`crate::segment_header::SegmentHeader::dirty_from`].
     dirty_from: Option<i64>,
+    /// See [`crate::segment_header::SegmentHeader::cleaned_end`].
+    cleaned_end: i64,
     path: String,
     seal: Option<Seal>,
     last_jump: Option<LastJump>,
@@ -222,6 +224,7 @@ impl<D: Disk> Recovery<'_, D> {
         self.set_aside_outdated()?;
         self.replay(&evidence.entries)?;
         self.rebuild_headers(&evidence)?;
+        self.check_cleaned_end()?;
         let newest = self.identities.iter().map(|it| it.generation).max();
         if evidence.marks.iter().any(|mark| Some(mark.generation) > newest) {
             // The segment of a truncation is lost, so the log may end with truncated records.

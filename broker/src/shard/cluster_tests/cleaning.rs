@@ -2,7 +2,7 @@
 
 use varve_protocol::records::{Batches, DecompressLimits};
 use varve_storage::config::CleanupPolicy;
-use varve_storage::{Disk, list_set_aside};
+use varve_storage::{Disk, DiskFile, OpenMode, list_set_aside};
 
 use super::*;
 
@@ -126,6 +126,46 @@ fn an_old_copy_of_a_log_is_replaced() {
     assert_eq!(world.node(3).log(), world.node(2).log());
     assert_eq!(world.grant(), "1,2,3");
     assert_eq!(list_set_aside(&world.node(3).disk).unwrap().len(), 1);
+}
+
+/// Regression: only `partition.state` and the header showed that a segment was old. If one of them
+/// was lost or old too, the deleted value returned.
+#[test]
+fn an_old_segment_is_replaced_whatever_else_is_damaged() {
+    for damage in ["header", "old state", "no state"] {
+        let mut world = World::new();
+        // Large values keep compaction from merging the first segment with the next one.
+        configure(&mut world, &LogConfig { segment_bytes: 1 << 20, ..compacted() });
+        let large = ".".repeat(600_000);
+        put(&mut world, ("person", Some("secret")), &[2, 3]);
+        put(&mut world, ("first", Some(&large)), &[2, 3]);
+        put(&mut world, ("second", Some(&large)), &[2, 3]);
+        run(&mut world, &[2, 3], &[1, 2, 3]);
+        let backup = world.node(3).disk.after_kill();
+        put(&mut world, ("person", None), &[2, 3]);
+        (0..2).for_each(|_| run(&mut world, &[2, 3], &[1, 2, 3]));
+        let disk = world.node(3).disk.after_kill();
+        let dir = format!("p/{}", disk.list("p").unwrap()[0].name);
+        let (segment, state) = (format!("{dir}/{:020}.log", 0), format!("{dir}/partition.state"));
+        let restore = |path: &str| {
+            let old = backup.open(path, OpenMode::Read).unwrap();
+            let bytes = old.map(0, old.len().unwrap().try_into().unwrap()).unwrap();
+            disk.open(path, OpenMode::Replace).unwrap().write_at(0, &[&bytes]).unwrap();
+        };
+        restore(&segment);
+        match damage {
+            "header" => disk.flip_bit(&segment, 20, 0),
+            "old state" => restore(&state),
+            _ => disk.remove(&state).unwrap(),
+        }
+        world.nodes.insert(3, Node::new(3, disk));
+        configure(&mut world, &compacted());
+        assert_eq!(person(&mut world, 3), ["value"], "{damage}");
+        world.elect(1, &[1, 2]);
+        replicate(&mut world, &[2, 3]);
+        assert_eq!(person(&mut world, 3), [""; 0], "{damage}");
+        assert_eq!(world.node(3).log(), world.node(1).log(), "{damage}");
+    }
 }
 
 /// The old log has the value and its tombstone, but the tombstone is unreadable. The other replicas

@@ -54,10 +54,10 @@ impl<D: Disk, A> ShardCore<D, A> {
         // One of the two logs may have records whose tombstones the other has removed. This log
         // lacks committed records, so it is not in sync.
         let is_too_short = log.log_end() < leader_end.max(own_end);
-        let is_compacted = is_compacted_to(log, leader_end);
-        // A repair could replace tombstones that this log needs by the gaps of another one. The
-        // leader has no progress of this replica yet, so it cannot be about to join the ISR.
-        let is_beyond_repair = !is_compacted
+        // A damaged log may have old copies of segments, and a repair could replace tombstones that
+        // it needs by the gaps of another one. The leader has no progress of this replica yet, so
+        // it cannot be about to join the ISR.
+        let is_beyond_repair = own_end < leader_end
             && is_first
             && log.doubt() == Some(Doubt::Damaged)
             && !partition.is_in_sync(self.settings.broker);
@@ -65,7 +65,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             return self.copy_again(tp, leader_end, now).map(|()| false);
         }
         // This log gets all later tombstones. It keeps the earlier ones until it is compacted.
-        if leader_end > own_end && is_compacted {
+        if leader_end > own_end && is_compacted_to(log, leader_end) {
             // After an error, the next response tries again. Appends do not depend on this.
             let _ = log.set_cleaned_end(leader_end);
         }

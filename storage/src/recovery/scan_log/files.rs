@@ -75,6 +75,7 @@ impl<D: Disk> Recovery<'_, D> {
                 created_ms: header.created_ms,
                 is_rolled: header.is_rolled,
                 dirty_from: header.dirty_from(),
+                cleaned_end: header.cleaned_end,
                 path,
                 uncached_from: u64::MAX,
                 seal: Seal::decode(&page[SECTOR..]),

@@ -93,7 +93,7 @@ impl<D: Disk> Recovery<'_, D> {
                 && record.active_base == identity.base_offset
                 && start.number == last
         });
-        let high_watermark = self.known_high_watermark();
+        let (high_watermark, cleaned_end) = (self.known_high_watermark(), self.cleaned_end());
         let checkpointed = is_recorded.then_some((identity.generation, identity.base_offset));
         let parts = LogParts {
             tp: self.tp,
@@ -105,7 +105,7 @@ impl<D: Disk> Recovery<'_, D> {
             first_append_ms: seal.first_append_ms,
             log_start,
             log_end,
-            cleaned_end: self.state.as_ref().map_or(0, |state| state.cleaned_end),
+            cleaned_end,
             lost_end: None,
             epochs,
             epochs_saved: epochs_saved.map_or(LeaderEpoch(-1), |start| start.epoch),

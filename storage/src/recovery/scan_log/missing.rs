@@ -73,6 +73,7 @@ impl<D: Disk> Recovery<'_, D> {
             created_ms: self.now_ms,
             resets: true,
             is_partly_compacted: false,
+            cleaned_end: 0,
             is_rolled: false,
         }
     }

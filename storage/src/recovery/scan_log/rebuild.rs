@@ -84,6 +84,8 @@ impl<D: Disk> Recovery<'_, D> {
         let rewrite = self.rewrite_min(base_offset, generation);
         SegmentHeader {
             rewrite,
+            // The file may be an old copy. No state file vouches for it until it is rewritten.
+            cleaned_end: if rewrite > 0 && base_offset < self.cleaned_end() { i64::MAX } else { 0 },
             is_partly_compacted: rewrite > 0,
             resets: self.live.iter().any(resets) || (is_first && self.state.is_none()),
             is_rolled: !is_first,

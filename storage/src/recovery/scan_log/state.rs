@@ -46,6 +46,20 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(())
     }
 
+    /// If the state file is older than a segment, other segments may be old copies too. The log then
+    /// has no cleaned end, so that a follower copies it again.
+    pub(super) fn check_cleaned_end(&mut self) -> io::Result<()> {
+        if self.live.iter().any(|live| live.cleaned_end > self.cleaned_end()) {
+            self.raise_doubt(Doubt::Damaged)?;
+            self.state.iter_mut().for_each(|state| state.cleaned_end = 0);
+        }
+        Ok(())
+    }
+
+    pub(super) fn cleaned_end(&self) -> i64 {
+        self.state.as_ref().map_or(0, |state| state.cleaned_end)
+    }
+
     pub(super) fn rewrite_min(&self, base_offset: i64, generation: u32) -> u32 {
         self.state.as_ref().map_or(0, |state| state.rewrite_min(base_offset, generation))
     }
