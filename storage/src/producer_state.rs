@@ -259,7 +259,9 @@ impl ProducerStates {
         let check = check.filter(|_| header.has_producer()).ok_or(TransactionError::NotVerified)?;
         let continues = open.is_some_and(|open| open.epoch == header.producer_epoch.0);
         let last_marker = entry.and_then(|entry| entry.last_marker);
-        let is_current = last_marker.is_none_or(|last| last.offset < check.verified_from.0);
+        let is_current = last_marker.is_none_or(|last| {
+            last.offset < check.verified_from.0 && last.coordinator_epoch <= check.coordinator_epoch
+        });
         if continues || is_current { Ok(()) } else { Err(TransactionError::NotVerified) }
     }
 

@@ -29,6 +29,9 @@ const MARKER_BYTES_MAX: usize = 1024;
 pub struct TransactionCheck {
     /// The log end before the coordinator was asked.
     pub verified_from: Offset,
+    /// The coordinator has at least this epoch. A marker with a higher one shows that it was
+    /// replaced, and may not know that the transaction has ended.
+    pub coordinator_epoch: i32,
     /// Whether the producer's first batch in the log must have sequence 0. It does if producers get
     /// a new epoch for each transaction (`transaction.version` 2). Otherwise an earlier batch was
     /// rejected, and the producer repeats it.

@@ -149,9 +149,5 @@ fn build_batch(
     let bytes = builder.build().map_err(|_| ErrorCode::MessageTooLarge)?;
     let limits = ValidationLimits { origin: BatchOrigin::Coordinator, ..Default::default() };
     let batch = validate_batch(bytes, &limits).expect("the builder builds valid batches");
-    let check = transaction.map(|VerifiedTransaction { verified_from, .. }| TransactionCheck {
-        verified_from,
-        starts_at_zero: false,
-    });
-    Ok((batch, check))
+    Ok((batch, transaction.map(|transaction| transaction.check)))
 }

@@ -14,7 +14,8 @@ use std::fmt;
 
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId};
+use varve_protocol::vocabulary::{LeaderEpoch, ProducerEpoch, ProducerId, TopicId};
+use varve_storage::TransactionCheck;
 
 use super::marker::TransactionMarker;
 use super::time::{Millis, Now};
@@ -167,9 +168,9 @@ pub struct VerifiedTransaction {
     pub producer_id: ProducerId,
     /// The producer's epoch in the transaction.
     pub producer_epoch: ProducerEpoch,
-    /// The high watermark of the partition before the coordinator was asked. Whichever broker writes
-    /// the marker of the transaction, its offset is not below this one.
-    pub verified_from: Offset,
+    /// Its offset is the high watermark of the partition before the coordinator was asked. Whichever
+    /// broker writes the marker of the transaction, its offset is not below this one.
+    pub check: TransactionCheck,
 }
 
 /// A request that is answered by an effect. The caller chooses it. Each is answered once.

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{BrokerId, Offset, PartitionIndex};
+use varve_protocol::vocabulary::{BrokerId, PartitionIndex};
+use varve_storage::TransactionCheck;
 
 use super::coordinator_set::{CoordinatorSet, SteppedCoordinator};
 use super::shard::{SteppedShard, Token};
@@ -140,13 +141,13 @@ impl Coordinators {
     pub(super) fn commit_in_transaction(
         &mut self,
         commit: TransactionalCommit,
-        verified_from: Offset,
+        check: TransactionCheck,
         now: Now,
     ) -> Result<oneshot::Receiver<ErrorCode>, ErrorCode> {
         let (answer, answered) = oneshot::channel();
         let coordinator = self.coordinators.coordinator(&commit.commit.group_id)?;
         coordinator.core.ask(Requester::Task(answer), |machine, token| {
-            machine.on_transactional_commit(now, commit, verified_from, token);
+            machine.on_transactional_commit(now, commit, check, token);
         });
         Ok(answered)
     }

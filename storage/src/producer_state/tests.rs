@@ -205,7 +205,7 @@ fn ended(marker: EndTransactionMarker, epoch: i16) -> ProducerStates {
 }
 
 fn verified(from: i64, starts_at_zero: bool) -> TransactionCheck {
-    TransactionCheck { verified_from: Offset(from), starts_at_zero }
+    TransactionCheck { verified_from: Offset(from), coordinator_epoch: i32::MAX, starts_at_zero }
 }
 
 #[track_caller]
@@ -228,6 +228,18 @@ fn a_transaction_only_begins_if_it_was_verified_after_the_last_marker() {
     let mismatch = states.check_records(&header(1, 3, 2, 1, -1), None);
     assert_eq!(mismatch, Err(TransactionError::Mismatch));
     assert_eq!(states.check_records(&header(2, 3, 2, 1, -1), None), Ok(()));
+}
+
+/// Regression: a replaced coordinator confirmed a late batch of a transaction that its successor had
+/// aborted. The batch became part of the next transaction.
+#[test]
+fn a_confirmation_of_a_replaced_coordinator_begins_no_transaction() {
+    let states = ended(EndTransactionMarker { coordinator_epoch: 5, ..COMMIT }, 3);
+    let check = |coordinator_epoch| {
+        let check = TransactionCheck { coordinator_epoch, ..verified(21, false) };
+        states.check_records(&transactional(1, 3, 1, -1), Some(check))
+    };
+    assert_eq!((check(4), check(5)), (Err(TransactionError::NotVerified), Ok(())));
 }
 
 #[test]

@@ -23,8 +23,11 @@ fn append(
     batch: &ValidatedBatch,
     verified_from: Option<i64>,
 ) -> Result<Appended, AppendError> {
-    let check = verified_from
-        .map(|offset| TransactionCheck { verified_from: Offset(offset), starts_at_zero: false });
+    let check = verified_from.map(|offset| TransactionCheck {
+        verified_from: Offset(offset),
+        coordinator_epoch: i32::MAX,
+        starts_at_zero: false,
+    });
     let is_marker = batch.header.attributes.is_control();
     let origin = if is_marker { AppendOrigin::Coordinator } else { AppendOrigin::Leader };
     world.shard().append(&partition(0), batch, LeaderEpoch(0), origin, check, NOW)

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::Offset;
+use varve_storage::TransactionCheck;
 
 use super::pending::Pending;
 use super::records::{CoordinatorRecord, PendingKey};
@@ -58,8 +59,12 @@ impl Conversion {
         producers.sort_by_key(|(_, (newest, ..))| *newest);
         for (producer_id, (_, producer_epoch, records)) in producers {
             // The transaction is open, because its end would have deleted the old records.
-            let verified_from = Offset(i64::MAX);
-            let transaction = VerifiedTransaction { producer_id, producer_epoch, verified_from };
+            let check = TransactionCheck {
+                verified_from: Offset(i64::MAX),
+                coordinator_epoch: i32::MAX,
+                starts_at_zero: false,
+            };
+            let transaction = VerifiedTransaction { producer_id, producer_epoch, check };
             appends.push_back((Some(transaction), records));
         }
         appends.push_back((None, deletions));

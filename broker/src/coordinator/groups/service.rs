@@ -6,6 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Offset, PartitionIndex, TimestampMs, TopicId, TopicIdPartition};
+use varve_storage::TransactionCheck;
 
 use super::batch_times::BatchTimes;
 use super::commit::{Commit, TransactionalCommit};
@@ -189,15 +190,15 @@ impl GroupCoordinator {
     ///
     /// # Errors
     /// Those of OffsetCommit; INVALID_PRODUCER_EPOCH for an epoch that a newer one has replaced;
-    /// INVALID_TXN_STATE if the producer has a marker at or after `verified_from`.
+    /// INVALID_TXN_STATE if the producer has a marker that `check` does not cover.
     pub async fn commit_in_transaction(
         &self,
         commit: TransactionalCommit,
-        verified_from: Offset,
+        check: TransactionCheck,
     ) -> Result<(), ErrorCode> {
         let group_id = commit.commit.group_id.clone();
         let asked = self.ask(&group_id, |core, now, token| {
-            core.on_transactional_commit(now, commit, verified_from, token);
+            core.on_transactional_commit(now, commit, check, token);
         });
         into_result(asked.await?)
     }

@@ -206,7 +206,9 @@ impl Transaction {
         if self.producer.1 > CLIENT_EPOCH_MAX {
             return Err(ErrorCode::ProducerFenced);
         }
-        Ok(Decision::Done(self.producer))
+        // The request may be for a later transaction, which another coordinator has begun. Only an
+        // append shows that there is none.
+        Ok(Decision::Change(self.clone()))
     }
 
     fn prepared(&self, end: &End, now: TimestampMs) -> Decision {

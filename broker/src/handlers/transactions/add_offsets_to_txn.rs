@@ -30,8 +30,7 @@ async fn add(broker: &Broker, request: &AddOffsetsToTxnRequest) -> Result<(), Er
     let partition = partition_of(&request.group_id, broker.groups.ensure().await?);
     let producer = (ProducerId(request.producer_id), ProducerEpoch(request.producer_epoch));
     let partitions = vec![(CONSUMER_OFFSETS.to_owned(), partition)];
-    let added = broker.transactions.add_partitions(&request.transactional_id, producer, partitions);
-    broker.with_lease(added).await
+    broker.transactions.add_partitions(&request.transactional_id, producer, partitions).await
 }
 
 /// Translates errors that older clients do not know. No error makes all of these clients abort the

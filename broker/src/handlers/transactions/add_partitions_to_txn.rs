@@ -34,8 +34,7 @@ pub(crate) async fn handle(
                 ProducerEpoch(request.v3_and_below_producer_epoch),
             );
             let added = broker.transactions.add_partitions(id, producer, partitions.clone());
-            let error =
-                context.remotely(broker.with_lease(added)).await.err().unwrap_or(ErrorCode::None);
+            let error = context.remotely(added).await.err().unwrap_or(ErrorCode::None);
             with_code(partitions, client_error(error, context.api_version))
         }
     };

@@ -22,7 +22,7 @@ pub(crate) async fn handle(
     let producer = (ProducerId(producer_id), ProducerEpoch(producer_epoch));
     let bumps_epoch = context.api_version >= EPOCH_VERSION_MIN;
     let ended = broker.transactions.end(&transactional_id, producer, committed, bumps_epoch);
-    match context.remotely(broker.with_lease(ended)).await {
+    match context.remotely(ended).await {
         Ok((producer_id, producer_epoch)) => EndTxnResponse {
             producer_id: producer_id.0,
             producer_epoch: producer_epoch.0,

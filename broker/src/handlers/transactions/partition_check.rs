@@ -5,16 +5,14 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use varve_metadata::PartitionImage;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::AddPartitionsToTxnRequest;
 use varve_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnResult, AddPartitionsToTxnTopic,
     AddPartitionsToTxnTopicResult, AddPartitionsToTxnTransaction,
 };
-use varve_protocol::vocabulary::{
-    BrokerId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId,
-};
-use varve_storage::TransactionCheck;
+use varve_protocol::vocabulary::{BrokerId, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 
 use crate::broker::Broker;
 use crate::clock;
@@ -46,13 +44,6 @@ pub(crate) enum PartitionCheck {
     Add,
 }
 
-impl PartitionCheck {
-    /// The log's condition for batches of a partition that the coordinator has confirmed.
-    pub(crate) fn confirmed(self, verified_from: Offset) -> TransactionCheck {
-        TransactionCheck { verified_from, starts_at_zero: self == PartitionCheck::Add }
-    }
-}
-
 impl TransactionalProducer {
     /// Checks partitions at the coordinator. Returns one code for each partition, in their order.
     /// `topic_ids` are the IDs of their topics, if these can be deleted.
@@ -71,7 +62,9 @@ impl TransactionalProducer {
             topics: by_topic(partitions),
             topic_ids: topic_ids.to_vec(),
         };
-        let found = match self.coordinator(broker) {
+        let leader = coordinator_partition(&broker.metadata.load(), &self.transactional_id)
+            .and_then(|partition| partition.leader);
+        let found = match leader.ok_or(ErrorCode::CoordinatorNotAvailable) {
             Ok(leader) if leader == broker.metadata.broker_id() => {
                 Ok(check_locally(broker, request).await)
             }
@@ -94,16 +87,20 @@ impl TransactionalProducer {
         };
         partitions.iter().map(code).collect()
     }
+}
 
-    /// The broker that leads the partition of the transactional ID.
-    fn coordinator(&self, broker: &Broker) -> Result<BrokerId, ErrorCode> {
-        let image = broker.metadata.load();
-        let topic = image.topic(TRANSACTION_STATE).filter(|topic| topic.partition_count() > 0);
-        let topic = topic.ok_or(ErrorCode::CoordinatorNotAvailable)?;
-        let index = PartitionIndex(partition_of(&self.transactional_id, topic.partition_count()));
-        let leader = topic.partition(index).and_then(|partition| partition.leader);
-        leader.ok_or(ErrorCode::CoordinatorNotAvailable)
-    }
+/// The state of the partition whose leader coordinates a transactional ID.
+pub(crate) fn coordinator_partition<'a>(
+    image: &'a MetadataImage,
+    transactional_id: &str,
+) -> Option<&'a PartitionImage> {
+    let topic = image.topic(TRANSACTION_STATE).filter(|topic| topic.partition_count() > 0)?;
+    topic.partition(PartitionIndex(partition_of(transactional_id, topic.partition_count())))
+}
+
+/// The epoch of the coordinator of a transactional ID; −1 if there is none.
+pub(crate) fn coordinator_epoch(image: &MetadataImage, transactional_id: &str) -> i32 {
+    coordinator_partition(image, transactional_id).map_or(-1, |it| it.leader_epoch.0)
 }
 
 /// Calls the coordinator on this broker. All its errors are in the results of the partitions.
@@ -118,11 +115,10 @@ pub(crate) async fn check_locally(
         // One of the two brokers has old metadata. The sender repeats the request.
         Err(ErrorCode::CoordinatorNotAvailable)
     } else if request.verify_only {
-        let verified = broker.transactions.verify_partitions(&id, producer, partitions.clone());
-        broker.with_lease(verified).await
+        broker.transactions.verify_partitions(&id, producer, partitions.clone()).await
     } else {
-        let added = broker.transactions.add_partitions(&id, producer, partitions.clone());
-        broker.with_lease(added).await.map(|()| with_code(partitions.clone(), ErrorCode::None))
+        let added = broker.transactions.add_partitions(&id, producer, partitions.clone()).await;
+        added.map(|()| with_code(partitions.clone(), ErrorCode::None))
     };
     let results = results.unwrap_or_else(|error| with_code(partitions, error));
     AddPartitionsToTxnResult { transactional_id: id, topic_results: results_by_topic(results) }

@@ -12,7 +12,9 @@ use varve_protocol::records::ValidatedBatch;
 use varve_protocol::vocabulary::{Acks, ProducerEpoch, ProducerId, TopicIdPartition};
 use varve_storage::{AppendError, AppendOrigin, TransactionCheck};
 
-use super::partition_check::{CheckRetries, PartitionCheck, TransactionalProducer, is_not_ready};
+use super::partition_check::{
+    CheckRetries, PartitionCheck, TransactionalProducer, coordinator_epoch, is_not_ready,
+};
 use super::verified_partitions::{Verified, VerifiedPartitions};
 use crate::broker::Broker;
 use crate::clock;
@@ -108,8 +110,8 @@ impl ProducedBatches {
         if batch.header.attributes.is_transactional() {
             let producer = (batch.header.producer_id, batch.header.producer_epoch);
             self.note_producer(producer);
-            let from = verified.find(&handle.partition(), producer, handle.leader_epoch());
-            check = from.map(|from| self.check.confirmed(from));
+            let found = verified.find(&handle.partition(), producer, handle.leader_epoch());
+            check = found.map(|found| found.check(self.check == PartitionCheck::Add));
             self.has_unverified |= check.is_none();
         }
         self.batches.push((handle, batch, check));
@@ -216,6 +218,8 @@ impl UnverifiedBatches {
         let mut retries = CheckRetries::start();
         let (verified, codes) = loop {
             // Read before the check: a marker above this offset may end the verified transaction.
+            let id = &self.producer.transactional_id;
+            let coordinator_epoch = coordinator_epoch(&broker.metadata.load(), id);
             let verified: Vec<Verified> = indexes
                 .iter()
                 .map(|index| &self.batches[*index].0)
@@ -223,6 +227,7 @@ impl UnverifiedBatches {
                     producer_epoch,
                     leader_epoch: handle.leader_epoch(),
                     from: handle.log_end(),
+                    coordinator_epoch,
                 })
                 .collect();
             let codes = self.producer.check(broker, self.check, &names, &topic_ids).await;
@@ -239,7 +244,7 @@ impl UnverifiedBatches {
             let (partition, leader_epoch) = (handle.partition(), handle.leader_epoch());
             let known = &broker.verified_partitions;
             match known.confirm(partition, producer_id, verified, leader_epoch) {
-                Ok(from) => *check = Some(self.check.confirmed(from)),
+                Ok(verified) => *check = Some(verified.check(self.check == PartitionCheck::Add)),
                 Err(error) => refusals[index] = Some(error),
             }
         }

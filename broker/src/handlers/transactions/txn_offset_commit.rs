@@ -11,8 +11,11 @@ use varve_protocol::messages::txn_offset_commit::{
 use varve_protocol::vocabulary::{
     Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicIdPartition,
 };
+use varve_storage::TransactionCheck;
 
-use super::partition_check::{CheckRetries, PartitionCheck, TransactionalProducer, is_not_ready};
+use super::partition_check::{
+    CheckRetries, PartitionCheck, TransactionalProducer, coordinator_epoch, is_not_ready,
+};
 use crate::broker::Broker;
 use crate::coordinator::groups::{Commit, CommitOffset, TransactionalCommit, partition_of};
 use crate::handlers::RequestContext;
@@ -120,9 +123,12 @@ async fn commit(
     let mut retries = CheckRetries::start();
     loop {
         let verified_from = high_watermark(broker, partition).ok_or(ErrorCode::NotCoordinator)?;
+        let coordinator_epoch =
+            coordinator_epoch(&broker.metadata.load(), &producer.transactional_id);
+        let verified = TransactionCheck { verified_from, coordinator_epoch, starts_at_zero: false };
         let mut codes = producer.check(broker, check, &names, &[]).await;
         if codes == [ErrorCode::None] {
-            match broker.groups.commit_in_transaction(commit.clone(), verified_from).await {
+            match broker.groups.commit_in_transaction(commit.clone(), verified).await {
                 // A marker has ended this transaction, or the one before. The next check shows which.
                 Err(ErrorCode::InvalidTxnState) => codes = vec![ErrorCode::ConcurrentTransactions],
                 committed => return committed,

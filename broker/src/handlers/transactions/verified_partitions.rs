@@ -10,6 +10,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
     LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition,
 };
+use varve_storage::TransactionCheck;
 
 /// The entries of one generation. There are two, so this is half of the maximum.
 const GENERATION_MAX: usize = 32_768;
@@ -23,6 +24,17 @@ pub(crate) struct Verified {
     pub(crate) leader_epoch: LeaderEpoch,
     /// The log end offset before the verification.
     pub(crate) from: Offset,
+    /// The epoch of the coordinator in the metadata before the verification.
+    pub(crate) coordinator_epoch: i32,
+}
+
+impl Verified {
+    /// The log's condition for batches of this partition. `is_added` is true if the coordinator
+    /// adds partitions by itself (`transaction.version` 2).
+    pub(crate) fn check(self, is_added: bool) -> TransactionCheck {
+        let Self { from: verified_from, coordinator_epoch, .. } = self;
+        TransactionCheck { verified_from, coordinator_epoch, starts_at_zero: is_added }
+    }
 }
 
 type Entries = HashMap<(TopicIdPartition, ProducerId), Verified>;
@@ -42,22 +54,20 @@ struct Generations {
 }
 
 impl VerifiedPartitions {
-    /// Returns the offset from which the verification counts, if the partition was verified in
-    /// these epochs.
+    /// Returns the verification, if the partition was verified in these epochs.
     pub(crate) fn find(
         &self,
         partition: &TopicIdPartition,
         (producer_id, producer_epoch): (ProducerId, ProducerEpoch),
         leader_epoch: LeaderEpoch,
-    ) -> Option<Offset> {
+    ) -> Option<Verified> {
         let found = self.generations.lock().find((*partition, producer_id))?;
         let is_current =
             (found.producer_epoch, found.leader_epoch) == (producer_epoch, leader_epoch);
-        is_current.then_some(found.from)
+        is_current.then_some(found)
     }
 
     /// Handles the confirmation of the transaction coordinator. `leader_epoch` is the present one.
-    /// Returns the offset from which the verification counts.
     ///
     /// # Errors
     /// NOT_LEADER_OR_FOLLOWER if the leader epoch has changed since the verification started.
@@ -67,13 +77,13 @@ impl VerifiedPartitions {
         producer_id: ProducerId,
         verified: Verified,
         leader_epoch: LeaderEpoch,
-    ) -> Result<Offset, ErrorCode> {
+    ) -> Result<Verified, ErrorCode> {
         if verified.leader_epoch != leader_epoch {
             // While another broker led the partition, the transaction may have ended.
             return Err(ErrorCode::NotLeaderOrFollower);
         }
         self.insert(partition, producer_id, verified);
-        Ok(verified.from)
+        Ok(verified)
     }
 
     fn insert(&self, partition: TopicIdPartition, producer_id: ProducerId, verified: Verified) {
@@ -121,7 +131,12 @@ mod tests {
     }
 
     fn verified(from: i64) -> Verified {
-        Verified { producer_epoch: PRODUCER.1, leader_epoch: LEADER_EPOCH, from: Offset(from) }
+        Verified {
+            producer_epoch: PRODUCER.1,
+            leader_epoch: LEADER_EPOCH,
+            from: Offset(from),
+            coordinator_epoch: 0,
+        }
     }
 
     #[test]
@@ -131,7 +146,7 @@ mod tests {
             partitions.find(&partition(0), (PRODUCER.0, producer_epoch), leader_epoch)
         };
         partitions.insert(partition(0), PRODUCER.0, verified(5));
-        assert_eq!(find(PRODUCER.1, LEADER_EPOCH), Some(Offset(5)));
+        assert_eq!(find(PRODUCER.1, LEADER_EPOCH), Some(verified(5)));
         assert_eq!(find(ProducerEpoch(3), LEADER_EPOCH), None);
         assert_eq!(find(PRODUCER.1, LeaderEpoch(4)), None);
         partitions.remove(&partition(0), PRODUCER.0);

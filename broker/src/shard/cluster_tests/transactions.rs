@@ -20,7 +20,8 @@ impl World {
         let leader = self.leader;
         let verified_from = self.node(leader).core.reader(&TIP).unwrap().log_end();
         let bytes = builder.build().unwrap();
-        let check = TransactionCheck { verified_from, starts_at_zero: true };
+        let check =
+            TransactionCheck { verified_from, coordinator_epoch: i32::MAX, starts_at_zero: true };
         self.append(bytes, AppendOrigin::Leader, Some(check));
     }
 

@@ -28,9 +28,10 @@ use crate::coordinator::transactions::{
     AddPartitions, Answer, End, Init, PartitionCodes, ProducerIdentity, Request,
 };
 use crate::handlers::transactions::{
-    NotAppended, Verified, has_partitions, is_not_ready, names, with_code,
+    NotAppended, Verified, coordinator_epoch, coordinator_partition, has_partitions, is_not_ready,
+    names, with_code,
 };
-use crate::metadata::{CONSUMER_OFFSETS, TRANSACTION_STATE};
+use crate::metadata::CONSUMER_OFFSETS;
 use crate::shard::{AppendItem, Command, ProduceError};
 
 /// How long a coordinator on another broker may take to answer.
@@ -125,8 +126,7 @@ impl SimulatedBroker {
 
     /// The broker that coordinates a transactional ID.
     fn transaction_coordinator(&self, id: &str) -> Option<BrokerId> {
-        let topic = self.image.topic(TRANSACTION_STATE)?;
-        topic.partition(PartitionIndex(partition_of(id, topic.partition_count())))?.leader
+        coordinator_partition(&self.image, id)?.leader
     }
 }
 
@@ -196,14 +196,14 @@ async fn produce(
         let leader_epoch = broker.led(&partition, -1)?.role.leader_epoch;
         Ok::<_, ErrorCode>(broker.verified.find(&partition, producer, leader_epoch))
     });
-    let verified_from = match known.await.map_err(NotAppended::Unverified)? {
-        Some(verified_from) => verified_from,
+    let verified = match known.await.map_err(NotAppended::Unverified)? {
+        Some(verified) => verified,
         None => {
             let verified = verify(broker, (transactional_id, adds_partition), partition, producer);
             verified.await.map_err(NotAppended::Unverified)?
         }
     };
-    let check = TransactionCheck { verified_from, starts_at_zero: adds_partition };
+    let check = verified.check(adds_partition);
     let item = AppendItem { partition, batch, epoch: None, transaction: Some(check) };
     let appending =
         broker.with(move |broker| broker.start_append(item, AppendOrigin::Leader, timeout_ms));
@@ -223,7 +223,7 @@ async fn verify(
     (transactional_id, adds_partition): (String, bool),
     partition: TopicIdPartition,
     producer: ProducerIdentity,
-) -> Result<Offset, ErrorCode> {
+) -> Result<Verified, ErrorCode> {
     let topic = broker.with(move |broker| {
         let topic = broker.image.topic_by_id(partition.topic_id);
         topic.map(|topic| topic.name.to_string())
@@ -239,6 +239,7 @@ async fn verify(
             producer_epoch: producer.1,
             leader_epoch: replica.role.leader_epoch,
             from: replica.positions.log_end,
+            coordinator_epoch: known_epoch(broker, &request).await,
         };
         let code = check(broker, &request).await;
         if !retries.next(broker, code).await {
@@ -276,12 +277,14 @@ async fn commit_offsets(
     loop {
         let replica = broker.with(move |broker| broker.replica(&partition)).await;
         let verified_from = replica.ok_or(ErrorCode::NotCoordinator)?.positions.high_watermark;
+        let coordinator_epoch = known_epoch(broker, &request).await;
+        let verified = TransactionCheck { verified_from, coordinator_epoch, starts_at_zero: false };
         let mut code = check(broker, &request).await;
         if code == ErrorCode::None {
             let commit = commit.clone();
             let committing = broker.with(move |broker| {
                 let now = coordinator_now(broker.now);
-                broker.coordinators.commit_in_transaction(commit, verified_from, now)
+                broker.coordinators.commit_in_transaction(commit, verified, now)
             });
             match committing.await?.await.unwrap_or(ErrorCode::NotCoordinator) {
                 ErrorCode::None => return Ok(()),
@@ -310,6 +313,12 @@ fn check_request(
         topics: vec![AddPartitionsToTxnTopic { name, partitions: vec![partition] }],
         topic_ids: vec![topic_id],
     }
+}
+
+/// The epoch of the coordinator in this broker's metadata.
+async fn known_epoch(broker: &Broker, request: &AddPartitionsToTxnTransaction) -> i32 {
+    let id = request.transactional_id.clone();
+    broker.with(move |broker| coordinator_epoch(&broker.image, &id)).await
 }
 
 /// Asks the coordinator whether a partition belongs to a transaction.

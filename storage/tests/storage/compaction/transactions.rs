@@ -15,7 +15,11 @@ const PRODUCER: i64 = 20;
 /// Appends a transaction with one record, and returns the record's offset.
 fn append(run: &mut Run, sequence: i32, is_commit: bool) -> i64 {
     let (epoch, now) = (LeaderEpoch(0), TimestampMs(run.now));
-    let check = TransactionCheck { verified_from: run.reader().log_end(), starts_at_zero: false };
+    let check = TransactionCheck {
+        verified_from: run.reader().log_end(),
+        coordinator_epoch: i32::MAX,
+        starts_at_zero: false,
+    };
     let batch = transactional_batch(PRODUCER, 0, sequence, now);
     let origin = AppendOrigin::Leader;
     let appended = run.shard().append(&tp(), &batch, epoch, origin, Some(check), now).unwrap();
@@ -125,7 +129,11 @@ fn an_old_snapshot_opens_no_compacted_transaction() {
     let small = LogConfig { producer_expiration_ms: 1_000, ..config() };
     let mut run = Run::with(SimDisk::new(3), tiny_options(), small).unwrap();
     let (epoch, now) = (LeaderEpoch(0), TimestampMs(run.now));
-    let check = TransactionCheck { verified_from: Offset(0), starts_at_zero: false };
+    let check = TransactionCheck {
+        verified_from: Offset(0),
+        coordinator_epoch: i32::MAX,
+        starts_at_zero: false,
+    };
     let batch = transactional_batch(PRODUCER, 0, 0, now);
     let _ =
         run.shard().append(&tp(), &batch, epoch, AppendOrigin::Leader, Some(check), now).unwrap();

@@ -86,7 +86,11 @@ impl World {
     ) -> Result<(), PowerCut> {
         let now = TimestampMs(self.now);
         let log = self.logs.get_mut(&number).unwrap();
-        let check = TransactionCheck { verified_from: Offset(log.end), starts_at_zero: false };
+        let check = TransactionCheck {
+            verified_from: Offset(log.end),
+            coordinator_epoch: i32::MAX,
+            starts_at_zero: false,
+        };
         let shard = self.shard.as_mut().unwrap();
         let epoch = LeaderEpoch(log.epoch);
         let appended = shard.append(&partition(number), batch, epoch, origin, Some(check), now);

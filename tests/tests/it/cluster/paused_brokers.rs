@@ -10,8 +10,7 @@ use varve_protocol::messages::offset_commit::{
 };
 use varve_protocol::messages::offset_fetch::OffsetFetchRequestTopic;
 use varve_protocol::messages::{
-    EndTxnRequest, FetchRequest, FindCoordinatorRequest, ListOffsetsRequest, OffsetCommitRequest,
-    OffsetFetchRequest, OffsetFetchResponse,
+    FetchRequest, ListOffsetsRequest, OffsetCommitRequest, OffsetFetchRequest, OffsetFetchResponse,
 };
 use varve_tests::clock::{now, pause, wait_for};
 use varve_tests::cluster::{Cluster, PATIENCE};
@@ -180,29 +179,6 @@ fn an_isolated_coordinator_closes_connections() {
         let answered = connect_to(&cluster, coordinator(&cluster, group, None));
         let response = { answered }.call(5, &offset_fetch(group)).ok()?;
         (found(&response) == (0, 7)).then_some(())
-    });
-}
-
-/// Regression: a replaced coordinator took the commit of a new transaction for a retry of the last
-/// one that it knew, and confirmed it.
-#[test]
-fn an_isolated_transaction_coordinator_does_not_answer_from_its_memory() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
-    let find =
-        FindCoordinatorRequest { key: "still".to_owned(), key_type: 1, ..Default::default() };
-    let end = EndTxnRequest { transactional_id: find.key.clone(), ..EndTxnRequest::default() };
-    let answers = |cluster: &Cluster, broker, expected: ErrorCode| {
-        let code = connect_to(cluster, broker).call(1, &end).ok()?.error_code;
-        (code == expected.code()).then_some(broker)
-    };
-    let lonely = wait_for("a coordinator", PATIENCE, || {
-        let found = connect_to(&cluster, 1).call(3, &find).ok().filter(|it| it.error_code == 0)?;
-        answers(&cluster, found.node_id, ErrorCode::InvalidProducerIdMapping)
-    });
-    (1..=3).filter(|id| *id != lonely).for_each(|id| cluster.broker(id).pause());
-    wait_for("the end of the lease", PATIENCE, || {
-        answers(&cluster, lonely, ErrorCode::CoordinatorNotAvailable)
     });
 }
 

@@ -9,8 +9,9 @@
 //! The state changes only when the log has accepted a batch.
 
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{Offset, ProducerId};
+use varve_protocol::vocabulary::ProducerId;
 use varve_replication::sabotage::{self, Sabotage};
+use varve_storage::TransactionCheck;
 
 use super::super::commit::{Commit, TransactionalCommit};
 use super::super::effect::{Answer, Effect, GroupEvent};
@@ -26,12 +27,12 @@ use crate::coordinator::time::Now;
 
 impl Coordinator {
     /// TxnOffsetCommit: one error code for all offsets. See [`VerifiedTransaction`] for
-    /// `verified_from`. After INVALID_TXN_STATE, the caller can verify the partition again.
+    /// `check`. After INVALID_TXN_STATE, the caller can verify the partition again.
     pub fn on_transactional_commit(
         &mut self,
         now: Now,
         request: TransactionalCommit,
-        verified_from: Offset,
+        check: TransactionCheck,
         token: Token,
     ) {
         let TransactionalCommit { commit, producer_id, producer_epoch } = request;
@@ -41,7 +42,7 @@ impl Coordinator {
             return step.answer(token, Answer::Commit(accepted.err().unwrap_or(ErrorCode::None)));
         }
         let (pending, records) = commit_append(commit, Some(producer_id), now, token);
-        let transaction = VerifiedTransaction { producer_id, producer_epoch, verified_from };
+        let transaction = VerifiedTransaction { producer_id, producer_epoch, check };
         step.append_in_transaction(pending, transaction, records);
     }
 

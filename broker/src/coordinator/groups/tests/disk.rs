@@ -13,6 +13,7 @@ use varve_protocol::vocabulary::{
     Acks, BrokerId, LeaderEpoch, PartitionIndex, ProducerEpoch, ProducerId, TimestampMs, TopicId,
     TopicIdPartition,
 };
+use varve_storage::TransactionCheck;
 use varve_storage::config::{CleanupPolicy, LogConfig, ShardId, ShardOptions};
 use varve_storage::{LogShard, SimDisk};
 
@@ -202,7 +203,9 @@ impl World {
         let commit = commit_request(group, offset);
         let commit = TransactionalCommit { commit, producer_id, producer_epoch };
         let verified_from = self.shard.high_watermark(&PARTITION).unwrap();
-        self.core.on_transactional_commit(self.now(), commit, verified_from, token);
+        let check =
+            TransactionCheck { verified_from, coordinator_epoch: i32::MAX, starts_at_zero: false };
+        self.core.on_transactional_commit(self.now(), commit, check, token);
     }
 
     /// Runs the next step of a group with one member.

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId};
+use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs, TopicId};
 
 use super::log::{append_id, replay};
 use crate::coordinator::TransactionMarker;
 use crate::coordinator::groups::records::{CoordinatorRecord, PendingKey, PendingOffset};
+use crate::coordinator::groups::tests::VERIFIED;
 use crate::coordinator::groups::{
     Answer, AppendId, Commit, CommitOffset, Coordinator, Effect, GroupEvent, GroupSettings,
     Heartbeat, Join, LeavingMember, Millis, Now, Protocol, Sync, Token, TransactionalCommit,
@@ -139,7 +140,7 @@ impl Script {
                 let (producer_id, producer_epoch) = producer(words.next());
                 let commit = commit_request(words);
                 let commit = TransactionalCommit { commit, producer_id, producer_epoch };
-                self.core.on_transactional_commit(self.now(), commit, Offset(0), token);
+                self.core.on_transactional_commit(self.now(), commit, VERIFIED, token);
             }
             "txn-end" => {
                 let token = self.token();

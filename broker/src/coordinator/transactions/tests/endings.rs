@@ -19,14 +19,15 @@ fn version_1_keeps_the_epoch() {
         ("init a", "ConcurrentTransactions"),
         ("written a", "[a CompleteCommit 1/0]; committed"),
         ("written a", ""),
-        ("commit1 a 1/0", "ok 1/0"),
+        // Regression: a replaced coordinator confirmed this from its memory.
+        ("commit1 a 1/0", "[a CompleteCommit 1/0]; ok 1/0"),
         ("abort1 a 1/0", "InvalidTxnState"),
         ("add a 1/0 t:0", "[a Ongoing 1/0 t:0]; ok 1/0"),
         ("abort1 a 1/0", "[a PrepareAbort 1/0 t:0]; ok 1/0; 1 markers abort 1/0 v0 by 1"),
         ("abort1 a 1/0", "ConcurrentTransactions"),
         ("commit1 a 1/0", "ConcurrentTransactions"),
         ("written a", "[a CompleteAbort 1/0]; aborted"),
-        ("abort1 a 1/0", "ok 1/0"),
+        ("abort1 a 1/0", "[a CompleteAbort 1/0]; ok 1/0"),
         ("commit1 a 1/0", "InvalidTxnState"),
     ]);
 }
@@ -46,7 +47,7 @@ fn version_2_increases_the_epoch() {
         ("add a 1/1 t:0", "ConcurrentTransactions"),
         ("commit2 a 1/1", "ConcurrentTransactions"),
         ("written a", "[a CompleteCommit 1/1 last=1/0]; committed"),
-        ("commit2 a 1/0", "ok 1/1"),
+        ("commit2 a 1/0", "[a CompleteCommit 1/1 last=1/0]; ok 1/1"),
         ("abort2 a 1/0", "InvalidTxnState"),
         ("commit2 a 1/1", "InvalidTxnState"),
         ("add a 1/0 t:0", "ProducerFenced"),
@@ -54,7 +55,7 @@ fn version_2_increases_the_epoch() {
         ("commit2 a 1/0", "ProducerFenced"),
         ("abort2 a 1/1", "[a PrepareAbort 1/2 last=1/1 t:0]; ok 1/2; 1 markers abort 1/2 v2 by 1"),
         ("written a", "[a CompleteAbort 1/2 last=1/1]; aborted"),
-        ("abort2 a 1/1", "ok 1/2"),
+        ("abort2 a 1/1", "[a CompleteAbort 1/2 last=1/1]; ok 1/2"),
         ("commit2 a 1/1", "InvalidTxnState"),
     ]);
 }
@@ -67,7 +68,7 @@ fn without_partitions_only_version_2_aborts() {
         ("abort1 a 1/0", "InvalidTxnState"),
         ("commit2 a 1/0", "InvalidTxnState"),
         ("abort2 a 1/0", "[a CompleteAbort 1/1 last=1/0]; ok 1/1"),
-        ("abort2 a 1/0", "ok 1/1"),
+        ("abort2 a 1/0", "[a CompleteAbort 1/1 last=1/0]; ok 1/1"),
         ("abort2 a 1/1", "[a CompleteAbort 1/2 last=1/1]; ok 1/2"),
         ("add a 1/2 t:0", "[a Ongoing 1/2 t:0]; ok 1/2"),
         (

@@ -83,7 +83,7 @@ fn a_commit_with_the_last_epoch_changes_the_producer_id() {
         ("commit2 a 1/32766", "ConcurrentTransactions"),
         ("crash", "1 markers commit 1/32767 v2 by 2"),
         ("written a", "[a CompleteCommit 2/0 last=1/32766]; committed"),
-        ("commit2 a 1/32766", "ok 2/0"),
+        ("commit2 a 1/32766", "[a CompleteCommit 2/0 last=1/32766]; ok 2/0"),
         ("add a 1/32767 t:0", "InvalidProducerIdMapping"),
         ("add a 2/0 t:0", "[a Ongoing 2/0 t:0]; ok 2/0"),
     ]);
@@ -103,7 +103,7 @@ fn other_requests_with_the_last_epoch_change_the_producer_id() {
         ("exhaust c", ""),
         ("abort2 c 1/32766", "NeedsProducerId"),
         ("abort2 c 1/32766 fresh=5", "[c CompleteAbort 5/0 last=1/32766]; ok 5/0"),
-        ("abort2 c 1/32766", "ok 5/0"),
+        ("abort2 c 1/32766", "[c CompleteAbort 5/0 last=1/32766]; ok 5/0"),
     ]);
 }
 

@@ -23,7 +23,7 @@ fn a_transaction_times_out() {
         ("commit1 a 1/0", "ProducerFenced"),
         ("abort1 a 1/0", "ProducerFenced"),
         ("commit2 a 1/0", "InvalidTxnState"),
-        ("abort2 a 1/0", "ok 1/1"),
+        ("abort2 a 1/0", "[a CompleteAbort 1/1 last=1/0]; ok 1/1"),
         ("add a 1/1 t:0", "[a Ongoing 1/1 t:0]; ok 1/1"),
         ("wait 999", ""),
         ("commit1 a 1/1", "[a PrepareCommit 1/1 t:0]; ok 1/1; 1 markers commit 1/1 v0 by 1"),
@@ -88,7 +88,7 @@ fn another_coordinator_continues_in_every_state() {
         ("written a by=3", ""),
         ("written a", "[a CompleteAbort 1/1 last=1/0]; aborted"),
         ("crash", ""),
-        ("abort2 a 1/0", "ok 1/1"),
+        ("abort2 a 1/0", "[a CompleteAbort 1/1 last=1/0]; ok 1/1"),
         ("add a 1/1 t:0", "[a Ongoing 1/1 t:0]; ok 1/1"),
         (
             "commit2 a 1/1",

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{Offset, ProducerEpoch, ProducerId};
+use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 
 use super::{Asked, GROUPS, World, commit_request, replay};
 use crate::coordinator::TransactionMarker;
+use crate::coordinator::groups::tests::VERIFIED;
 use crate::coordinator::groups::{Token, TransactionalCommit};
 
 /// A producer that sends one request at a time.
@@ -49,7 +50,7 @@ impl World {
             producer_id: producer_id(producer),
             producer_epoch: ProducerEpoch(0),
         };
-        self.core.on_transactional_commit(self.now(), commit, Offset(0), token);
+        self.core.on_transactional_commit(self.now(), commit, VERIFIED, token);
     }
 
     pub(super) fn end_transaction(&mut self, producer: usize, is_commit: bool) {
