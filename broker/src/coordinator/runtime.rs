@@ -189,18 +189,22 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
         &self,
         partition: PartitionIndex,
     ) -> Result<Arc<CoordinatorShard<K>>, ErrorCode> {
-        let (name, is_leader) = {
-            let image = self.metadata().load();
+        let (name, epoch) = {
+            let image = self.metadata().committed();
             let topic = image.topic(K::TOPIC.name()).ok_or(ErrorCode::CoordinatorNotAvailable)?;
-            let leader = topic.partition(partition).and_then(|partition| partition.leader);
+            let led = topic
+                .partition(partition)
+                .filter(|it| it.leader == Some(self.metadata().broker_id()));
             let name = TopicIdPartition { topic_id: topic.id, partition };
-            (name, leader == Some(self.metadata().broker_id()))
+            (name, led.ok_or(ErrorCode::NotCoordinator)?.leader_epoch)
         };
-        if is_leader && self.running_coordinator(name).is_none() {
-            // The image is newer than the one that the coordinators follow.
+        // A coordinator of an earlier epoch may have been replaced in between.
+        let current = || self.running_coordinator(name).filter(|it| it.epoch() >= Some(epoch));
+        if current().is_none() {
+            // The published image may be newer than the one that the coordinators follow.
             self.follow();
         }
-        let coordinator = self.running_coordinator(name).ok_or(ErrorCode::NotCoordinator)?;
+        let coordinator = current().ok_or(ErrorCode::NotCoordinator)?;
         coordinator.wait_until_loaded().await;
         Ok(coordinator)
     }

@@ -158,6 +158,11 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         }
     }
 
+    /// The leader epoch in which this broker coordinates the partition.
+    pub(super) fn epoch(&self) -> Option<LeaderEpoch> {
+        self.lock().core.epoch()
+    }
+
     /// Another broker leads the partition, or it was deleted.
     pub(super) fn on_resigned(&self) {
         let mut inner = self.lock();
@@ -299,7 +304,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         inner.core.machine_mut().on_tick(now);
         if now.monotonic >= inner.next_expiry_check() {
             inner.expiry_checked_at = now.monotonic;
-            let image = self.context.metadata.image();
+            let image = self.context.metadata.committed();
             let machine = inner.core.machine_mut();
             if self.context.metadata.clock().is_trusted(now.wall, now.monotonic.0) {
                 machine.on_expiry_check(now, |name, id| is_live(&image, name, id));
@@ -364,7 +369,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
                 return false;
             }
         };
-        let image = self.context.metadata.image();
+        let image = self.context.metadata.committed();
         let now = now();
         inner.core.on_loaded(now, log.replay, |name, id| is_live(&image, name, id));
         self.drain(&mut inner);

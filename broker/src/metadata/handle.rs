@@ -46,6 +46,8 @@ pub struct MetadataHandle {
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) image: ArcSwap<MetadataImage>,
+    /// Invariant: never older than `image`.
+    pub(super) committed: ArcSwap<MetadataImage>,
     pub(super) updates: broadcast::Sender<Arc<MetadataUpdate>>,
     pub(super) broker_id: BrokerId,
     pub(super) fixed: StaticConfig,
@@ -175,11 +177,12 @@ impl MetadataHandle {
     ) -> (Self, mpsc::Receiver<Command>, Arc<Shared>) {
         let (commands, receiver) = mpsc::channel(CHANGES_MAX);
         let (updates, _) = broadcast::channel(UPDATES_MAX);
-        let image = ArcSwap::new(image);
+        let (committed, image) = (ArcSwap::new(Arc::clone(&image)), ArcSwap::new(image));
         let gateway = OnceLock::new();
         let applied = watch::Sender::new(0);
         let shared = Shared {
             image,
+            committed,
             updates,
             broker_id,
             fixed,
@@ -213,6 +216,12 @@ impl MetadataHandle {
     #[must_use]
     pub fn load(&self) -> Guard<Arc<MetadataImage>> {
         self.shared.image.load()
+    }
+
+    /// The newest image that this broker has received. It can be seconds ahead of [`Self::image`]
+    /// while logs are created, so use it only for decisions that need no log.
+    pub(crate) fn committed(&self) -> Arc<MetadataImage> {
+        self.shared.committed.load_full()
     }
 
     /// Whether clients see this broker in the metadata: it is alive, or was until recently.

@@ -116,7 +116,10 @@ impl MetadataWriter {
     /// Does all pending work, first what the start has left. Returns false once the publisher has
     /// ended.
     fn step(&mut self, now_ms: i64) -> bool {
-        self.backlog.extend(self.node.step(&*self.transport));
+        if let Some(batch) = self.node.step(&*self.transport) {
+            self.shared.committed.store(Arc::clone(&batch.image));
+            self.backlog.push_back(batch);
+        }
         if !self.forward_batches() {
             return false;
         }

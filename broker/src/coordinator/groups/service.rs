@@ -229,7 +229,7 @@ impl GroupCoordinator {
 
     /// Whether a committed offset still belongs to the topic with this name.
     pub(crate) fn is_live(&self, topic: &str, id: TopicId) -> bool {
-        is_live(&self.runtime.metadata().load(), topic, id)
+        is_live(&self.runtime.metadata().committed(), topic, id)
     }
 
     /// All groups of this broker's coordinators, with their lag. May wait for the disk.

@@ -22,7 +22,7 @@ pub(crate) async fn handle(
     context: &RequestContext,
     request: OffsetCommitRequest,
 ) -> OffsetCommitResponse {
-    let image = broker.metadata.image();
+    let image = broker.metadata.committed();
     let metadata_bytes_max = broker.groups.offset_metadata_bytes_max();
     let (offsets, refusals) = split_rejected(&image, metadata_bytes_max, &request);
     let error = if offsets.is_empty() {

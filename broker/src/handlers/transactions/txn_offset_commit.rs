@@ -33,7 +33,7 @@ pub(crate) async fn handle(
     context: &RequestContext,
     mut request: TxnOffsetCommitRequest,
 ) -> TxnOffsetCommitResponse {
-    let image = broker.metadata.image();
+    let image = broker.metadata.committed();
     let metadata_bytes_max = broker.groups.offset_metadata_bytes_max();
     let mut offsets = Vec::new();
     let mut topics = Vec::with_capacity(request.topics.len());

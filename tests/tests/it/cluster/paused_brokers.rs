@@ -5,12 +5,14 @@
 use std::time::Duration;
 
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use varve_protocol::messages::offset_commit::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use varve_protocol::messages::offset_fetch::OffsetFetchRequestTopic;
 use varve_protocol::messages::{
-    FetchRequest, ListOffsetsRequest, OffsetCommitRequest, OffsetFetchRequest, OffsetFetchResponse,
+    CreateTopicsRequest, DeleteTopicsRequest, FetchRequest, ListOffsetsRequest,
+    OffsetCommitRequest, OffsetFetchRequest, OffsetFetchResponse,
 };
 use varve_tests::clock::{now, pause, wait_for};
 use varve_tests::cluster::{Cluster, PATIENCE};
@@ -180,6 +182,43 @@ fn an_isolated_coordinator_closes_connections() {
         let response = { answered }.call(5, &offset_fetch(group)).ok()?;
         (found(&response) == (0, 7)).then_some(())
     });
+}
+
+/// Regression: a coordinator that was busy with new logs took offsets of a recreated topic for those
+/// of the deleted one. It acknowledged them, and then deleted them.
+#[test]
+fn a_busy_coordinator_keeps_offsets_of_a_recreated_topic() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(folder.path(), 3, &[]);
+    create(&cluster, TOPIC, 3, &[]);
+    let controller = cluster.controller();
+    let mut groups = (0..).map(|number| format!("group-{number}"));
+    let group = groups.find(|group| coordinator(&cluster, group, None) != controller).unwrap();
+    let busy = coordinator(&cluster, &group, None);
+    commit(&cluster, busy, &group, 1);
+    let assign =
+        |partition_index| CreatableReplicaAssignment { partition_index, broker_ids: vec![busy] };
+    let large = CreatableTopic {
+        name: "large".to_owned(),
+        num_partitions: -1,
+        replication_factor: -1,
+        assignments: (0..1_000).map(assign).collect(),
+        ..CreatableTopic::default()
+    };
+    let mut admin = connect_to(&cluster, controller);
+    let created = admin.call(5, &CreateTopicsRequest { topics: vec![large], ..Default::default() });
+    assert_eq!(created.unwrap().topics[0].error_code, 0);
+    let deletion =
+        DeleteTopicsRequest { topic_names: vec![TOPIC.to_owned()], ..Default::default() };
+    assert_eq!(admin.call(4, &deletion).unwrap().responses[0].error_code, 0);
+    admin.create_replicated_topic(TOPIC, 1, 3, &[]).unwrap();
+    // With this entry, the coordinator learns that the one before is committed.
+    admin.create_replicated_topic("last", 1, 3, &[]).unwrap();
+    commit(&cluster, busy, &group, 7);
+    wait_for("the last topic", PATIENCE, || {
+        connect_to(&cluster, busy).partition_state("last", 0).ok()
+    });
+    assert_eq!(committed(&mut connect_to(&cluster, busy), &group), (0, 7));
 }
 
 fn commit(cluster: &Cluster, coordinator: i32, group: &str, offset: i64) {
