@@ -261,7 +261,9 @@ impl World {
             _ => return None,
         };
         let until_us = self.machines[machine].paused_until_us;
-        (until_us > self.now_us).then_some(until_us)
+        // The end of the faults also ends the pause.
+        let limit_us = if self.is_healed { until_us } else { self.profile.faults_us };
+        (until_us > self.now_us).then_some(until_us.min(limit_us))
     }
 
     fn happen(&mut self, event: Event) -> CheckResult {
