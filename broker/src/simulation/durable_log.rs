@@ -118,6 +118,8 @@ impl<L: QuorumLog> QuorumLog for RecordingLog<L> {
                 (None, first) => first.map(|first| first.index),
             };
             durable_log.is_vote_uncertain = persist.hard_state.is_some();
+            // The invariants must see this if the write fails.
+            durable_log.version += 1;
         }
         self.log.persist(persist)?;
         let mut durable_log = self.durable_log.lock();
