@@ -86,12 +86,14 @@ struct IndexState {
     index: SegmentIndex,
     /// The index does not contain batches below this position yet.
     begins_at: u64,
+    /// The batches that the index was rebuilt from had a corrupt header.
+    has_gap: bool,
 }
 
 impl IndexState {
     fn empty((end_position, headers_crc): (u64, u32)) -> Self {
         let index = SegmentIndex::beginning_at(end_position, headers_crc);
-        Self { index, begins_at: end_position }
+        Self { index, begins_at: end_position, has_gap: false }
     }
 
     fn is_complete(&self) -> bool {

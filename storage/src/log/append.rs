@@ -372,7 +372,13 @@ impl<D: Disk> Log<D> {
             .is_some_and(|first| now_ms.saturating_sub(first) >= config.segment_ms);
         let is_index_full =
             self.active.segment.index_bytes() >= config.segment_index_bytes as usize;
-        is_full || is_wide || is_old || is_index_full || self.producers.is_aborted_full()
+        let is_unsafe = self.active.segment.may_hide_appends(self.log_start().0);
+        is_full
+            || is_wide
+            || is_old
+            || is_index_full
+            || is_unsafe
+            || self.producers.is_aborted_full()
     }
 
     /// Closes the active segment, and starts the next one at the log end.

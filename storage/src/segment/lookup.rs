@@ -47,7 +47,7 @@ impl<D: Disk> Segment<D> {
         {
             let mut state = self.index.write();
             if state.index.end() == index.end() {
-                *state = IndexState { index, begins_at: first };
+                *state = IndexState { index, begins_at: first, has_gap: false };
                 return Ok(());
             }
         }
@@ -55,19 +55,23 @@ impl<D: Disk> Segment<D> {
             let state = self.index.read();
             (state.begins_at, state.index.headers_crc_before())
         };
-        let built = self.build_index(begins_at, headers_crc)?;
+        let (built, has_gap) = self.build_index(begins_at, headers_crc)?;
         let mut state = self.index.write();
         // Otherwise it was completed, closed or truncated in the meantime.
         if state.begins_at == begins_at {
             state.index.prepend(built);
-            state.begins_at = first;
+            (state.begins_at, state.has_gap) = (first, has_gap);
         }
         Ok(())
     }
 
     /// Builds the index up to position `end`. `headers_crc` is the checksum that the headers before
-    /// `end` had when they were written.
-    fn build_index(self: &Arc<Self>, end: u64, headers_crc: u32) -> io::Result<SegmentIndex> {
+    /// `end` had when they were written. Also returns whether one of them is corrupt.
+    fn build_index(
+        self: &Arc<Self>,
+        end: u64,
+        headers_crc: u32,
+    ) -> io::Result<(SegmentIndex, bool)> {
         let first = u64::from(HEADER_PAGE_BYTES);
         let file = self.file()?;
         let mut scan = HeaderScan::new(&*file, first, end);
@@ -77,7 +81,7 @@ impl<D: Disk> Segment<D> {
             // Without an index, only batches before the corruption can be found.
             let batch = match scan.next_batch() {
                 Ok(Some(batch)) if self.may_hold(&batch) => batch,
-                Ok(None) if index.end().1 == headers_crc => return Ok(index),
+                Ok(None) if index.end().1 == headers_crc => return Ok((index, false)),
                 // One of the batches was replaced, and it is unknown which.
                 Ok(None) => break first,
                 Ok(Some(ScannedBatch { position, .. })) | Err(ScanError::Corrupt { position }) => {
@@ -94,7 +98,14 @@ impl<D: Disk> Segment<D> {
         };
         // Readers cannot find valid headers after this position.
         index.forget_behind(untrusted_from);
-        Ok(index)
+        Ok((index, true))
+    }
+
+    /// Whether a corrupt header below `log_start` may hide new batches from the next start, which
+    /// rebuilds the index. No repair removes such a header, because no read finds it.
+    pub(crate) fn may_hide_appends(&self, log_start: i64) -> bool {
+        let state = self.index.read();
+        state.has_gap || (!state.is_complete() && log_start >= self.next_offset())
     }
 
     pub(crate) fn may_hold(&self, batch: &ScannedBatch) -> bool {

@@ -1,10 +1,10 @@
 //! Repairs of unreadable ranges: which copies are accepted, power failures, and transactions.
 
 use bytes::Bytes;
-use varve_protocol::records::BatchHeader;
-use varve_protocol::vocabulary::{Offset, TimestampMs};
+use varve_protocol::records::{BatchHeader, ValidationLimits, validate_batch};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::ShardId;
-use varve_storage::{DirectoryFailed, Disk, Log, LogShard, ReadError, SimDisk};
+use varve_storage::{AppendOrigin, DirectoryFailed, Disk, Log, LogShard, ReadError, SimDisk};
 
 use crate::corruption::{batches_of, scrub};
 use crate::world::{World, partition, read_all, tiny_config, tiny_options};
@@ -223,6 +223,41 @@ fn transactions_are_unknown_until_their_marker_is_repaired() {
             let found = log.reader().aborted_transactions(Offset(0), Offset(23)).unwrap();
             assert_eq!((found.len(), &found), (1, aborted.as_ref().unwrap()));
         }
+    }
+}
+
+/// Regression: new records followed a corrupt header below the log start. They were readable until
+/// the next start, which could not find them.
+#[test]
+fn corruption_below_the_log_start_hides_no_new_records() {
+    for is_deleted_first in [true, false] {
+        let mut world = World::open(SimDisk::new(5), tiny_options()).unwrap();
+        world.create(0).unwrap();
+        world.append(0, 3, 10, None).unwrap();
+        world.commit().unwrap();
+        world.shard().close().unwrap();
+        let batch = read_all(&log(world.shard()).reader()).remove(0);
+        let disk = world.disk.after_power_cut(1);
+        let (path, starts) = &batches_of(&disk)[0];
+        disk.flip_bit(path, starts[0] + 16, 0);
+        let mut shard = open(&disk);
+        if !is_deleted_first {
+            scrub(&log(&mut shard).reader()).unwrap_err();
+        }
+        log(&mut shard).advance_log_start(Offset(3)).unwrap();
+        let batch = validate_batch(batch, &ValidationLimits::default()).unwrap();
+        shard
+            .append(
+                &partition(0),
+                &batch,
+                LeaderEpoch(9),
+                AppendOrigin::Leader,
+                None,
+                TimestampMs(20_000),
+            )
+            .unwrap();
+        shard.close().unwrap();
+        assert_eq!(read_all(&log(&mut open(&disk.after_power_cut(1))).reader()).len(), 1);
     }
 }
 
