@@ -19,6 +19,14 @@ impl Broker {
                 "has set aside {items} {noun} of {bytes} bytes; see `varve storage set-aside {dir}`"
             ));
         }
+        let count = storage.unreadable_logs.value();
+        if count > 0 {
+            let noun = if count == 1 { "partition" } else { "partitions" };
+            warnings.push(format!(
+                "has unreadable records in {count} {noun}; if other replicas do not repair them, \
+                 see \"Recover from corrupt data\" in docs/operations.md"
+            ));
+        }
         if self.metadata.clock().is_wrong(clock::wall(), clock::monotonic_ms()) {
             warnings.push(
                 "has paused compaction and expiry, because its clock does not agree with a \

@@ -283,6 +283,11 @@ pub fn write_disk(data_dir: &Path, storage: &StorageMetrics, out: &mut Expositio
         ),
         ("varve_disk_space_alert", alert, &storage.disk_space_alert),
         (
+            "varve_unreadable_logs",
+            "Logs with records that cannot be read and are not repaired yet.",
+            &storage.unreadable_logs,
+        ),
+        (
             "varve_set_aside_items",
             "Items that the broker has set aside instead of deleting them.",
             &storage.set_aside_items,

@@ -114,6 +114,8 @@ pub struct StorageMetrics {
     crc_failures: [Counter; CrcSource::ALL.len()],
     /// Logs whose unreadable ranges have all ended.
     pub logs_repaired: Counter,
+    /// Logs that have an unreadable range now.
+    pub unreadable_logs: Gauge,
     /// Log directories that failed and accept no writes until a restart.
     pub failed_directories: Gauge,
     /// Produced batches that were rejected because the disk was full.

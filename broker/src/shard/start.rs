@@ -124,6 +124,7 @@ impl Shards {
             compaction,
             handles: HashMap::new(),
             maintenance_jobs: 0,
+            unreadable_logs: 0,
             maintained_ms: clock::monotonic_ms(),
             has_failed: false,
         };

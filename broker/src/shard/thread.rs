@@ -78,6 +78,8 @@ pub(super) struct ShardThread {
     pub(super) handles: HashMap<TopicIdPartition, PartitionHandle>,
     /// The number of maintenance jobs that are running.
     pub(super) maintenance_jobs: usize,
+    /// This shard's part of the gauge.
+    pub(super) unreadable_logs: u64,
     pub(super) maintained_ms: i64,
     pub(super) has_failed: bool,
 }
@@ -251,6 +253,11 @@ impl ShardThread {
         for job in self.core.poll_maintenance(now) {
             self.start(job);
         }
+        let (gauge, count) =
+            (&self.metrics.storage.unreadable_logs, self.core.unreadable_log_count() as u64);
+        gauge.add(count.saturating_sub(self.unreadable_logs));
+        gauge.subtract(self.unreadable_logs.saturating_sub(count));
+        self.unreadable_logs = count;
     }
 
     fn start(&mut self, job: MaintenanceJob<RealDisk>) {

@@ -38,6 +38,11 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.leave_isr(&tp, now);
     }
 
+    /// The number of logs that had an unreadable range at the last turn of maintenance.
+    pub(crate) fn unreadable_log_count(&self) -> usize {
+        self.logs.damaged_logs().count()
+    }
+
     /// Continues the repairs.
     pub(super) fn repair_all(&mut self, unsettled: &[TopicIdPartition], now: Now) {
         let is_repairing =

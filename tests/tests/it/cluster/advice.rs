@@ -75,6 +75,7 @@ fn seek_past_lost_records_or_delete_them() {
     corrupt_record(&data);
     cluster.restart_all();
     wait_for_corrupt_message(&cluster, 1);
+    wait_for_warning(&cluster, "has unreadable records in 1 partition");
     check_records(&cluster, CORRUPT + 1..RECORDS);
     let offset = (CORRUPT + 1).to_string();
     order(&cluster, &["topic", "trim-prefix", TOPIC, "--offset", &offset, "--yes"]);
