@@ -99,8 +99,9 @@ impl Membership {
                 last_index = last,
                 "waiting for the other brokers: this broker is the only voter, and its metadata \
                  log may be old. Start all brokers of cluster.voters. If they run, stop them and \
-                 copy the directory 'metadata' from the one that stopped last. If there is no \
-                 other broker, take it from a backup. Then run 'varve storage mark-restored'"
+                 copy the directory 'metadata' from one that was running when this broker \
+                 failed. If there is no other broker, take it from a backup. Then run 'varve \
+                 storage mark-restored'"
             );
             return;
         }
