@@ -179,8 +179,15 @@ impl StartedProduce {
                     refused(target.index, refusal)
                 }
                 TargetState::Started { handle, bytes, records } => {
-                    let result = appended.next().expect("every started batch has a result");
+                    let mut result = appended.next().expect("every started batch has a result");
                     match &result {
+                        // The next leader may have the missing batches.
+                        Err(NotAppended::Failed(ProduceError::Append(
+                            AppendError::OutOfOrderSequence { .. }
+                            | AppendError::UnknownProducer { .. },
+                        ))) if !broker.is_up_to_date() => {
+                            result = Err(NotAppended::Failed(ProduceError::NotLeader));
+                        }
                         Err(NotAppended::Failed(ProduceError::Append(
                             AppendError::DiskFull | AppendError::SpaceLow,
                         ))) => broker.metrics.storage.disk_full.increment(),

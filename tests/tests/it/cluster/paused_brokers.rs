@@ -14,7 +14,9 @@ use varve_protocol::messages::{
     CreateTopicsRequest, DeleteTopicsRequest, FetchRequest, ListOffsetsRequest,
     OffsetCommitRequest, OffsetFetchRequest, OffsetFetchResponse,
 };
-use varve_tests::clock::{now, pause, wait_for};
+use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
+use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
+use varve_tests::clock::{now, pause, wait_for, wall_ms};
 use varve_tests::cluster::{Cluster, PATIENCE};
 use varve_tests::connection::{
     Connection, FETCH_VERSION, OFFSETS_VERSION, fetch_request, offset_found, offset_request,
@@ -182,6 +184,28 @@ fn an_isolated_coordinator_closes_connections() {
         let response = { answered }.call(5, &offset_fetch(group)).ok()?;
         (found(&response) == (0, 7)).then_some(())
     });
+}
+
+/// Regression: a replaced leader reported a gap in the sequences, which stops a producer, although
+/// its successor had all batches.
+#[test]
+fn an_isolated_leader_reports_no_gap_in_sequences() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    create(&cluster, TOPIC, 3, &[]);
+    let lonely = cluster.leader(TOPIC, 0);
+    let mut builder = BatchBuilder::new(Compression::None);
+    builder.set_producer(ProducerId(1), ProducerEpoch(0), 5);
+    builder.push(NewRecord { timestamp: TimestampMs(wall_ms()), ..NewRecord::default() }).unwrap();
+    let (batch, mut connection) = (builder.build().unwrap(), connect_to(&cluster, lonely));
+    let mut is_redirected = || {
+        let code = connection.produce(TOPIC, 0, batch.clone()).unwrap().error_code;
+        assert_ne!(code, 0);
+        code == ErrorCode::NotLeaderOrFollower.code()
+    };
+    wait_for("the gap", PATIENCE, || (!is_redirected()).then_some(()));
+    (1..=3).filter(|id| *id != lonely).for_each(|id| cluster.broker(id).pause());
+    wait_for("the end of the lease", PATIENCE, || is_redirected().then_some(()));
 }
 
 /// Regression: a coordinator that was busy with new logs took offsets of a recreated topic for those
