@@ -98,7 +98,7 @@ fn another_coordinator_continues_in_every_state() {
         ("commit2 a 1/1", "ConcurrentTransactions"),
         ("written a", "[a CompleteCommit 1/2 last=1/1]; committed"),
         ("crash", ""),
-        ("commit2 a 1/1", "ok 1/2"),
+        ("commit2 a 1/1", "[a CompleteCommit 1/2 last=1/1]; ok 1/2"),
     ]);
 }
 
