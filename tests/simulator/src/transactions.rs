@@ -169,6 +169,11 @@ impl Transactions {
         !self.abandons && self.producers.iter().all(is_idle)
     }
 
+    /// The number of running producers with a transactional ID.
+    fn running(&self, id: usize) -> usize {
+        self.producers.iter().filter(|producer| producer.id == id && !producer.is_gone).count()
+    }
+
     /// Whether a producer started after this one with the same transactional ID.
     fn is_replaced(&self, producer: usize) -> bool {
         let id = self.producers[producer].id;

@@ -27,6 +27,9 @@ const STEP_PAUSE_US: u64 = 20_000;
 const TRANSACTION_PAUSE_US: u64 = 500_000;
 /// The average pause before a step is repeated.
 const RETRY_PAUSE_US: u64 = 50_000;
+/// The limit for producers with one transactional ID. Without a coordinator nobody fences them, so
+/// their number would grow exponentially.
+const COMPETITORS_MAX: usize = 8;
 
 impl World {
     pub(crate) fn begin_transactions(&mut self) {
@@ -98,7 +101,7 @@ impl World {
                 self.transaction_event(pause_us, TransactionEvent::Act(index));
                 true
             }
-            3 | 4 => {
+            3 | 4 if self.transactions.running(id) < COMPETITORS_MAX => {
                 self.transaction_event(0, TransactionEvent::Start(id));
                 false
             }
