@@ -122,7 +122,8 @@ fn dump_segment<D: Disk>(disk: &D, path: &str, visit: &mut dyn FnMut(Line)) -> i
     let len = file.len()?;
     let mut page = vec![0; 1024];
     file.read_at(0, &mut page)?;
-    match SegmentHeader::decode(&page[..512]) {
+    let header = SegmentHeader::decode(&page[..512]);
+    match &header {
         Some(header) => visit(
             Line::new("segment")
                 .with("topic_id", header.tp.topic_id)
@@ -136,7 +137,7 @@ fn dump_segment<D: Disk>(disk: &D, path: &str, visit: &mut dyn FnMut(Line)) -> i
         ),
         None => visit(Line::new("segment").with("header", "corrupt")),
     }
-    let seal = Seal::decode(&page[512..]);
+    let seal = header.and_then(|it| Seal::decode(&page[512..], &it.tp, it.base_offset));
     if let Some(seal) = &seal {
         visit(
             Line::new("seal")

@@ -190,9 +190,10 @@ impl Seal {
         self.headers_crc = headers_crc_append(self.headers_crc, &header.encode());
     }
 
-    pub(crate) fn encode(&self) -> [u8; SECTOR] {
+    /// The seal of the segment that has this partition and base offset.
+    pub(crate) fn encode(&self, tp: &TopicIdPartition, base_offset: i64) -> [u8; SECTOR] {
         let mut writer = FieldWriter::with_capacity(SECTOR);
-        writer.raw(&SEAL_MAGIC).u32(SEAL_VERSION).u32(0);
+        writer.raw(&SEAL_MAGIC).u32(SEAL_VERSION).u32(segment_crc(tp, base_offset));
         writer.u64(self.end_position).i64(self.next_offset);
         writer
             .i64(self.max_timestamp.stored())
@@ -202,12 +203,13 @@ impl Seal {
         finish(writer, SEAL_CRC_AT)
     }
 
-    /// Returns `None` if the bytes are not a valid seal.
-    pub(crate) fn decode(sector: &[u8]) -> Option<Self> {
+    /// Returns `None` if the bytes are not a valid seal, or the seal of another segment.
+    pub(crate) fn decode(sector: &[u8], tp: &TopicIdPartition, base_offset: i64) -> Option<Self> {
         let current = checked(sector, SEAL_MAGIC, SEAL_VERSION, SEAL_CRC_AT);
         let has_newest = current.is_some();
         let mut reader = current.or_else(|| checked(sector, SEAL_MAGIC, 1, SEAL_1_CRC_AT))?;
-        let _flags = reader.u32().ok()?;
+        // Older seals have 0 here.
+        reader.u32().ok().filter(|crc| [0, segment_crc(tp, base_offset)].contains(crc))?;
         Some(Self {
             end_position: reader.u64().ok()?,
             next_offset: reader.i64().ok()?,
@@ -254,6 +256,12 @@ impl LastJump {
     }
 }
 
+fn segment_crc(tp: &TopicIdPartition, base_offset: i64) -> u32 {
+    let mut writer = FieldWriter::default();
+    writer.partition(tp).i64(base_offset);
+    crc32c::crc32c(&writer.bytes)
+}
+
 fn finish(mut writer: FieldWriter, crc_at: usize) -> [u8; SECTOR] {
     assert!(writer.bytes.len() == crc_at, "the fields end where the CRC is");
     let crc = crc32c::crc32c(&writer.bytes);
@@ -295,7 +303,8 @@ mod tests {
     fn seals_of_version_1_are_read() {
         let mut writer = FieldWriter::default();
         writer.raw(&SEAL_MAGIC).u32(1).u32(0).u64(9_000).i64(70).i64(-1).i64(0).u32(7);
-        let seal = Seal::decode(&finish(writer, SEAL_1_CRC_AT)).unwrap();
+        let tp = TopicIdPartition::default();
+        let seal = Seal::decode(&finish(writer, SEAL_1_CRC_AT), &tp, 60).unwrap();
         assert_eq!((seal.end_position, seal.next_offset, seal.headers_crc), (9_000, 70, 7));
         assert_eq!(seal.newest_or(5_000), Some(5_000));
         assert_eq!(
@@ -303,7 +312,7 @@ mod tests {
             Some(800)
         );
         let seal = Seal { newest_ms: Some(4_000), ..seal };
-        assert_eq!(Seal::decode(&seal.encode()), Some(seal));
+        assert_eq!(Seal::decode(&seal.encode(&tp, 60), &tp, 60), Some(seal));
         assert_eq!(seal.newest_or(5_000), Some(4_000));
     }
 }

@@ -308,7 +308,7 @@ impl CheckReport {
             }
             None => return Ok(Err("corrupt header".to_owned())),
         };
-        let seal = Seal::decode(&page[sector..SECTORS_BYTES]);
+        let seal = Seal::decode(&page[sector..SECTORS_BYTES], &tp, base_offset);
         let is_zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
         if seal.is_none() && !is_zero(&page[sector..SECTORS_BYTES]) {
             let what = "corrupt seal, which the broker ignores";

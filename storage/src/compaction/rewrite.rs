@@ -185,7 +185,8 @@ impl<'a, D: Disk> Rewriter<'a, D> {
             source.file()?.uncache(0, source.end_position())?;
         }
         self.flush()?;
-        self.file.write_at(SEAL_POSITION, &[&self.seal.encode()])?;
+        let seal = self.seal.encode(&sources[0].tp, sources[0].base_offset);
+        self.file.write_at(SEAL_POSITION, &[&seal])?;
         self.file.sync()?;
         Ok(())
     }

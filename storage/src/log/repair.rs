@@ -295,7 +295,8 @@ impl<D: Disk> Rewrite<D> {
     fn complete(&mut self, header: &SegmentHeader, next_offset: i64) -> io::Result<()> {
         self.flush()?;
         self.seal.next_offset = next_offset;
-        self.file.write_at(0, &[&header.encode(), &self.seal.encode()])?;
+        let seal = self.seal.encode(&header.tp, header.base_offset);
+        self.file.write_at(0, &[&header.encode(), &seal])?;
         self.file.sync()?;
         self.is_complete = true;
         Ok(())

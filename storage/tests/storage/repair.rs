@@ -99,6 +99,19 @@ fn a_compacted_replica_repairs_the_range() {
     assert!(left == [&whole[..2], &whole[in_first..]].concat());
 }
 
+/// Regression: the segment ended where the other one did, and no read found corruption.
+#[test]
+fn the_seal_of_another_segment_hides_no_records() {
+    let world = World::filled();
+    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let segments = batches_of(&world.disk);
+    for (from, to) in [(0, 1), (1, 0)] {
+        let disk = world.disk.after_power_cut(1);
+        disk.misdirect_write((&segments[from].0, 1), (&segments[to].0, 1), true);
+        assert!(read_all(&log(&mut open(&disk)).reader()) == whole, "{from} to {to}");
+    }
+}
+
 /// Regression: a read error was returned to clients forever.
 #[test]
 fn an_unreadable_sector_is_repaired_like_a_corrupt_one() {

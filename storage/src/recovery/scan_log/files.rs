@@ -78,7 +78,7 @@ impl<D: Disk> Recovery<'_, D> {
                 cleaned_end: header.cleaned_end,
                 path,
                 uncached_from: u64::MAX,
-                seal: Seal::decode(&page[SECTOR..]),
+                seal: Seal::decode(&page[SECTOR..], &self.tp, base_offset),
                 last_jump: LastJump::decode(&page[2 * SECTOR..]),
                 journalled: Vec::new(),
                 len,

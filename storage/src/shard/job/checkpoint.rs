@@ -137,7 +137,7 @@ impl<D: Disk> SealWork<D> {
     fn write_seal(&self) -> io::Result<()> {
         let RolledSegment { segment, seal, is_truncated, .. } = &self.rolled;
         let file = segment.file()?;
-        file.write_at(SEAL_POSITION, &[&seal.encode()])?;
+        file.write_at(SEAL_POSITION, &[&seal.encode(&segment.tp, segment.base_offset)])?;
         let (len, page_end) = (file.len()?, seal.end_position.next_multiple_of(4096));
         if page_end < len && !is_truncated && seal.end_position == segment.end_position() {
             file.erase(page_end, len, true)?;
