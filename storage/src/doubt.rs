@@ -1,7 +1,7 @@
 //! Doubt: a log may lack records that it once confirmed.
 //!
 //! The checkpoint stores the doubt of each log. Between the moment at which doubt is raised and the
-//! next checkpoint, an empty file in the shard's directory stands for it. So doubt is durable
+//! next checkpoint, two empty files in the shard's directory stand for it. So doubt is durable
 //! before a start destroys its evidence, and without waiting for a checkpoint.
 
 use std::fmt;
@@ -57,7 +57,11 @@ impl fmt::Display for Doubt {
     }
 }
 
-/// An empty file that stands for doubt until a checkpoint contains it.
+/// The end of the name of a marker's second file. No other broker knows of the doubt, so the loss
+/// of one file must not end it.
+const COPY_SUFFIX: &str = ".copy";
+
+/// Two empty files that stand for doubt until a checkpoint contains it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct DoubtMarker {
     /// `None` for the whole shard.
@@ -68,8 +72,8 @@ pub(crate) struct DoubtMarker {
 impl DoubtMarker {
     /// Creates the files. Durable on return.
     pub(crate) fn store<D: Disk>(disk: &D, shard: ShardId, markers: &[Self]) -> io::Result<()> {
-        for marker in markers {
-            with_reserve(disk, || disk.open(&marker.path(shard), OpenMode::Replace))?;
+        for path in markers.iter().flat_map(|marker| marker.paths(shard)) {
+            with_reserve(disk, || disk.open(&path, OpenMode::Replace))?;
         }
         disk.sync_dir(&shard_dir(shard))
     }
@@ -80,7 +84,7 @@ impl DoubtMarker {
     }
 
     pub(crate) fn parse(name: &str) -> Option<Self> {
-        let name = name.strip_prefix("doubt-")?;
+        let name = name.strip_suffix(COPY_SUFFIX).unwrap_or(name).strip_prefix("doubt-")?;
         let (kind, log) = match name.split_once('-') {
             Some((kind, log)) => (kind, Some(parse_partition_dir(log)?)),
             None => (name, None),
@@ -89,12 +93,9 @@ impl DoubtMarker {
         Some(Self { log, doubt })
     }
 
-    pub(crate) fn path(&self, shard: ShardId) -> String {
-        let path = format!("{}/doubt-{}", shard_dir(shard), self.doubt);
-        match &self.log {
-            Some(tp) => format!("{path}-{}", partition_name(tp)),
-            None => path,
-        }
+    pub(crate) fn paths(&self, shard: ShardId) -> [String; 2] {
+        let log = self.log.map(|tp| format!("-{}", partition_name(&tp))).unwrap_or_default();
+        ["", COPY_SUFFIX].map(|end| format!("{}/doubt-{}{log}{end}", shard_dir(shard), self.doubt))
     }
 }
 

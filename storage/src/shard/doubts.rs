@@ -93,7 +93,8 @@ impl<D: Disk> LogShard<D> {
     pub(super) fn remove_markers(&mut self, number: u64) {
         let (disk, id) = (&self.context.disk, self.id);
         // If a removal fails, the next checkpoint tries again.
-        self.markers
-            .retain(|marker, first| *first > number || disk.remove(&marker.path(id)).is_err());
+        let remove =
+            |marker: &DoubtMarker| marker.paths(id).iter().try_for_each(|it| disk.remove(it));
+        self.markers.retain(|marker, first| *first > number || remove(marker).is_err());
     }
 }

@@ -286,6 +286,11 @@ fn an_old_or_restored_copy_is_in_doubt() {
     assert_eq!(start(&old.after_power_cut(1), 10, 9), (3, DAMAGED));
     mark_restored(&restored, 1, "metadata").unwrap();
     assert_eq!(start(&restored.after_power_cut(1), 9, 5), (3, DAMAGED));
+    for lost in ["shard-0/doubt-damaged", "shard-0/doubt-damaged.copy"] {
+        let disk = restored.after_power_cut(1);
+        disk.lose_file(lost);
+        assert_eq!(start(&disk, 9, 5), (3, DAMAGED), "{lost}");
+    }
 }
 
 #[test]

@@ -45,6 +45,8 @@ struct Damage {
     cached_until_us: u64,
     /// The newest records may be gone without a trace.
     may_hide_records: bool,
+    /// One of the two files that stand for doubt is gone.
+    has_lost_marker: bool,
     /// The number of copies of the quorum's state that may be outdated without a trace.
     outdated_quorum_copies: u32,
     /// The disk was replaced, so that the broker must be in doubt about all its logs.

@@ -80,6 +80,10 @@ impl World {
             Branch::DamagedJournal => damage.may_hide_records |= may_undo_write,
             Branch::DamagedSegment => damage.may_hide_records |= may_undo_write || may_undo_growth,
             Branch::DamagedMetadata => damage.outdated_quorum_copies += 1,
+            _ if path.contains("/doubt-") => {
+                // Without both files of a marker, nothing shows that the log is old.
+                damage.may_hide_records |= std::mem::replace(&mut damage.has_lost_marker, true);
+            }
             _ => {}
         }
         true
