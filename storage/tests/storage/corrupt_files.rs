@@ -22,6 +22,15 @@ fn world() -> World {
     world
 }
 
+/// The disk after a power failure that the last marks have survived. They are not synced.
+fn with_marks(world: &World) -> SimDisk {
+    let disk = world.disk.after_kill();
+    for path in disk.files().iter().filter(|path| path.contains("/journal-")) {
+        disk.open(path, OpenMode::Write).unwrap().sync().unwrap();
+    }
+    disk.after_power_cut(2)
+}
+
 fn segment_paths(disk: &SimDisk) -> Vec<String> {
     let dir = format!("p/{}", disk.list("p").unwrap()[0].name);
     let names = disk.list(&dir).unwrap().into_iter().map(|entry| entry.name);
@@ -51,7 +60,7 @@ fn corruption_after_the_checkpoint_is_set_aside() {
         world.append(0, 10, 100, None).unwrap();
         world.commit().unwrap();
     }
-    let disk = world.disk.after_power_cut(2);
+    let disk = with_marks(&world);
     let path = segment_paths(&disk).pop().unwrap();
     disk.flip_bit(&path, 4096 + 2_500, 5);
     let (_, report) = open(&disk.after_kill());
@@ -93,7 +102,7 @@ fn a_start_cuts_a_log_whose_truncation_is_lost() {
         world.append(0, 10, 100, None).unwrap();
         world.commit().unwrap();
     }
-    let disk = world.disk.after_power_cut(2);
+    let disk = with_marks(&world);
     disk.flip_bit(&segment_paths(&disk)[0], 35, 0);
     let (shard, report) = open(&disk);
     assert_eq!((shard.log(&partition(0)).unwrap().log_end(), report.corrupt.len()), (Offset(0), 1));
@@ -110,7 +119,7 @@ fn corruption_of_the_last_commit_is_not_taken_for_a_torn_write() {
     world.commit().unwrap();
     world.maintain(1_000).unwrap();
     world.commit().unwrap();
-    let disk = world.disk.after_power_cut(2);
+    let disk = with_marks(&world);
     disk.flip_bit(&segment_paths(&disk)[0], 4096 + 500, 5);
     let (_, report) = open(&disk);
     assert_eq!((report.corrupt.len(), report.torn_tails), (1, 0), "{report:?}");
