@@ -274,6 +274,35 @@ fn corruption_below_the_log_start_hides_no_new_records() {
     }
 }
 
+/// Regression: a power failure lost the index, and the corrupt header prevented a new one.
+#[test]
+fn corruption_below_the_log_start_hides_no_records_of_a_closed_segment() {
+    let mut world = World::open(SimDisk::new(5), tiny_options()).unwrap();
+    world.create(0).unwrap();
+    // The last batch has an index entry of its own.
+    for value_bytes in [4_200, 4_200, 10] {
+        world.append(0, 1, value_bytes, None).unwrap();
+    }
+    world.commit().unwrap();
+    let batch = read_all(&log(world.shard()).reader()).remove(0);
+    log(world.shard()).advance_log_start(Offset(2)).unwrap();
+    world.shard().close().unwrap();
+    let disk = world.disk.after_kill();
+    let (path, starts) = &batches_of(&disk)[0];
+    let mut shard = open(&disk);
+    assert_eq!(read_all(&log(&mut shard).reader()).len(), 1);
+    disk.flip_bit(path, starts[0] + 16, 0);
+    let batch = validate_batch(batch, &ValidationLimits::default()).unwrap();
+    // The segment is old by then, so this closes it.
+    let later = TimestampMs(1 << 40);
+    shard.append(&partition(0), &batch, LeaderEpoch(9), AppendOrigin::Leader, None, later).unwrap();
+    shard.close().unwrap();
+    assert!(disk.files().iter().any(|path| path.ends_with(".index")));
+    for seed in 0..20 {
+        assert_eq!(read_all(&log(&mut open(&disk.after_power_cut(seed))).reader()).len(), 2);
+    }
+}
+
 #[test]
 fn retention_ends_a_range_that_nobody_has() {
     let disk = World::filled().disk.after_kill();

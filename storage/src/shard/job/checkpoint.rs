@@ -124,14 +124,13 @@ impl<D: Disk> SealWork<D> {
         if let Some(index) = index
             && guarded.is_some()
         {
-            write_derived(disk, &segment.index_path(), &index, false)?;
+            write_derived(disk, &segment.index_path(), &index)?;
         }
         let Some(snapshot) = rolled.snapshot.as_ref().filter(|_| *guarded == Some(self.generation))
         else {
             return Ok(());
         };
-        // The earlier batches may be removed before the snapshot is needed, so it must be complete.
-        write_derived(disk, &path, snapshot, true)
+        write_derived(disk, &path, snapshot)
     }
 
     fn write_seal(&self) -> io::Result<()> {
@@ -174,18 +173,17 @@ pub(in crate::shard) fn ignore_deleted(result: io::Result<()>) -> io::Result<()>
     }
 }
 
+/// Writes and syncs an index or a snapshot. The batches that it was derived from may be removed or
+/// corrupt when it is needed.
 pub(in crate::shard) fn write_derived<D: Disk>(
     disk: &D,
     path: &str,
     content: &[u8],
-    syncs: bool,
 ) -> io::Result<()> {
     let scratch = format!("{path}.new");
     let written = disk.open(&scratch, OpenMode::Replace).and_then(|file| {
         write_paced(&file, 0, &[content])?;
-        if syncs {
-            file.sync()?;
-        }
+        file.sync()?;
         disk.rename(&scratch, path)
     });
     match written {

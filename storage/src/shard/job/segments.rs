@@ -71,7 +71,7 @@ impl<D: Disk> ReplaceSegmentsJob<D> {
         if let Ok(index) = index
             && guarded.is_some()
         {
-            write_derived(disk, &segment.index_path(), &index, false)?;
+            write_derived(disk, &segment.index_path(), &index)?;
         }
         drop(guarded);
         merge_snapshots(disk, (&self.dir, &self.guard), &segment)?;
@@ -104,12 +104,7 @@ fn merge_snapshots<D: Disk>(
     }
     producers.set_aborted(base_offset, aborted);
     let path = format!("{dir}/{}", snapshot_name(end_offset));
-    write_derived(
-        disk,
-        &path,
-        &producers.encode_snapshot(&segment.tp, end_offset, generation),
-        true,
-    )?;
+    write_derived(disk, &path, &producers.encode_snapshot(&segment.tp, end_offset, generation))?;
     ignore_deleted(disk.sync_dir(dir))?;
     for offset in within {
         // If this fails, the next compaction of the segment tries again.
