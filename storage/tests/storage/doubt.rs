@@ -378,6 +378,25 @@ fn a_flipped_offset_or_epoch_after_the_checkpoint_never_makes_a_log_better() {
     }
 }
 
+/// Regression: the torn batch contradicted the start of the epoch, which was cut with it.
+#[test]
+fn a_torn_offset_costs_no_earlier_batch() {
+    let with_two_batches = |value_bytes| {
+        let mut world = World::open(SimDisk::new(3), tiny_options()).unwrap();
+        world.create(0).unwrap();
+        world.shard().close().unwrap();
+        world.logs.get_mut(&0).unwrap().epoch = 3;
+        world.append(0, 1, value_bytes, None).unwrap();
+        let second = 4096 + world.shard().log(&partition(0)).unwrap().size_bytes();
+        world.append(0, 2, 800, None).unwrap();
+        world.commit().unwrap();
+        (second % 512 == 504).then(|| (world.disk.after_kill(), second))
+    };
+    let (disk, second) = (1_600..).find_map(with_two_batches).unwrap();
+    disk.flip_bit(&format!("{}/{:020}.log", first_dir(&disk), 0), second + 7, 0);
+    assert_eq!(state(&open(&disk), 0), (1, Some(Doubt::TornEnd)));
+}
+
 /// The check found no problem where a start cut the log.
 #[test]
 fn the_check_reports_a_flipped_offset_epoch_or_jump_after_the_checkpoint() {

@@ -109,12 +109,12 @@ impl<D: Disk> Recovery<'_, D> {
             if header.next_offset().0 > limit {
                 break;
             }
-            is_refuted = header.base_offset.0 < seal.next_offset
+            let is_lower = header.base_offset.0 < seal.next_offset
                 || least.is_some_and(|least| epoch < least && epoch.0 >= 0);
+            is_refuted = is_lower && !batch.may_have_torn_offset();
             let is_jump = header.base_offset.0 > seal.next_offset
                 || least.map_or(epochs.latest().is_none(), |it| epoch > it);
-            if is_refuted
-                || (is_jump && !self.is_known_jump(number, &batch, seal.next_offset, least))
+            if is_lower || (is_jump && !self.is_known_jump(number, &batch, seal.next_offset, least))
             {
                 break;
             }
