@@ -15,7 +15,9 @@ use crate::set_aside::renew_dir;
 use crate::small_file::{read_file, replace_file};
 
 /// The format version of the data directory. FORMAT.md describes the format.
-pub const FORMAT_VERSION: u32 = 1;
+pub const FORMAT_VERSION: u32 = 2;
+/// A start upgrades directories from this version on.
+const FORMAT_VERSION_MIN: u32 = 1;
 
 /// A data directory that is locked by this process. Dropping the value releases the lock.
 #[derive(Debug)]
@@ -83,11 +85,11 @@ impl DataDir {
             Err(error) => return Err(explain(error.into())),
         }
         let disk = RealDisk::open(&path).map_err(explain)?;
-        let (shard_count, is_intact) = match read_format(&disk, &path)? {
+        let (shard_count, is_current) = match read_format(&disk, &path)? {
             Some(found) => found,
             None => (shard_count.max(1), false),
         };
-        if !is_intact {
+        if !is_current {
             match write_format(&disk, shard_count) {
                 // The shards show their number again at the next start.
                 Err(error) if is_full(&error) && !only_lock(&disk) => {}
@@ -191,7 +193,7 @@ impl Format {
     }
 }
 
-/// The number of shards, and whether the format file is intact. `None` for an empty directory.
+/// The number of shards, and whether the format file is up to date. `None` for an empty directory.
 fn read_format(disk: &RealDisk, path: &Path) -> Result<Option<(u32, bool)>, DataDirError> {
     let explain = |source| DataDirError::Io { path: path.to_owned(), source };
     let format = match read_file(disk, FORMAT_FILE, 4096) {
@@ -199,12 +201,13 @@ fn read_format(disk: &RealDisk, path: &Path) -> Result<Option<(u32, bool)>, Data
         Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => None,
         Err(error) => return Err(explain(error)),
     };
-    if let Some(Format { version, .. }) = format.filter(|it| it.version != FORMAT_VERSION) {
+    let known = FORMAT_VERSION_MIN..=FORMAT_VERSION;
+    if let Some(Format { version, .. }) = format.filter(|it| !known.contains(&it.version)) {
         let found = format!("varve {version}");
         return Err(DataDirError::Format { path: path.to_owned(), found });
     }
     if let Some(format) = format.filter(|format| format.has_checksum) {
-        return Ok(Some((format.shard_count, true)));
+        return Ok(Some((format.shard_count, format.version == FORMAT_VERSION)));
     }
     let names = disk.list("").map_err(explain)?;
     let shards: Vec<ShardId> = names.iter().filter_map(|it| parse_shard_dir(&it.name)).collect();
@@ -301,6 +304,19 @@ mod tests {
         let data_dir = DataDir::lock(dir.path(), 8).unwrap();
         data_dir.renew_shared_dirs(now).unwrap();
         assert_eq!(open(data_dir.disk()).shard_doubt(), Some(Doubt::Damaged));
+    }
+
+    /// Older builds took the new files for corrupt ones, and advised to remove the metadata.
+    #[test]
+    fn an_upgraded_directory_has_a_version_that_older_builds_refuse() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(FORMAT_FILE);
+        let old = "varve 1\nshards 3\n";
+        for text in [old.to_owned(), format!("{old}crc {:08x}\n", crc32c::crc32c(old.as_bytes()))] {
+            std::fs::write(&path, text).unwrap();
+            assert_eq!(DataDir::lock(dir.path(), 8).unwrap().shard_count(), 3);
+            assert!(std::fs::read_to_string(&path).unwrap().starts_with("varve 2\nshards 3\n"));
+        }
     }
 
     #[test]
