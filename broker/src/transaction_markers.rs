@@ -15,7 +15,7 @@ use crate::clock;
 use crate::coordinator::TransactionMarker;
 use crate::coordinator::groups::GroupCoordinator;
 use crate::handlers::records::leadership::leader_partition;
-use crate::handlers::transactions::VerifiedPartitions;
+use crate::handlers::transactions::{VerifiedPartitions, coordinator_epoch};
 use crate::metadata::{CONSUMER_OFFSETS, MetadataHandle, MetadataImage};
 use crate::shard::error_codes::produce_error;
 use crate::shard::{PartitionHandle, Partitions, start_append};
@@ -36,6 +36,20 @@ pub(crate) fn group_by_topic(partitions: &[PartitionName]) -> BTreeMap<&str, Vec
     topics
 }
 
+/// Rejects the marker of a coordinator that has been replaced. It could end the producer's next
+/// transaction. The log rejects it too, but only until it forgets the producer.
+///
+/// The markers of administrators have no transactional ID.
+pub(crate) fn check_coordinator(
+    image: &MetadataImage,
+    transactional_id: &str,
+    marker: TransactionMarker,
+) -> Result<(), ErrorCode> {
+    let is_replaced = !transactional_id.is_empty()
+        && marker.coordinator_epoch < coordinator_epoch(image, transactional_id);
+    if is_replaced { Err(ErrorCode::TransactionCoordinatorFenced) } else { Ok(()) }
+}
+
 /// Writes markers to the partitions of this broker. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct MarkerWriter {
@@ -51,6 +65,7 @@ impl MarkerWriter {
     pub(crate) async fn write(
         &self,
         marker: TransactionMarker,
+        transactional_id: &str,
         partitions: Vec<PartitionName>,
     ) -> Vec<(PartitionName, ErrorCode)> {
         if !marker.has_producer() {
@@ -60,8 +75,10 @@ impl MarkerWriter {
         let (offsets, records): (Vec<_>, Vec<_>) =
             partitions.into_iter().partition(|(topic, _)| topic == CONSUMER_OFFSETS);
         // Both start at once, because each waits for replicas.
-        let (mut results, completed) =
-            tokio::join!(self.append(marker, records), self.complete_offsets(marker, offsets));
+        let (mut results, completed) = tokio::join!(
+            self.append(marker, transactional_id, records),
+            self.complete_offsets(marker, transactional_id, offsets)
+        );
         results.extend(completed);
         results
     }
@@ -70,17 +87,19 @@ impl MarkerWriter {
     async fn append(
         &self,
         marker: TransactionMarker,
+        transactional_id: &str,
         names: Vec<PartitionName>,
     ) -> Vec<(PartitionName, ErrorCode)> {
         let Ok(batch) = marker.to_batch(clock::wall()) else {
             return names.into_iter().map(|name| (name, ErrorCode::UnknownServerError)).collect();
         };
         let image = self.metadata.image();
+        let checked = check_coordinator(&self.metadata.committed(), transactional_id, marker);
         let mut results = Vec::with_capacity(names.len());
         let mut appending = Vec::new();
         let mut batches = Vec::new();
         for name in names {
-            match self.leader(&image, &name) {
+            match checked.and_then(|()| self.leader(&image, &name)) {
                 Ok(handle) => {
                     appending.push((name, handle.partition()));
                     batches.push((handle, batch.clone(), None));
@@ -110,11 +129,15 @@ impl MarkerWriter {
     async fn complete_offsets(
         &self,
         marker: TransactionMarker,
+        transactional_id: &str,
         names: Vec<PartitionName>,
     ) -> Vec<(PartitionName, ErrorCode)> {
         let mut results = Vec::with_capacity(names.len());
         for name in names {
-            let completed = self.groups.complete_transaction(name.1, marker);
+            let completed = async {
+                check_coordinator(&self.metadata.committed(), transactional_id, marker)?;
+                self.groups.complete_transaction(name.1, marker).await
+            };
             let error = match completed.await {
                 Ok(()) => ErrorCode::None,
                 // Transaction coordinators know this code from partitions of other topics.

@@ -1,7 +1,8 @@
 //! WriteTxnMarkers (API key 27). Writes the markers that end transactions to partitions (KIP-98).
 //!
 //! The transaction coordinator sends it to the leaders of the partitions. Administrators send it to
-//! abort a transaction that its coordinator has lost (KIP-664).
+//! abort a transaction that its coordinator has lost (KIP-664). varve's coordinators also name the
+//! transactional ID, in a tagged field that Kafka does not have.
 
 use crate::wire::{ApiKey, Request, message};
 
@@ -19,6 +20,8 @@ message! {
         topics: Vec<WritableTxnMarkerTopic> = Vec::new(), 1..;
         coordinator_epoch: i32 = 0, 1..;
         transaction_version: i8 = 0, 2..;
+    } tagged {
+        10000 => transactional_id: String = String::new(), 1..;
     }
 
     /// Part of [`WriteTxnMarkersRequest`].

@@ -278,6 +278,7 @@ fn messages_between_brokers_return() {
             }],
             coordinator_epoch: 6,
             transaction_version: 2,
+            transactional_id: "payments".to_owned(),
         }],
     });
     check(BrokerRegistrationResponse {

@@ -60,7 +60,7 @@ impl MarkerSender {
                 is_commit: work.is_commit,
                 transaction_version: work.transaction_version,
             };
-            self.writer.write(marker, partitions.clone()).await
+            self.writer.write(marker, &work.id, partitions.clone()).await
         } else {
             self.send(leader, &request(&work, &partitions)).await
         };
@@ -118,6 +118,7 @@ pub(crate) fn request(work: &MarkerWork, partitions: &[PartitionName]) -> WriteT
         topics: group_by_topic(partitions).into_iter().map(topic).collect(),
         coordinator_epoch: work.coordinator_epoch,
         transaction_version: work.transaction_version,
+        transactional_id: work.id.to_string(),
     };
     WriteTxnMarkersRequest { markers: vec![marker] }
 }

@@ -61,7 +61,7 @@ async fn write_marker(writer: MarkerWriter, marker: WritableTxnMarker) -> Writab
         let indexes = topic.partition_indexes.into_iter();
         partitions.extend(indexes.map(|index| (topic.name.clone(), index)));
     }
-    let results = writer.write(transaction_marker, partitions).await;
+    let results = writer.write(transaction_marker, &marker.transactional_id, partitions).await;
     WritableTxnMarkerResult { producer_id: marker.producer_id, topics: by_topic(results) }
 }
 

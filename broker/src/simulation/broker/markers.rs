@@ -19,7 +19,7 @@ use crate::coordinator::transactions::{
 use crate::metadata::CONSUMER_OFFSETS;
 use crate::shard::AppendItem;
 use crate::shard::error_codes::produce_error;
-use crate::transaction_markers::PartitionName;
+use crate::transaction_markers::{PartitionName, check_coordinator};
 
 /// How long an append of markers waits for the in-sync replicas.
 const APPEND_MS_MAX: i64 = 10_000;
@@ -169,6 +169,10 @@ async fn write_marker(broker: &Broker, marker: WritableTxnMarker) -> PartitionCo
     for topic in marker.topics {
         let indexes = topic.partition_indexes.into_iter();
         names.extend(indexes.map(|index| (topic.name.clone(), index)));
+    }
+    let id = marker.transactional_id;
+    if let Err(code) = broker.with(move |broker| check_coordinator(&broker.image, &id, end)).await {
+        return names.into_iter().map(|name| (name, code)).collect();
     }
     let (offsets, records): (Vec<_>, Vec<_>) =
         names.into_iter().partition(|(topic, _)| topic == CONSUMER_OFFSETS);
