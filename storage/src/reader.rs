@@ -97,6 +97,19 @@ pub enum ReadError {
     },
 }
 
+impl ReadError {
+    /// Whether the reader must log the error. The shard logs corruption, and a file that is not
+    /// found was deleted or replaced during the read.
+    #[must_use]
+    pub fn is_unexpected(&self) -> bool {
+        match self {
+            Self::OutOfRange { .. } | Self::Corrupt(_) => false,
+            Self::Batch { .. } => true,
+            Self::Io { source, .. } => source.kind() != io::ErrorKind::NotFound,
+        }
+    }
+}
+
 /// A record that was found by its timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimestampOffset {

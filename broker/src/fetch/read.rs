@@ -146,8 +146,7 @@ fn read_one(
         }
         Err(error) => {
             handle.report(&error);
-            // Corruption is logged once, by the shard.
-            if matches!(error, ReadError::Batch { .. } | ReadError::Io { .. }) {
+            if error.is_unexpected() {
                 tracing::error!(
                     partition = %handle.partition(), offset = requested.fetch_offset, %error,
                     "failed to read records"

@@ -401,8 +401,7 @@ pub(crate) fn read_partition<D: Disk>(
                 ..accepted(tp, role, leader_positions)
             }),
             Err(error) => {
-                // Corruption is logged once, by the shard.
-                if matches!(error, ReadError::Batch { .. } | ReadError::Io { .. }) {
+                if error.is_unexpected() {
                     tracing::error!(
                         partition = %tp, offset = position.fetch_offset.0, %error,
                         "failed to read records"
