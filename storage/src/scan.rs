@@ -6,7 +6,6 @@ use std::io;
 use varve_protocol::records::{BatchError, BatchHeader, HEADER_BYTES};
 
 use crate::file::{DiskFile, is_unreadable};
-use crate::segment_header::SECTOR;
 
 /// The position in a batch at which the data covered by its CRC starts.
 pub(crate) const CRC_START: usize = 21;
@@ -21,14 +20,6 @@ pub(crate) struct ScannedBatch {
 impl ScannedBatch {
     pub(crate) fn end_position(&self) -> u64 {
         self.position + self.header.size() as u64
-    }
-
-    /// Whether a power failure may have lost the sector with the start of the base offset. The CRC
-    /// of such a batch is correct.
-    pub(crate) fn may_have_torn_offset(&self) -> bool {
-        let in_first_sector = SECTOR - (self.position % SECTOR as u64) as usize;
-        let header = self.header.encode();
-        header.get(..in_first_sector).is_some_and(|bytes| bytes.iter().all(|byte| *byte == 0))
     }
 }
 

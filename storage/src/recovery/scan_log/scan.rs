@@ -12,7 +12,7 @@ use crate::file::{Disk, DiskFile};
 use crate::producer_state::ProducerStates;
 use crate::sabotage::{self, Sabotage};
 use crate::scan::{CheckedScan, ScanError, ScannedBatch, is_damage};
-use crate::segment_header::{JUMP_POSITION, LastJump, Seal};
+use crate::segment_header::{JUMP_POSITION, LastJump, SECTOR, Seal};
 
 /// The state of the log at the end of the scan.
 pub(super) struct ScannedLog {
@@ -111,7 +111,7 @@ impl<D: Disk> Recovery<'_, D> {
             }
             let is_lower = header.base_offset.0 < seal.next_offset
                 || least.is_some_and(|least| epoch < least && epoch.0 >= 0);
-            is_refuted = is_lower && !batch.may_have_torn_offset();
+            is_refuted = is_lower && !may_have_torn_offset(&batch);
             let is_jump = header.base_offset.0 > seal.next_offset
                 || least.map_or(epochs.latest().is_none(), |it| epoch > it);
             if is_lower || (is_jump && !self.is_known_jump(number, &batch, seal.next_offset, least))
@@ -201,4 +201,12 @@ impl LiveFile {
         let index = self.journalled.partition_point(|positions| positions.end <= batch.position);
         self.journalled.get(index).is_some_and(|positions| positions.contains(&batch.position))
     }
+}
+
+/// Whether a power failure may have lost the sector with the start of the base offset. The CRC of
+/// such a batch is correct.
+fn may_have_torn_offset(batch: &ScannedBatch) -> bool {
+    let in_first_sector = SECTOR - (batch.position % SECTOR as u64) as usize;
+    let header = batch.header.encode();
+    header.get(..in_first_sector).is_some_and(|bytes| bytes.iter().all(|byte| *byte == 0))
 }
