@@ -232,8 +232,11 @@ fn a_busy_coordinator_keeps_offsets_of_a_recreated_topic() {
     let mut admin = connect_to(&cluster, controller);
     let created = admin.call(5, &CreateTopicsRequest { topics: vec![large], ..Default::default() });
     assert_eq!(created.unwrap().topics[0].error_code, 0);
-    let deletion =
-        DeleteTopicsRequest { topic_names: vec![TOPIC.to_owned()], ..Default::default() };
+    let deletion = DeleteTopicsRequest {
+        topic_names: vec![TOPIC.to_owned()],
+        timeout_ms: 30_000,
+        ..Default::default()
+    };
     assert_eq!(admin.call(4, &deletion).unwrap().responses[0].error_code, 0);
     admin.create_replicated_topic(TOPIC, 1, 3, &[]).unwrap();
     // With this entry, the coordinator learns that the one before is committed.
