@@ -81,6 +81,13 @@ pub struct Broker {
 }
 
 impl Broker {
+    /// Whether the data directory has failed, and other brokers must take over. The metadata of this
+    /// broker no longer changes.
+    pub(crate) fn must_hand_over(&self) -> bool {
+        self.metrics.storage.failed_directories.value() > 0
+            && self.metadata.load().brokers().count() > 1
+    }
+
     /// Whether data that was just read from partitions led by this broker was the latest. That is
     /// the case while no other broker can be their leader.
     pub(crate) fn is_up_to_date(&self) -> bool {

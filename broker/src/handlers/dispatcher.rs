@@ -109,6 +109,11 @@ impl Dispatcher {
         let Some(api) = ApiKey::from_code(api_key) else {
             return Reply::Close(format!("unknown API key {api_key}"));
         };
+        // There is no error after which every client asks another broker.
+        if matches!(api, ApiKey::Metadata | ApiKey::FindCoordinator) && self.broker.must_hand_over()
+        {
+            return Reply::Close("the data directory has failed".to_owned());
+        }
         self.broker.metrics.requests.observe_size(api_key, size);
         let forwarder = self.broker.forwarder.as_ref().filter(|_| session.is_some());
         let forwarder = forwarder

@@ -234,7 +234,7 @@ impl ShardThread {
             self.metrics.storage.failed_directories.set(1);
             tracing::error!(
                 shard = self.number, error = %failed,
-                "log directory failed, rejecting writes; acknowledged records stay readable. \
+                "log directory failed, rejecting writes; other brokers take over if there are any. \
                  Check the disk and restart the broker"
             );
         }
@@ -242,6 +242,10 @@ impl ShardThread {
 
     fn on_tick(&mut self, now: Now) {
         self.core.on_tick(now);
+        // An append can fail the directory too.
+        if let Some(failed) = self.core.failure() {
+            self.note_failure(&failed);
+        }
         if now.monotonic_ms - self.maintained_ms >= MAINTENANCE_MS {
             self.maintain(now);
         }

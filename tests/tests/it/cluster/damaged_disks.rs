@@ -16,7 +16,7 @@ use varve_tests::connection::Connection;
 use varve_tests::process::BrokerProcess;
 
 use super::coordinator::coordinator;
-use super::{produce, start, values};
+use super::{connect_to, produce, start, values};
 
 pub(super) const TOPIC: &str = "kept";
 const GROUP: &str = "readers";
@@ -67,6 +67,24 @@ fn two_brokers_serve_everything_after_a_power_failure_of_three() {
     cluster.kill_all();
     restart(&mut cluster, &others(dead));
     check_records_and_offset(&cluster);
+}
+
+/// Regression: the leader kept its partition and refused all writes, and named itself to clients.
+#[test]
+fn a_leader_whose_directory_fails_hands_over() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = start(folder.path(), TOPIC, 3, &[("segment.ms", "1")]);
+    write_and_commit(&cluster, 0..OLD_RECORDS);
+    let leader = cluster.leader(TOPIC, 0);
+    // The next segment cannot be created.
+    let logs = data(&cluster, leader).join("p");
+    fs::rename(&logs, logs.with_extension("gone")).unwrap();
+    for number in OLD_RECORDS..RECORDS {
+        produce(&cluster, TOPIC, Some(leader), number);
+    }
+    let state = cluster.connect_except(Some(leader)).partition_state(TOPIC, 0).unwrap();
+    assert_ne!(state.leader, leader);
+    connect_to(&cluster, leader).partition_state(TOPIC, 0).unwrap_err();
 }
 
 /// Stops the leader last, so that it is the last in-sync replica. Returns it.
