@@ -8,15 +8,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use varve_metadata::PartitionImage;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Acks, PartitionIndex, TopicIdPartition};
 
 use crate::clock;
 use crate::coordinator::TransactionMarker;
-use crate::coordinator::groups::GroupCoordinator;
+use crate::coordinator::groups::{GroupCoordinator, partition_of};
 use crate::handlers::records::leadership::leader_partition;
-use crate::handlers::transactions::{VerifiedPartitions, coordinator_epoch};
-use crate::metadata::{CONSUMER_OFFSETS, MetadataHandle, MetadataImage};
+use crate::handlers::transactions::VerifiedPartitions;
+use crate::metadata::{CONSUMER_OFFSETS, MetadataHandle, MetadataImage, TRANSACTION_STATE};
 use crate::shard::error_codes::produce_error;
 use crate::shard::{PartitionHandle, Partitions, start_append};
 
@@ -34,6 +35,20 @@ pub(crate) fn group_by_topic(partitions: &[PartitionName]) -> BTreeMap<&str, Vec
         topics.entry(topic).or_default().push(*index);
     }
     topics
+}
+
+/// The state of the partition whose leader coordinates a transactional ID.
+pub(crate) fn coordinator_partition<'a>(
+    image: &'a MetadataImage,
+    transactional_id: &str,
+) -> Option<&'a PartitionImage> {
+    let topic = image.topic(TRANSACTION_STATE).filter(|topic| topic.partition_count() > 0)?;
+    topic.partition(PartitionIndex(partition_of(transactional_id, topic.partition_count())))
+}
+
+/// The epoch of the coordinator of a transactional ID; −1 if there is none.
+pub(crate) fn coordinator_epoch(image: &MetadataImage, transactional_id: &str) -> i32 {
+    coordinator_partition(image, transactional_id).map_or(-1, |it| it.leader_epoch.0)
 }
 
 /// Rejects the marker of a coordinator that has been replaced. It could end the producer's next

@@ -16,8 +16,7 @@ use varve_protocol::messages::{
 };
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
-use varve_tests::clock::wait_for;
-use varve_tests::cluster::{Cluster, PATIENCE};
+use varve_tests::cluster::Cluster;
 use varve_tests::connection::Connection;
 use varve_tests::process::BrokerProcess;
 
@@ -124,27 +123,23 @@ impl Copier {
             topics: vec![topic],
             ..TxnOffsetCommitRequest::default()
         };
-        let code = wait_for("the coordinators", PATIENCE, || {
-            let code =
-                self.connection.call(5, &request).unwrap().topics[0].partitions[0].error_code;
-            (code != ErrorCode::CoordinatorLoadInProgress.code()).then_some(code)
-        });
-        assert_eq!(code, 0);
+        let response = self.connection.call(5, &request).unwrap();
+        assert_eq!(response.topics[0].partitions[0].error_code, 0);
     }
 
     fn send_marker(&mut self, is_commit: bool, coordinator_epoch: i32) -> ErrorCode {
-        self.send_marker_to(OFFSETS, is_commit, coordinator_epoch)
+        self.send_marker_to((OFFSETS, ""), is_commit, coordinator_epoch)
     }
 
     fn send_marker_to(
         &mut self,
-        topic: &str,
+        (topic, transactional_id): (&str, &str),
         is_commit: bool,
         coordinator_epoch: i32,
     ) -> ErrorCode {
         let topic = WritableTxnMarkerTopic { name: topic.to_owned(), partition_indexes: vec![0] };
         let marker = WritableTxnMarker {
-            transactional_id: COPIER.to_owned(),
+            transactional_id: transactional_id.to_owned(),
             producer_id: self.producer_id,
             transaction_result: is_commit,
             topics: vec![topic],
@@ -176,14 +171,18 @@ fn the_offsets_topic_rejects_late_markers() {
     let mut broker = BrokerProcess::start(folder.path(), &settings);
     let mut copier = Copier::start(broker.connect());
     copier.commit(10);
-    assert_eq!(copier.send_marker(true, 5), ErrorCode::None);
+    // The coordinator gets epoch 1.
+    broker.kill();
+    broker.restart();
+    copier.connection = broker.connect();
+    assert_eq!(copier.send_marker(true, 1), ErrorCode::None);
     copier.commit(20);
     broker.kill();
     broker.restart();
     copier.connection = broker.connect();
-    assert_eq!(copier.send_marker(true, 4), ErrorCode::TransactionCoordinatorFenced);
+    assert_eq!(copier.send_marker(true, 0), ErrorCode::TransactionCoordinatorFenced);
     assert_eq!(producers(&mut copier.connection, OFFSETS)[0].current_txn_start_offset, 2);
-    assert_eq!(copier.send_marker(false, 5), ErrorCode::None);
+    assert_eq!(copier.send_marker(false, 1), ErrorCode::None);
     assert_eq!(copier.committed(), 10);
 }
 
@@ -200,7 +199,10 @@ fn a_log_without_earlier_markers_rejects_those_of_a_replaced_coordinator() {
     broker.restart();
     copier.connection = broker.connect();
     for topic in [TOPIC, OFFSETS] {
-        assert_eq!(copier.send_marker_to(topic, true, 0), ErrorCode::TransactionCoordinatorFenced);
+        assert_eq!(
+            copier.send_marker_to((topic, COPIER), true, 0),
+            ErrorCode::TransactionCoordinatorFenced
+        );
     }
     assert_eq!(producers(&mut copier.connection, OFFSETS)[0].current_txn_start_offset, 0);
 }

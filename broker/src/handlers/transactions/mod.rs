@@ -18,9 +18,7 @@ pub(crate) mod write_txn_markers;
 
 use varve_protocol::error_code::ErrorCode;
 
-pub(crate) use partition_check::{
-    coordinator_epoch, coordinator_partition, has_partitions, is_not_ready, names, with_code,
-};
+pub(crate) use partition_check::{has_partitions, is_not_ready, names, with_code};
 pub(crate) use produced_batches::{NotAppended, ProducedBatches, StartedBatches};
 pub(crate) use verified_partitions::{Verified, VerifiedPartitions};
 

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use varve_metadata::PartitionImage;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::AddPartitionsToTxnRequest;
 use varve_protocol::messages::add_partitions_to_txn::{
@@ -16,9 +15,8 @@ use varve_protocol::vocabulary::{BrokerId, PartitionIndex, ProducerEpoch, Produc
 
 use crate::broker::Broker;
 use crate::clock;
-use crate::coordinator::transactions::partition_of;
-use crate::metadata::{MetadataImage, TRANSACTION_STATE};
-use crate::transaction_markers::{PartitionName, group_by_topic};
+use crate::metadata::MetadataImage;
+use crate::transaction_markers::{PartitionName, coordinator_partition, group_by_topic};
 
 /// How long a coordinator on another broker may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -87,20 +85,6 @@ impl TransactionalProducer {
         };
         partitions.iter().map(code).collect()
     }
-}
-
-/// The state of the partition whose leader coordinates a transactional ID.
-pub(crate) fn coordinator_partition<'a>(
-    image: &'a MetadataImage,
-    transactional_id: &str,
-) -> Option<&'a PartitionImage> {
-    let topic = image.topic(TRANSACTION_STATE).filter(|topic| topic.partition_count() > 0)?;
-    topic.partition(PartitionIndex(partition_of(transactional_id, topic.partition_count())))
-}
-
-/// The epoch of the coordinator of a transactional ID; −1 if there is none.
-pub(crate) fn coordinator_epoch(image: &MetadataImage, transactional_id: &str) -> i32 {
-    coordinator_partition(image, transactional_id).map_or(-1, |it| it.leader_epoch.0)
 }
 
 /// Calls the coordinator on this broker. All its errors are in the results of the partitions.

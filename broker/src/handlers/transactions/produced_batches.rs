@@ -12,15 +12,14 @@ use varve_protocol::records::ValidatedBatch;
 use varve_protocol::vocabulary::{Acks, ProducerEpoch, ProducerId, TopicIdPartition};
 use varve_storage::{AppendError, AppendOrigin, TransactionCheck};
 
-use super::partition_check::{
-    CheckRetries, PartitionCheck, TransactionalProducer, coordinator_epoch, is_not_ready,
-};
+use super::partition_check::{CheckRetries, PartitionCheck, TransactionalProducer, is_not_ready};
 use super::verified_partitions::{Verified, VerifiedPartitions};
 use crate::broker::Broker;
 use crate::clock;
 use crate::handlers::RequestContext;
 use crate::shard::error_codes::produce_error;
 use crate::shard::{AppendResponse, PartitionHandle, ProduceError, StartedAppend, start_append};
+use crate::transaction_markers::coordinator_epoch;
 
 /// librdkafka uses versions of Produce up to this one. It continues its sequences in a topic that was
 /// deleted and created again. It then stops for ever after OUT_OF_ORDER_SEQUENCE_NUMBER, but starts

@@ -13,13 +13,12 @@ use varve_protocol::vocabulary::{
 };
 use varve_storage::TransactionCheck;
 
-use super::partition_check::{
-    CheckRetries, PartitionCheck, TransactionalProducer, coordinator_epoch, is_not_ready,
-};
+use super::partition_check::{CheckRetries, PartitionCheck, TransactionalProducer, is_not_ready};
 use crate::broker::Broker;
 use crate::coordinator::groups::{Commit, CommitOffset, TransactionalCommit, partition_of};
 use crate::handlers::RequestContext;
 use crate::metadata::{CONSUMER_OFFSETS, TopicImage};
+use crate::transaction_markers::coordinator_epoch;
 
 /// The first version whose clients retry after COORDINATOR_LOAD_IN_PROGRESS. Some older ones fail.
 const LOADING_VERSION_MIN: i16 = 2;

@@ -28,11 +28,11 @@ use crate::coordinator::transactions::{
     AddPartitions, Answer, End, Init, PartitionCodes, ProducerIdentity, Request,
 };
 use crate::handlers::transactions::{
-    NotAppended, Verified, coordinator_epoch, coordinator_partition, has_partitions, is_not_ready,
-    names, with_code,
+    NotAppended, Verified, has_partitions, is_not_ready, names, with_code,
 };
 use crate::metadata::CONSUMER_OFFSETS;
 use crate::shard::{AppendItem, Command, ProduceError};
+use crate::transaction_markers::{coordinator_epoch, coordinator_partition};
 
 /// How long a coordinator on another broker may take to answer.
 const ANSWER_MS_MAX: i64 = 2_000;
