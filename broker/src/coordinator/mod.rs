@@ -25,7 +25,7 @@ mod time;
 pub mod transactions;
 
 pub(crate) use self::core::{CoordinatorCore, Output};
-pub(crate) use load::load;
+pub(crate) use load::{LoadError, load};
 pub use marker::TransactionMarker;
 pub(crate) use shard::is_live;
 pub use state_machine::{

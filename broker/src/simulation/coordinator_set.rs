@@ -8,16 +8,21 @@ use std::collections::BTreeMap;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Acks, BrokerId, PartitionIndex, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
+use varve_storage::ReadError;
 
 use super::shard::{SteppedShard, Token};
 use crate::coordinator::groups::partition_of;
-use crate::coordinator::{AppendId, CoordinatorCore, Millis, Now, StateMachine, is_live, load};
+use crate::coordinator::{
+    AppendId, CoordinatorCore, LoadError, Millis, Now, StateMachine, is_live, load,
+};
 use crate::metadata::MetadataImage;
 use crate::shard::error_codes::produce_error;
 use crate::shard::{self, AppendItem, AppendResponse, Command, ProduceError, ReplicaRole};
 
 /// The timeout for an append of a coordinator. Same as in `PartitionHandle::append_all`.
 const APPEND_MS_MAX: i64 = 30_000;
+/// The pause after a failed load. Same as in `CoordinatorShard`.
+const LOAD_RETRY_MS: i64 = 5_000;
 
 /// The coordinators by partition of their internal topic. `R` receives the answer to a request.
 #[derive(Debug)]
@@ -38,6 +43,8 @@ impl<M: StateMachine, R> Default for CoordinatorSet<M, R> {
 pub(super) struct SteppedCoordinator<M: StateMachine, R> {
     pub(super) partition: TopicIdPartition,
     pub(super) core: CoordinatorCore<M, R>,
+    /// The time of the next attempt after a failed load.
+    load_from: Millis,
 }
 
 impl<M: StateMachine, R> CoordinatorSet<M, R> {
@@ -55,6 +62,7 @@ impl<M: StateMachine, R> CoordinatorSet<M, R> {
                 let new = || SteppedCoordinator {
                     partition: tp,
                     core: CoordinatorCore::new(new_machine()),
+                    load_from: Millis(i64::MIN),
                 };
                 let coordinator = self.coordinators.entry(tp.partition).or_insert_with(new);
                 coordinator.core.on_elected(partition.leader_epoch);
@@ -122,7 +130,10 @@ impl<M: StateMachine, R> SteppedCoordinator<M, R> {
     }
 
     fn load(&mut self, shard: &SteppedShard, image: &MetadataImage, now: Now) {
-        let Some(epoch) = self.core.epoch_to_load() else { return };
+        let Some(epoch) = self.core.epoch_to_load().filter(|_| now.monotonic >= self.load_from)
+        else {
+            return;
+        };
         let tp = self.partition;
         let log = shard.with(|core| {
             let role = core.role(&tp)?;
@@ -134,9 +145,15 @@ impl<M: StateMachine, R> SteppedCoordinator<M, R> {
         });
         let Some((reader, end)) = log else { return };
         self.core.on_load_started();
-        // If the log cannot be read, the coordinator stays inactive. The simulator detects that.
-        if let Ok(log) = load(&reader, end) {
-            self.core.on_loaded(now, log.replay, |name, id| is_live(image, name, id));
+        match load(&reader, end) {
+            Ok(log) => self.core.on_loaded(now, log.replay, |name, id| is_live(image, name, id)),
+            Err(error) => {
+                if let LoadError::Read(ReadError::Corrupt(corruption)) = error {
+                    shard.report_corruption(vec![*corruption]);
+                }
+                self.core.on_load_failed();
+                self.load_from = now.monotonic.after(LOAD_RETRY_MS);
+            }
         }
     }
 
