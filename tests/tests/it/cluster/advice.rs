@@ -235,6 +235,21 @@ fn continue_after_a_majority_of_the_voters_has_lost_its_disks() {
 }
 
 #[test]
+fn give_the_only_voter_a_new_disk_and_the_metadata_of_another_broker() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = two_replicas_that_do_not_vote(folder.path());
+    write(&cluster, 0..RECORDS);
+    cluster.kill_all();
+    fs::remove_dir_all(data(&cluster, 1)).unwrap();
+    cluster.broker(1).restart();
+    cluster.broker(1).terminate();
+    restore(&data(&cluster, 2).join("metadata"), &data(&cluster, 1).join("metadata"));
+    mark_restored(&cluster, 1);
+    cluster.restart_all();
+    check_records(&cluster, 0..RECORDS);
+}
+
+#[test]
 fn remove_a_voter_that_never_returns() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(folder.path(), 5, &[]);
