@@ -13,6 +13,7 @@ use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 use crate::file::{Disk, DiskFile, OpenMode, SECTOR_BYTES, is_full, is_unreadable};
 use crate::layout::{PARTITIONS_DIR, SET_ASIDE_DIR, parent, parse_partition_dir, partition_of_dir};
 use crate::reserve::with_reserve;
+use crate::sabotage::{self, Sabotage};
 use crate::segment_header::HEADER_PAGE_BYTES;
 use crate::small_file::read_lossy;
 
@@ -164,6 +165,9 @@ impl<D: Disk> SetAside<D> {
             self.disk.sync_dir(origin)?;
         }
         self.is_finished = true;
+        if sabotage::is_on(Sabotage::SkipSetAside) {
+            self.disk.remove(&self.dir)?;
+        }
         Ok(self.dir.clone())
     }
 

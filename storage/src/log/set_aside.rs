@@ -8,7 +8,6 @@ use varve_protocol::vocabulary::{Offset, TimestampMs};
 
 use super::{Log, TruncateError};
 use crate::file::{Disk, is_full};
-use crate::sabotage::{self, Sabotage};
 use crate::scan::is_damage;
 use crate::segment::Segment;
 use crate::segment_header::HEADER_PAGE_BYTES;
@@ -32,7 +31,7 @@ impl<D: Disk> Log<D> {
         let from = offset.max(self.log_start()).0;
         let is_cut = |it: &&Arc<Segment<D>>| it.next_offset() > from && it.size_bytes() > 0;
         let cut: Vec<_> = segments.iter().filter(is_cut).collect();
-        if cut.is_empty() || sabotage::is_on(Sabotage::SkipSetAside) {
+        if cut.is_empty() {
             return Ok(());
         }
         let set_aside = || {
