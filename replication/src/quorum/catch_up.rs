@@ -199,9 +199,15 @@ impl CatchUp {
     /// Whether a running voter has committed an entry that this broker lacks. In plain Raft such a
     /// broker cannot win an election. After a divergence it can, if its terms are later.
     pub(super) fn lacks_committed(&self, own: OwnLog<'_>) -> bool {
-        let voters = own.membership.voters.iter().filter(|id| !self.has_led_alone(**id, own));
-        let mut received = voters.filter_map(|voter| self.reports.get(voter));
-        received.any(|received| received.is_ahead && self.ticks < received.expiry)
+        self.lacked_entries(own).next().is_some()
+    }
+
+    /// The committed entries of running voters that this broker lacked when they reported.
+    pub(super) fn lacked_entries<'a>(&'a self, own: OwnLog<'a>) -> impl Iterator<Item = Position> {
+        let voters = own.membership.voters.iter().filter(move |id| !self.has_led_alone(**id, own));
+        let received = voters.filter_map(|voter| self.reports.get(voter));
+        let ahead = received.filter(|received| received.is_ahead && self.ticks < received.expiry);
+        ahead.map(|received| received.latest.committed)
     }
 
     /// Whether this broker's log may be an old copy, as far as the reports show.

@@ -38,7 +38,7 @@ impl Quorum {
         let report = Report {
             nonce: query.nonce,
             term: raft.term,
-            last: position(raft, raft.raft_log.last_index()),
+            last: self.reported_last(),
             committed: position(raft, raft.raft_log.committed),
             acknowledged,
             doubt: self.doubt().or(self.saved_doubt),
@@ -49,6 +49,22 @@ impl Quorum {
         if self.catch_up.as_mut().is_some_and(|catch_up| catch_up.on_query(from)) {
             self.send_query(from);
         }
+    }
+
+    /// The last entry that may be committed. If this log lacks a committed entry, its later entries
+    /// are not. Other voters must not wait for them, because this broker does not campaign.
+    fn reported_last(&self) -> Position {
+        let raft = &self.node.raft;
+        let last = position(raft, raft.raft_log.last_index());
+        let is_void = self.catch_up.as_ref().is_some_and(|catch_up| {
+            catch_up.lacked_entries(self.own_log()).any(|entry| entry < last && self.lacks(entry))
+        });
+        if is_void { position(raft, raft.raft_log.committed) } else { last }
+    }
+
+    fn lacks(&self, entry: Position) -> bool {
+        entry.index > self.node.raft.raft_log.last_index()
+            || ![0, entry.term].contains(&position(&self.node.raft, entry.index).term)
     }
 
     /// On the leader: returns the last entry that a member has acknowledged. If the member's log
@@ -72,15 +88,13 @@ impl Quorum {
     }
 
     pub(super) fn on_report(&mut self, from: BrokerId, mut report: Report) {
+        let lacks_committed = self.lacks(report.committed);
         let Some(catch_up) = self.catch_up.as_mut().filter(|_| report.nonce == self.nonce) else {
             return;
         };
         report.has_diverged |= contradicts_committed(&self.node.raft, report.committed);
         let (term, acknowledged) = (report.term, report.acknowledged);
-        let Position { term: committed_term, index } = report.committed;
-        let is_ahead = report.has_diverged
-            || index > self.node.raft.raft_log.last_index()
-            || ![0, committed_term].contains(&position(&self.node.raft, index).term);
+        let is_ahead = report.has_diverged || lacks_committed;
         catch_up.on_report(from, report, is_ahead);
         if term > self.node.raft.term {
             self.node.raft.become_follower(term, INVALID_ID);

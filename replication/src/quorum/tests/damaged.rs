@@ -194,6 +194,24 @@ fn a_broker_with_replaced_entries_discards_its_log_and_joins() {
     }
 }
 
+/// Regression: an old copy had elected the voter that was behind, which then committed nothing. It
+/// left the election to the intact voter, and that one waited for the later term.
+#[test]
+fn uncommitted_entries_of_another_history_block_no_election() {
+    for seed in 0..20 {
+        let (mut world, intact, old, behind) = World::with_old_copy(seed);
+        let committed = world.disks[&intact].entries.last().unwrap().index;
+        world.disks.get_mut(&intact).unwrap().hard_state.as_mut().unwrap().commit = committed;
+        let disk = world.disks.get_mut(&behind).unwrap();
+        let mut entry = disk.entries.last().unwrap().clone();
+        (entry.index, entry.term) = (entry.index + 1, 1 << 20);
+        disk.entries.push(entry);
+        disk.hard_state.as_mut().unwrap().term = 1 << 20;
+        [intact, old, behind].into_iter().for_each(|id| world.start(id));
+        world.check_all_reach("ab");
+    }
+}
+
 /// Regression: the returning broker had later terms, and did not know that its entries were
 /// committed. It won an election, and the two running voters discarded their logs.
 #[test]
