@@ -140,8 +140,9 @@ impl Bug {
             .slow(),
         storage("retention on followers", StorageSabotage::RetainOnFollowers, 50)
             .only_if(|run| run.retains),
-        storage("trust the own clock", StorageSabotage::TrustOwnClock, 200)
-            .only_if(|run| run.retains && run.has(Fault::ClockJump)),
+        storage("trust the own clock", StorageSabotage::TrustOwnClock, 1_000)
+            .only_if(|run| run.retains && run.has(Fault::ClockJump))
+            .slow(),
         with_damage("elect the first report", Sabotage::ElectFirstReport, 200),
         with_damage("trust any directory", Sabotage::TrustAnyDirectory, 200),
         with_damage("trust damaged metadata", Sabotage::TrustDamagedMetadata, 500),
@@ -167,9 +168,10 @@ impl Bug {
         storage(
             "trust offsets and epochs after the checkpoint",
             StorageSabotage::TrustJumps,
-            1_000,
+            5_000,
         )
-        .only_if(Profile::tests_one_disk),
+        .only_if(Profile::tests_one_disk)
+        .slow(),
         storage("repair without copies", StorageSabotage::RepairWithoutCopies, 200)
             .only_if(Profile::tests_one_disk),
         storage("delete instead of setting aside", StorageSabotage::SkipSetAside, 1_000)

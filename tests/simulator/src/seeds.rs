@@ -173,7 +173,10 @@ pub fn search(bug: Bug, from: u64, rounds: u64) -> BugSearch {
         let seeds = (first..first + ROUND_SEEDS).filter(is_relevant);
         let mut found = None;
         for (count, seed) in (1..=bug.seeds_max).zip(seeds) {
-            if let Some(violation) = simulate(seed, options).violation {
+            // A seed that also fails without the bug does not show it.
+            if let Some(violation) = simulate(seed, options).violation
+                && simulate(seed, RunOptions::default()).violation.is_none()
+            {
                 found = Some(count);
                 search.violations.push((seed, violation.invariant));
                 break;
