@@ -276,7 +276,7 @@ fn few_updates(trial: &Trial<'_>) -> String {
     let mut keys = (0..).map(|number| format!("key-{number}"));
     // A round may cover only a part, and the next one needs as many new records. Nothing is written
     // during the wait, so that few records are new afterwards.
-    let is_compacted = [100, 200, 400].into_iter().any(|records| {
+    let is_compacted = [100, 400, 1_600].into_iter().any(|records| {
         let mut written: Vec<String> = keys.by_ref().take(records).collect();
         // The last keys fill the segment.
         written.splice(records - 8..records - 8, ["first".to_owned(), "first".to_owned()]);
