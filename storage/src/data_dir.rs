@@ -306,7 +306,7 @@ mod tests {
         assert_eq!(open(data_dir.disk()).shard_doubt(), Some(Doubt::Damaged));
     }
 
-    /// Older builds took the new files for corrupt ones, and advised to remove the metadata.
+    /// An older build would report the new files as corrupt, and advise removing the metadata.
     #[test]
     fn an_upgraded_directory_has_a_version_that_older_builds_refuse() {
         let dir = tempfile::tempdir().unwrap();
