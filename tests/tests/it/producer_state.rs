@@ -91,6 +91,8 @@ fn all_replicas_describe_the_same_producers() {
 struct Copier {
     connection: Connection,
     producer_id: i64,
+    /// The transactional ID. If it is empty, only the log checks the coordinator's epoch.
+    id_in_markers: &'static str,
 }
 
 impl Copier {
@@ -108,7 +110,7 @@ impl Copier {
         };
         let response = connection.call(4, &request).unwrap();
         assert_eq!((response.error_code, response.producer_epoch), (0, 0));
-        Self { connection, producer_id: response.producer_id }
+        Self { connection, producer_id: response.producer_id, id_in_markers: "" }
     }
 
     fn commit(&mut self, committed_offset: i64) {
@@ -127,19 +129,10 @@ impl Copier {
         assert_eq!(response.topics[0].partitions[0].error_code, 0);
     }
 
-    fn send_marker(&mut self, is_commit: bool, coordinator_epoch: i32) -> ErrorCode {
-        self.send_marker_to((OFFSETS, ""), is_commit, coordinator_epoch)
-    }
-
-    fn send_marker_to(
-        &mut self,
-        (topic, transactional_id): (&str, &str),
-        is_commit: bool,
-        coordinator_epoch: i32,
-    ) -> ErrorCode {
+    fn send_marker(&mut self, topic: &str, is_commit: bool, coordinator_epoch: i32) -> ErrorCode {
         let topic = WritableTxnMarkerTopic { name: topic.to_owned(), partition_indexes: vec![0] };
         let marker = WritableTxnMarker {
-            transactional_id: transactional_id.to_owned(),
+            transactional_id: self.id_in_markers.to_owned(),
             producer_id: self.producer_id,
             transaction_result: is_commit,
             topics: vec![topic],
@@ -165,7 +158,7 @@ impl Copier {
 
 /// Regression: the marker of a replaced coordinator committed the offsets of the next transaction.
 #[test]
-fn the_offsets_topic_rejects_late_markers() {
+fn late_markers_are_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let settings = [("groups.offsets_partitions", "1"), ("transactions.state_partitions", "1")];
     let mut broker = BrokerProcess::start(folder.path(), &settings);
@@ -175,34 +168,19 @@ fn the_offsets_topic_rejects_late_markers() {
     broker.kill();
     broker.restart();
     copier.connection = broker.connect();
-    assert_eq!(copier.send_marker(true, 1), ErrorCode::None);
+    // These logs have no marker yet, so only the metadata shows that epoch 0 is over.
+    copier.id_in_markers = COPIER;
+    for topic in [TOPIC, OFFSETS] {
+        assert_eq!(copier.send_marker(topic, true, 0), ErrorCode::TransactionCoordinatorFenced);
+    }
+    copier.id_in_markers = "";
+    assert_eq!(copier.send_marker(OFFSETS, true, 1), ErrorCode::None);
     copier.commit(20);
     broker.kill();
     broker.restart();
     copier.connection = broker.connect();
-    assert_eq!(copier.send_marker(true, 0), ErrorCode::TransactionCoordinatorFenced);
+    assert_eq!(copier.send_marker(OFFSETS, true, 0), ErrorCode::TransactionCoordinatorFenced);
     assert_eq!(producers(&mut copier.connection, OFFSETS)[0].current_txn_start_offset, 2);
-    assert_eq!(copier.send_marker(false, 1), ErrorCode::None);
+    assert_eq!(copier.send_marker(OFFSETS, false, 1), ErrorCode::None);
     assert_eq!(copier.committed(), 10);
-}
-
-/// Regression: after a topic was created again, such a marker ended the producer's next transaction.
-#[test]
-fn a_log_without_earlier_markers_rejects_those_of_a_replaced_coordinator() {
-    let folder = tempfile::tempdir().unwrap();
-    let settings = [("groups.offsets_partitions", "1"), ("transactions.state_partitions", "1")];
-    let mut broker = BrokerProcess::start(folder.path(), &settings);
-    let mut copier = Copier::start(broker.connect());
-    copier.commit(10);
-    // The coordinator gets a new epoch.
-    broker.kill();
-    broker.restart();
-    copier.connection = broker.connect();
-    for topic in [TOPIC, OFFSETS] {
-        assert_eq!(
-            copier.send_marker_to((topic, COPIER), true, 0),
-            ErrorCode::TransactionCoordinatorFenced
-        );
-    }
-    assert_eq!(producers(&mut copier.connection, OFFSETS)[0].current_txn_start_offset, 0);
 }
