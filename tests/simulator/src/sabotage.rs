@@ -168,7 +168,7 @@ impl Bug {
         storage(
             "trust offsets and epochs after the checkpoint",
             StorageSabotage::TrustJumps,
-            5_000,
+            1_500,
         )
         .only_if(Profile::tests_one_disk)
         .slow(),

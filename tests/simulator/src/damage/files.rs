@@ -64,11 +64,7 @@ impl World {
         // A misdirected write comes from a similar file, so that it looks as valid as possible.
         let source = of_kind[self.random.index(of_kind.len())];
         let Some(detail) = self.apply(index, fault, (path, source)) else { return false };
-        self.coverage.hit(kind);
-        self.coverage.hit(fault);
-        self.trace.note(&[kind as u64, fault as u64]);
-        self.trace
-            .line(self.now_us, format_args!("DAMAGE {}: {fault:?} {path} {detail}", index + 1));
+        self.note_damage(index, (kind, fault), path, &detail);
         // These faults can leave a file as it was before its last write. No broker can tell that
         // from a crash before the write.
         let may_undo_write = matches!(
@@ -98,7 +94,7 @@ impl World {
             return Some(String::new());
         }
         if fault == Branch::FlippedBit && path.ends_with(".log") && self.random.one_in(2) {
-            return self.flip_unchecked_bit(index, path);
+            return self.flip_unchecked_bit(index, path, 3);
         }
         // Damage to the last write is the hardest to tell from a crash.
         let last_write = disk.last_write(path);
@@ -143,16 +139,39 @@ impl World {
         Some(format!("sector {sector} at {at}, seen: {is_seen}"))
     }
 
-    /// Flips a bit in the base offset or the leader epoch of one of the last batches. The CRC of a
-    /// batch does not cover them.
-    fn flip_unchecked_bit(&mut self, index: usize, path: &str) -> Option<String> {
+    /// Flips a bit in the last batch of every log, where no later batch can contradict it.
+    pub(super) fn damage_log_ends(&mut self, index: usize) {
+        let mut segments = self.machines[index].disk.files();
+        segments.retain(|path| kind_of(path) == Branch::DamagedSegment);
+        segments.sort();
+        let directory =
+            |path: &str| path.rsplit_once('/').map(|(directory, _)| directory.to_owned());
+        for log in segments.chunk_by(|one, next| directory(one) == directory(next)) {
+            let Some(path) = log.last() else { continue };
+            let Some(detail) = self.flip_unchecked_bit(index, path, 1) else { continue };
+            self.note_damage(index, (Branch::DamagedSegment, Branch::FlippedBit), path, &detail);
+        }
+    }
+
+    fn note_damage(&mut self, index: usize, what: (Branch, Branch), path: &str, detail: &str) {
+        let (kind, fault) = what;
+        self.coverage.hit(kind);
+        self.coverage.hit(fault);
+        self.trace.note(&[kind as u64, fault as u64]);
+        self.trace
+            .line(self.now_us, format_args!("DAMAGE {}: {fault:?} {path} {detail}", index + 1));
+    }
+
+    /// Flips a bit in the base offset or the leader epoch of one of the `last` batches of a segment.
+    /// The CRC of a batch does not cover them.
+    fn flip_unchecked_bit(&mut self, index: usize, path: &str, last: usize) -> Option<String> {
         let disk = self.machines[index].disk.clone();
         let (bytes, mut starts, mut start) = (disk.synced_bytes(path), Vec::new(), FIRST_BATCH);
         while let Some(header) = bytes.get(start..).and_then(|it| BatchHeader::parse(it).ok()) {
             starts.push(start as u64);
             start += header.size();
         }
-        let batch = self.pick(&starts[starts.len().saturating_sub(3)..])?;
+        let batch = self.pick(&starts[starts.len().saturating_sub(last)..])?;
         let position = batch + self.pick(&[5, 7, 14, 15])?;
         let (sector, bit) = (position / SECTOR_BYTES, position % SECTOR_BYTES * 8);
         let fault = DiskFault::FlippedBit { sector, bit: bit + self.random.below(8) };

@@ -104,6 +104,7 @@ impl World {
             0 => self.replace_disk(index, &mut damage),
             1..4 => self.restore_backup(index, &mut damage),
             4..6 => (0..4).for_each(|_| self.damage_file(index, &mut damage)),
+            6 => self.damage_log_ends(index),
             _ => self.damage_file(index, &mut damage),
         }
         let machine = &mut self.machines[index];
