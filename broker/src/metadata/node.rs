@@ -152,6 +152,9 @@ impl Node {
         if !self.is_writable() {
             return;
         }
+        // A broker epoch is the index of the registration, which a broker applies before it is unfenced.
+        let epoch = self.image.broker(from).map_or(-1, |broker| broker.unfenced_epoch);
+        self.quorum.on_applied_by(from, u64::try_from(epoch).unwrap_or(0));
         for message in messages {
             if let Err(error) = self.quorum.on_message(from, message) {
                 tracing::warn!(broker = %from, %error, "rejected quorum message");

@@ -1,5 +1,7 @@
 //! The quorum: raft over a log that the owner keeps on its disk. Does no IO.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{INVALID_ID, ProgressState, RawNode, Ready, StateRole};
@@ -41,6 +43,8 @@ pub struct Quorum {
     pub(super) catch_up: Option<CatchUp>,
     /// Identifies the queries of the current catch-up.
     pub(super) nonce: u64,
+    /// For each broker, an entry that it is known to have applied.
+    pub(super) applied_by: BTreeMap<BrokerId, u64>,
     /// Queries and reports for the next step.
     pub(super) outbox: Vec<(BrokerId, Bytes)>,
     /// This broker has a pre-vote from a voter whose log may be an old copy.

@@ -32,9 +32,20 @@ impl Quorum {
         self.has_diverged
     }
 
+    /// The committed entries show that `broker` has applied the entry `index`. If it starts with a
+    /// shorter log, this broker's report puts that log in doubt.
+    pub fn on_applied_by(&mut self, broker: BrokerId, index: u64) {
+        self.applied_by.insert(broker, index);
+    }
+
     pub(super) fn on_query(&mut self, from: BrokerId, query: Query) {
-        let acknowledged = self.check_progress(from, query.last);
+        let mut acknowledged = self.check_progress(from, query.last);
         let raft = &self.node.raft;
+        let has_diverged = contradicts_committed(raft, query.committed);
+        let applied = self.applied_by.get(&from).copied().unwrap_or(0);
+        if applied > acknowledged.index && !has_diverged {
+            acknowledged = Position { term: 0, index: applied };
+        }
         let report = Report {
             nonce: query.nonce,
             term: raft.term,
@@ -42,7 +53,7 @@ impl Quorum {
             committed: position(raft, raft.raft_log.committed),
             acknowledged,
             doubt: self.doubt().or(self.saved_doubt),
-            has_diverged: contradicts_committed(raft, query.committed),
+            has_diverged,
             membership: self.membership(),
         };
         self.outbox.push((from, LogMessage::Report(report).encode()));
@@ -107,11 +118,10 @@ impl Quorum {
         self.finish_catch_up();
     }
 
-    /// The current leader reports that this broker has acknowledged an entry. Returns whether the
-    /// log still has it. If not, the log is in doubt.
+    /// A broker in the current term reports that this one has acknowledged an entry. Returns whether
+    /// the log still has it. If not, the log is in doubt.
     pub(super) fn check_acknowledged(&mut self, entry: Position) -> bool {
         let log = &self.node.raft.raft_log;
-        // The term is 0 if the leader's snapshot covers the entry.
         let is_kept = entry.index <= log.committed
             || (entry.index <= log.last_index()
                 && (entry.term == 0 || log.match_term(entry.index, entry.term)));

@@ -38,7 +38,7 @@ pub(super) struct Report {
     pub(super) term: u64,
     pub(super) last: Position,
     pub(super) committed: Position,
-    /// From a leader: the last entry that the receiver has acknowledged.
+    /// The last entry that the receiver is known to have had. Its term is 0 if that is unknown.
     pub(super) acknowledged: Position,
     pub(super) doubt: Option<QuorumDoubt>,
     /// The two brokers have committed different entries.

@@ -1,5 +1,7 @@
 //! Creating a quorum from what was recovered.
 
+use std::collections::BTreeMap;
+
 use std::collections::VecDeque;
 
 use raft::{Config, INVALID_ID, RawNode, eraftpb};
@@ -68,6 +70,7 @@ impl Quorum {
             saved_doubt: catch_up.as_ref().and_then(CatchUp::doubt),
             catch_up,
             nonce: options.seed,
+            applied_by: BTreeMap::new(),
             outbox: Vec::new(),
             has_old_voter: false,
             has_diverged: false,

@@ -110,6 +110,24 @@ fn a_marked_copy_waits_for_all_voters() {
 }
 
 #[test]
+fn a_copy_that_lacks_an_applied_entry_waits_for_all_voters() {
+    for (is_applied, doubt) in [(false, None), (true, Some(QuorumDoubt::Lost))] {
+        let (mut world, intact, old, behind) = World::with_old_copy(2);
+        world.start(behind);
+        world.start(old);
+        let index = world.running[&old].0.last() + u64::from(is_applied);
+        world.running.get_mut(&behind).unwrap().0.on_applied_by(old, index);
+        world.turn(200);
+        assert_eq!(world.disks[&old].hard_state.unwrap().doubt, doubt);
+        assert_eq!(world.leader().is_none(), is_applied);
+        if is_applied {
+            world.start(intact);
+            world.check_all_reach("ab");
+        }
+    }
+}
+
+#[test]
 fn a_cluster_that_is_restored_as_a_whole_continues_with_its_best_log() {
     let (mut world, ..) = World::with_old_copy(3);
     for id in world.voters.clone() {

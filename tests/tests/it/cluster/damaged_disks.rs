@@ -54,6 +54,34 @@ fn a_broker_that_returns_first_with_an_old_copy_loses_nothing() {
     check_records_and_offset(&cluster);
 }
 
+/// Regression: the copy elected a voter that was behind, although that voter's metadata showed a later
+/// run of its broker. The third broker then set its newer records aside.
+#[test]
+fn a_voter_that_is_behind_recognises_a_copy_from_an_earlier_run() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = start(folder.path(), TOPIC, 3, &[]);
+    let (old, behind, intact) = (1, 2, 3);
+    write_and_commit(&cluster, 0..OLD_RECORDS);
+    cluster.broker(old).kill();
+    let backup = back_up(&cluster, old);
+    cluster.wait_for_isr(TOPIC, 0, 2);
+    restart(&mut cluster, &[old]);
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    assert!(cluster.broker(behind).terminate().success());
+    cluster.wait_for_isr(TOPIC, 0, 2);
+    write_and_commit(&cluster, OLD_RECORDS..RECORDS);
+    cluster.broker(intact).kill();
+    cluster.broker(old).kill();
+    restore(&backup, &data(&cluster, old));
+    let starting = [old, behind].map(|id| cluster.broker(id).begin_restart());
+    starting[0].wait_for_log("has lost acknowledged entries");
+    restart(&mut cluster, &[intact]);
+    for (id, starting) in [old, behind].into_iter().zip(starting) {
+        *cluster.broker(id) = starting.wait();
+    }
+    check_records_and_offset(&cluster);
+}
+
 /// Regression: each restart took a replica out of the in-sync set, so the partition waited for the
 /// broker that was left in it.
 #[test]
