@@ -10,10 +10,14 @@
 //! record that fenced it. So a successful heartbeat is valid, from the time at which it was sent,
 //! for as long as no other controller can be elected.
 //!
-//! Not covered: a broker that loses a partition by a reassignment and applies that late, although
-//! its heartbeats succeed; and a voter that elects another controller at once because the
-//! controller's connections broke, although its process still runs.
+//! The controller does not wait if a broker asks it to move its partitions. Such a broker gives up
+//! its lease first.
+//!
+//! Not covered: a broker that loses a partition by a reassignment or a preferred election and
+//! applies that late, although its heartbeats succeed; and a voter that elects another controller at
+//! once because the controller's connections broke, although its process still runs.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -34,11 +38,12 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct Lease {
     /// The end of the lease. `None` until a heartbeat has succeeded.
     until_ms: watch::Sender<Option<i64>>,
+    is_given_up: AtomicBool,
 }
 
 impl Default for Lease {
     fn default() -> Self {
-        Self { until_ms: watch::Sender::new(None) }
+        Self { until_ms: watch::Sender::new(None), is_given_up: AtomicBool::new(false) }
     }
 }
 
@@ -53,10 +58,16 @@ impl Lease {
         });
     }
 
+    /// Ends the lease for the rest of this process.
+    pub(crate) fn give_up(&self) {
+        self.is_given_up.store(true, Ordering::SeqCst);
+    }
+
     /// Whether data that was read before `now_ms` was the latest at that time. Call it after
     /// reading.
     pub(crate) fn holds(&self, now_ms: i64) -> bool {
         self.until_ms.borrow().is_some_and(|until_ms| now_ms < until_ms)
+            && !self.is_given_up.load(Ordering::SeqCst)
     }
 
     /// The time since the last successful heartbeat was sent. `None` if none has succeeded.
@@ -76,7 +87,9 @@ impl Lease {
 
     /// Like [`Self::wait_for_renewal`], but gives up after the time that a request may wait.
     pub(crate) async fn wait_for_renewal_or_timeout(&self) {
-        let _ = tokio::time::timeout(RENEWAL_TIMEOUT, self.wait_for_renewal()).await;
+        if !self.is_given_up.load(Ordering::SeqCst) {
+            let _ = tokio::time::timeout(RENEWAL_TIMEOUT, self.wait_for_renewal()).await;
+        }
     }
 }
 

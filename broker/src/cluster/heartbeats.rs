@@ -48,8 +48,12 @@ pub(super) async fn send_heartbeats(
         if peers.epoch() < 0 {
             let _ = ask_registration(metadata, &peers, &registration).await;
         }
+        let must_hand_over = broker.must_hand_over();
+        if must_hand_over {
+            broker.lease.give_up();
+        }
         let sent_ms = clock::monotonic_ms();
-        let answer = send_heartbeat(metadata, &peers, broker.must_hand_over()).await;
+        let answer = send_heartbeat(metadata, &peers, must_hand_over).await;
         let Some(answer) = answer.filter(|answer| answer.error_code == 0) else { continue };
         let cluster_time = time_in_message(answer.cluster_time_ms);
         metadata.clock().on_response(cluster_time, clock::monotonic_ms());

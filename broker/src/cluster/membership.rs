@@ -171,6 +171,9 @@ impl Membership {
     /// Transfers the leadership of this broker's partitions, as far as other replicas can take
     /// over.
     pub(crate) async fn transfer_leadership(&self) {
+        if let Some(broker) = &*self.broker.borrow() {
+            broker.lease.give_up();
+        }
         let transferred = async {
             loop {
                 let answer = send_heartbeat(&self.metadata, &self.peers, true).await;

@@ -108,7 +108,10 @@ fn a_leader_whose_directory_fails_hands_over() {
     let logs = data(&cluster, leader).join("p");
     fs::rename(&logs, logs.with_extension("gone")).unwrap();
     for number in OLD_RECORDS..RECORDS {
-        produce(&cluster, TOPIC, Some(leader), number);
+        let offset = produce(&cluster, TOPIC, Some(leader), number);
+        // Regression: it reported its old end for the rest of its lease.
+        let end = connect_to(&cluster, leader).offset_at(TOPIC, 0, -1).ok();
+        assert!(end.is_none_or(|end| end > offset), "the end {end:?} after offset {offset}");
     }
     let state = cluster.connect_except(Some(leader)).partition_state(TOPIC, 0).unwrap();
     assert_ne!(state.leader, leader);
