@@ -97,11 +97,11 @@ impl Membership {
             tracing::warn!(
                 ?connected,
                 last_index = last,
-                "waiting for the other brokers: this broker is the only voter, and its metadata \
-                 log may be old. Start all brokers of cluster.voters. If they run, stop them and \
-                 copy the directory 'metadata' from one that was running when this broker \
-                 failed. If there is no other broker, take it from a backup. Then run 'varve \
-                 storage mark-restored'"
+                "waiting for the other brokers: this broker's metadata log names it as the only \
+                 voter, but may be old. Start all brokers of cluster.voters. If voters were added \
+                 since, follow the advice in their logs. Otherwise stop all brokers, and copy the \
+                 directory 'metadata' from one that was running when this broker failed, or from \
+                 a backup if there is none. Then run 'varve storage mark-restored'"
             );
             return;
         }

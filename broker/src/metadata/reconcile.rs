@@ -87,6 +87,14 @@ pub async fn reconcile(
         configs.extend(existing.map(|name| (name, config.clone())));
     }
     log_failures("failed to change log configuration", host.set_config(configs).await);
+    let is_only_copy = |name: &&_| image.partition(name).is_some_and(|it| it.replicas == [broker]);
+    if let Some(example) = missing.iter().find(is_only_copy) {
+        tracing::warn!(
+            logs = missing.iter().filter(is_only_copy).count(),
+            %example,
+            "creating missing logs that have no other replica; any records that they had are lost"
+        );
+    }
     let reported = host.report_missing(missing.iter().copied().collect()).await;
     log_failures("failed to store the doubt of missing logs", reported);
     let logs = hosted_logs(&image, &missing, broker, handle.fixed());

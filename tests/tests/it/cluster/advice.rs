@@ -51,6 +51,18 @@ fn a_single_broker_starts_without_its_checkpoints() {
 }
 
 #[test]
+fn a_start_reports_the_loss_of_a_log_without_other_replicas() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut cluster, data) = stopped_single_broker(folder.path());
+    fs::remove_dir_all(data.join("p")).unwrap();
+    fs::remove_dir_all(data.join("shard-0")).unwrap();
+    let starting = cluster.broker(1).begin_restart();
+    starting.wait_for_log("creating missing logs that have no other replica");
+    *cluster.broker(1) = starting.wait();
+    check_records(&cluster, 0..0);
+}
+
+#[test]
 fn restore_a_segment_from_a_backup() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(folder.path(), 1, &[]);
