@@ -56,7 +56,7 @@ pub(super) fn heal(fault: Fault, fault_context: &mut FaultContext<'_>) -> Result
             host.disk().unmount();
             host.disk().check();
             host.disk().mount();
-            let note = if ended { "it ended by itself" } else { "it went on" };
+            let note = if ended { "; it ended by itself" } else { "; it went on" };
             start_all(fault_context).map(|()| note.to_owned())
         }
         _ => start_all(fault_context).map(|()| String::new()),
