@@ -165,7 +165,7 @@ fn restore_the_metadata_of_a_single_broker() {
     cluster.terminate_all();
     fs::remove_dir_all(data.join("metadata")).unwrap();
     let waiting = cluster.broker(1).begin_restart();
-    waiting.wait_for_log("from a backup. Then run 'varve storage mark-restored'");
+    waiting.wait_for_log("from a backup if there is none. Then run 'varve storage mark-restored'");
     waiting.signal_terminate();
     waiting.wait_for_end();
     fs::remove_dir_all(data.join("metadata")).unwrap();
