@@ -4,6 +4,7 @@
 //! Epochs and start offsets both strictly increase: a new epoch replaces an empty one with the same
 //! start offset.
 
+use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset};
 
 use crate::fields::{FieldError, FieldReader, FieldWriter};
@@ -82,6 +83,11 @@ impl EpochCache {
         let after = self.starts.partition_point(|start| start.start_offset <= offset);
         let end = self.starts.get(after).map_or(Offset(i64::MAX), |next| next.start_offset);
         after.checked_sub(1).map(|index| (self.starts[index].epoch, end))
+    }
+
+    /// [`Self::span_at`] for a batch. The first epoch begins at the log start, which can be inside it.
+    pub(crate) fn span_of(&self, header: &BatchHeader) -> Option<(LeaderEpoch, Offset)> {
+        self.span_at(header.base_offset).or_else(|| self.span_at(header.last_offset()))
     }
 
     /// Removes epochs that start at or after the new log end. Returns whether there were any.

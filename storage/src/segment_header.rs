@@ -24,8 +24,8 @@ pub(crate) const SEAL_POSITION: u64 = 512;
 pub(crate) const JUMP_POSITION: u64 = 1024;
 
 const JUMP_MAGIC: [u8; 8] = *b"VRVJUMP\0";
-const JUMP_VERSION: u32 = 1;
-const JUMP_CRC_AT: usize = 8 + 4 + 8 + 4;
+const JUMP_VERSION: u32 = 2;
+const JUMP_CRC_AT: usize = 8 + 4 + 8 + 4 + 8 + 4;
 const HEADER_MAGIC: [u8; 8] = *b"VRVSEGMT";
 const SEAL_MAGIC: [u8; 8] = *b"VRVSEAL\0";
 /// Headers of version 1 have no [`SegmentHeader::cleaned_end`].
@@ -230,29 +230,45 @@ impl Seal {
 pub(crate) struct LastJump {
     base_offset: i64,
     epoch: i32,
+    position: u64,
+    /// The checksum of the headers before `position`, which covers the earlier jumps.
+    headers_crc: u32,
 }
 
 impl LastJump {
-    pub(crate) fn of(header: &BatchHeader) -> Self {
-        Self { base_offset: header.base_offset.0, epoch: header.partition_leader_epoch.0 }
+    pub(crate) fn new(header: &BatchHeader, position: u64, headers_crc: u32) -> Self {
+        let (base_offset, epoch) = (header.base_offset.0, header.partition_leader_epoch.0);
+        Self { base_offset, epoch, position, headers_crc }
+    }
+
+    /// Whether the batches of a seal end at this jump, and one of their headers has changed.
+    pub(crate) fn contradicts(self, before: &Seal) -> bool {
+        before.end_position == self.position && before.headers_crc != self.headers_crc
     }
 
     /// Whether a batch can be this jump or an earlier one.
     pub(crate) fn covers(self, header: &BatchHeader) -> bool {
-        let jump = Self::of(header);
-        jump == self || (jump.base_offset < self.base_offset && jump.epoch <= self.epoch)
+        let (base_offset, epoch) = (header.base_offset.0, header.partition_leader_epoch.0);
+        (base_offset, epoch) == (self.base_offset, self.epoch)
+            || (base_offset < self.base_offset && epoch <= self.epoch)
     }
 
     pub(crate) fn encode(self) -> [u8; SECTOR] {
         let mut writer = FieldWriter::with_capacity(SECTOR);
         writer.raw(&JUMP_MAGIC).u32(JUMP_VERSION).i64(self.base_offset).i32(self.epoch);
+        writer.u64(self.position).u32(self.headers_crc);
         finish(writer, JUMP_CRC_AT)
     }
 
     /// Returns `None` if the bytes are not a valid jump.
     pub(crate) fn decode(sector: &[u8]) -> Option<Self> {
         let mut reader = checked(sector, JUMP_MAGIC, JUMP_VERSION, JUMP_CRC_AT)?;
-        Some(Self { base_offset: reader.i64().ok()?, epoch: reader.i32().ok()? })
+        Some(Self {
+            base_offset: reader.i64().ok()?,
+            epoch: reader.i32().ok()?,
+            position: reader.u64().ok()?,
+            headers_crc: reader.u32().ok()?,
+        })
     }
 }
 

@@ -178,7 +178,7 @@ impl<D: Disk> Log<D> {
         self.allocate_to(end, config)?;
         let records = batch.bytes.slice(HEADER_BYTES..);
         let file = self.active.segment.file().map_err(|error| self.failed("open", &error))?;
-        let noted = self.write_last_jump(&file, [&stamped.header]);
+        let noted = self.write_last_jump(&file, std::iter::once(&stamped.header));
         if let Err(error) = noted.and_then(|()| file.write_at(position, &[&stamped.head, &records]))
         {
             return Err(self.undo_write(end, &error));
@@ -200,7 +200,7 @@ impl<D: Disk> Log<D> {
     pub(super) fn write_last_jump<'a>(
         &self,
         file: &D::File,
-        headers: impl IntoIterator<Item = &'a BatchHeader>,
+        headers: impl Iterator<Item = &'a BatchHeader> + Clone,
     ) -> io::Result<()> {
         let log_end = self.log_end();
         let continues = |latest: &EpochStart| {
@@ -208,13 +208,19 @@ impl<D: Disk> Log<D> {
         };
         let latest = self.latest_epoch().filter(continues);
         let (mut expected, mut jump) = (latest.map(|latest| (log_end, latest.epoch)), None);
-        for header in headers {
+        for (number, header) in headers.clone().enumerate() {
             if expected != Some((header.base_offset, header.partition_leader_epoch)) {
-                jump = Some(LastJump::of(header));
+                jump = Some((number, header));
             }
             expected = Some((header.next_offset(), header.partition_leader_epoch));
         }
-        jump.map_or(Ok(()), |jump| file.write_at(JUMP_POSITION, &[&jump.encode()]))
+        let Some((number, jump)) = jump else { return Ok(()) };
+        let (mut position, mut crc) = (self.active.segment.end_position(), self.active.headers_crc);
+        for earlier in headers.take(number) {
+            position += earlier.size() as u64;
+            crc = headers_crc_append(crc, &earlier.encode());
+        }
+        file.write_at(JUMP_POSITION, &[&LastJump::new(jump, position, crc).encode()])
     }
 
     /// Publishes a batch that was written to the active segment, and updates the log's state.

@@ -214,7 +214,7 @@ impl<D: Disk> Walk<'_, D> {
         let (base, found) = (header.base_offset, header.partition_leader_epoch);
         if self.epoch.is_none_or(|(_, end)| base >= end) {
             // The log has no epochs below its start.
-            self.epoch = self.shared.epochs.read().span_at(base);
+            self.epoch = self.shared.epochs.read().span_of(header);
         }
         let (expected, _) = self.epoch?;
         (found != expected).then_some(CorruptionKind::LeaderEpoch { expected, found })

@@ -378,6 +378,58 @@ fn a_flipped_offset_or_epoch_after_the_checkpoint_never_makes_a_log_better() {
     }
 }
 
+/// Regression: the epoch was accepted, because it was not above that of the last jump.
+#[test]
+fn a_flipped_epoch_before_the_last_jump_is_found() {
+    let (disk, path, positions) = synced_directly();
+    disk.flip_bit(&path, positions[1] + 15, 1);
+    let shard = open(&disk);
+    assert_eq!(shard.log(&partition(0)).unwrap().doubt(), DAMAGED);
+    let epoch = shard.log(&partition(0)).unwrap().reader().epoch_at(Offset(2));
+    assert_ne!(epoch, Some(LeaderEpoch(3)));
+}
+
+/// Regression: the epochs begin at the log start, so nothing checked a batch that begins below it.
+#[test]
+fn a_flipped_epoch_at_or_below_the_log_start_is_not_adopted() {
+    let (intact, path, positions) = synced_directly();
+    let mut shard = open(&intact);
+    let log = shard.log_mut(&partition(0)).unwrap();
+    log.set_config(tiny_config());
+    log.advance_log_start(Offset(3)).unwrap();
+    shard.close().unwrap();
+    for (position, is_checkpoint_lost) in [(0, true), (1, true), (1, false)] {
+        let disk = intact.after_kill();
+        disk.flip_bit(&path, positions[position] + 14, 4);
+        if is_checkpoint_lost {
+            CHECKPOINTS.iter().for_each(|path| disk.remove(path).unwrap());
+        }
+        let shard = open(&disk);
+        let log = shard.log(&partition(0)).unwrap();
+        assert!(log.latest_epoch().is_none_or(|it| it.epoch <= LeaderEpoch(3)), "{position}");
+        let read = log.reader().read(Offset(3), 1, Offset(4), true);
+        assert!(position == 0 || !read.is_ok_and(|read| read.len > 0));
+    }
+}
+
+/// Regression: the second start rebuilt the seal with the corrupt batch, so the segment ended before
+/// its start. Its repair never finished.
+#[test]
+fn a_lowered_offset_behind_a_truncation_does_not_shorten_the_segment() {
+    let (disk, path, positions) = synced_directly();
+    open(&disk).close().unwrap();
+    let mut shard = open(&disk);
+    let log = shard.log_mut(&partition(0)).unwrap();
+    log.set_config(tiny_config());
+    log.truncate_to(Offset(8), NOW).unwrap();
+    shard.close().unwrap();
+    let disk = disk.after_kill();
+    disk.flip_bit(&path, positions[4] + 7, 3);
+    disk.flip_bit(&path, 512, 0);
+    let shard = open(&disk);
+    assert_eq!(state(&shard, 0).0, 4);
+}
+
 /// Regression: the torn batch contradicted the start of the epoch, which was cut with it.
 #[test]
 fn a_torn_offset_costs_no_earlier_batch() {

@@ -127,13 +127,14 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(indexed.filter(|seal| seal.end_position > scanned.end_position).unwrap_or(scanned))
     }
 
-    /// Extends a seal by the batches that follow it and end at or before `limit`.
+    /// Extends a seal by the batches that follow it, and end after it and at or before `limit`.
     fn scan_to(&mut self, number: usize, mut seal: Seal, limit: i64) -> io::Result<Seal> {
         let (file, appended_ms) = (self.open(number)?, self.appended_ms(number));
         let mut scan = HeaderScan::new(&*file, seal.end_position, self.live[number].len);
         loop {
+            let follows = |end: i64| seal.next_offset < end && end <= limit;
             match scan.next_batch() {
-                Ok(Some(batch)) if batch.header.next_offset().0 <= limit => {
+                Ok(Some(batch)) if follows(batch.header.next_offset().0) => {
                     seal.extend(&batch, appended_ms);
                 }
                 Ok(_) | Err(ScanError::Corrupt { .. }) => return Ok(seal),

@@ -22,7 +22,7 @@ pub(super) struct ScannedLog {
     pub(super) producers: ProducerStates,
     pub(super) epochs: EpochCache,
     pub(super) closed: Vec<ClosedSegment>,
-    /// The end before the last batch, if that batch is a jump.
+    /// The end before the jump that may be corrupt.
     before_jump: Option<Seal>,
 }
 
@@ -88,7 +88,7 @@ impl<D: Disk> Recovery<'_, D> {
     }
 
     /// Reads the batches of a segment, up to the first one that is invalid or not below `limit`.
-    /// Returns whether that one is intact, but has a lower offset or epoch than the previous one.
+    /// Returns whether the next batch or the [`LastJump`] shows that an earlier jump is corrupt.
     fn scan_segment(
         &mut self,
         number: usize,
@@ -100,12 +100,13 @@ impl<D: Disk> Recovery<'_, D> {
         let (file, appended_ms) = (self.open(number)?, self.appended_ms(number));
         let base_offset = self.live[number].identity.base_offset;
         let (mut scanned_bytes, mut is_refuted, mut last_journalled) = (0, false, None);
+        let (last_jump, mut before_first_jump) = (self.live[number].last_jump, None);
         let mut scan = CheckedScan::new(&*file, seal.end_position, self.live[number].len);
         while let Some(batch) = scan.next_batch()? {
             let header = &batch.header;
             let epoch = header.partition_leader_epoch;
             // The state file may know epochs that began later than this batch.
-            let least = epochs.epoch_at(header.base_offset);
+            let least = epochs.span_of(header).map(|(epoch, _)| epoch);
             if header.next_offset().0 > limit {
                 break;
             }
@@ -119,24 +120,36 @@ impl<D: Disk> Recovery<'_, D> {
                 break;
             }
             let is_journalled = self.live[number].is_journalled(&batch);
-            last_journalled = is_journalled.then_some(*header).or(last_journalled);
+            last_journalled = is_journalled.then_some((*header, *seal)).or(last_journalled);
             *before_jump = (is_jump && !is_journalled).then_some(*seal);
+            before_first_jump = before_first_jump.or(*before_jump);
             // The scan has just checked the CRC, so the batch is not corrupt.
             if let Err(ScanError::Io(error)) =
                 producers.apply_stored((&*file, base_offset), &batch, self.now_ms)
             {
                 return Err(error);
             }
-            epochs.assign(epoch, header.base_offset);
+            // Nothing confirms the epoch of a deleted batch before the known epochs.
+            if least.is_some() || is_jump || header.next_offset().0 > self.log_start() {
+                epochs.assign(epoch, header.base_offset);
+            }
             scanned_bytes += header.size() as u64;
             seal.extend(&batch, appended_ms);
+            if before_first_jump.is_some()
+                && last_jump.is_some_and(|jump| jump.contradicts(seal))
+                && !sabotage::is_on(Sabotage::TrustJumps)
+            {
+                *before_jump = before_first_jump;
+                return Ok(true);
+            }
         }
         // A power failure can remove the jump of a journalled batch. A start without a checkpoint
         // needs it.
-        if let Some(header) = last_journalled
-            && !self.live[number].last_jump.is_some_and(|jump| jump.covers(&header))
+        if let Some((header, before)) = last_journalled
+            && !last_jump.is_some_and(|jump| jump.covers(&header))
         {
-            file.write_at(JUMP_POSITION, &[&LastJump::of(&header).encode()])?;
+            let jump = LastJump::new(&header, before.end_position, before.headers_crc);
+            file.write_at(JUMP_POSITION, &[&jump.encode()])?;
         }
         self.scanned_bytes += scanned_bytes;
         let is_unsynced = self.synced_end.is_none_or(|end| seal.next_offset > end);
