@@ -65,7 +65,18 @@ pub(super) fn inject(fault: Fault, fault_context: &mut FaultContext<'_>) -> Resu
         host.begin();
     }
     for &number in &order {
-        fault_context.cluster.host(number).wait_serving(START_LIMIT)?;
+        let host = fault_context.cluster.host(number);
+        let Err(error) = host.wait_serving(START_LIMIT) else { continue };
+        // The errors follow the name of a file, so they also affect the file that replaces it. A
+        // broker cannot start on a disk that does not return what it has just written.
+        if number != victim
+            || tracer.take().is_none()
+            || !error.contains("new files are unreadable")
+        {
+            return Err(error);
+        }
+        host.start(&[]);
+        host.wait_serving(START_LIMIT)?;
     }
     if tracer.is_some() {
         pause(READ_ERRORS_LAST);
