@@ -91,6 +91,9 @@ pub fn read_logs(data_dir: &Path) -> io::Result<StoredLogs> {
     let mut segments_of: BTreeMap<LogName, Vec<Segment>> = BTreeMap::new();
     for path in segments(data_dir)? {
         let relative = path.strip_prefix(data_dir).map_err(io::Error::other)?;
+        if relative.starts_with("set-aside") {
+            continue;
+        }
         let mut header = None;
         let mut found = Vec::new();
         varve_storage::dump(&disk, &relative.display().to_string(), |line| match line.kind {
