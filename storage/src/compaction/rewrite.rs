@@ -54,6 +54,8 @@ pub(crate) struct Rules {
     pub(crate) cleaned_end: i64,
     /// The last offset of each producer's last batch, and of its last marker.
     pub(crate) last_of_producers: BTreeSet<i64>,
+    /// The offsets at which leader epochs begin.
+    pub(crate) epoch_starts: BTreeSet<i64>,
     /// The keys of all records below this offset are in the map. `None` if the map has all keys.
     pub(crate) mapped_end: Option<i64>,
 }
@@ -265,7 +267,10 @@ impl<'a, D: Disk> Rewriter<'a, D> {
     fn retains_empty_batch(&self, header: &BatchHeader) -> bool {
         let is_last_of_producer =
             header.has_producer() && self.rules.last_of_producers.contains(&header.last_offset().0);
-        is_last_of_producer || header.next_offset().0 == self.seal.next_offset
+        let base_offset = header.base_offset.0;
+        let starts_epoch =
+            base_offset > self.rules.log_start && self.rules.epoch_starts.contains(&base_offset);
+        is_last_of_producer || starts_epoch || header.next_offset().0 == self.seal.next_offset
     }
 
     fn stays(&self, batch: &RecordBatch, record: &Record) -> bool {

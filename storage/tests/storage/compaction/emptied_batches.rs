@@ -2,7 +2,7 @@
 
 use varve_protocol::records::{BatchHeader, Compression};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
-use varve_storage::{LogReader, SimDisk};
+use varve_storage::{AppendOrigin, LogReader, SimDisk};
 
 use super::model::{Run, keyed, tp};
 use crate::world::read_all;
@@ -26,6 +26,23 @@ fn emptied_batches_name_no_codec_and_keep_their_time() {
         assert_eq!(header.compression(), Some(Compression::None), "{header:?}");
         assert!(header.max_timestamp.0 >= 1_000_000, "{header:?}");
     }
+}
+
+/// Regression: a replica that copied a compacted log lacked epochs, or had later starts for them. As
+/// leader, it told a returning replica to cut committed records.
+#[test]
+fn the_first_batch_of_each_leader_epoch_stays() {
+    let mut run = Run::new(SimDisk::new(1)).unwrap();
+    let (record, now) = ([("key".to_owned(), Some("value".repeat(20)))], TimestampMs(run.now));
+    for number in 0..300 {
+        let (batch, epoch) = (keyed(&record, None, now.0), LeaderEpoch((number / 5).min(3)));
+        run.shard().append(&tp(), &batch, epoch, AppendOrigin::Leader, None, now).unwrap();
+    }
+    run.commit().unwrap();
+    run.compact();
+    let headers = headers_of(&run.reader());
+    let first = headers.iter().take(3).map(|it| (it.base_offset.0, it.record_count));
+    assert_eq!(first.collect::<Vec<_>>(), [(5, 0), (10, 0), (15, 0)]);
 }
 
 /// Existing logs contain batches that an earlier version of compaction has emptied without removing
