@@ -1,8 +1,6 @@
 //! Creating a quorum from what was recovered.
 
-use std::collections::BTreeMap;
-
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use raft::{Config, INVALID_ID, RawNode, eraftpb};
 use varve_protocol::vocabulary::BrokerId;

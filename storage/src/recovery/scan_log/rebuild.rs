@@ -127,7 +127,7 @@ impl<D: Disk> Recovery<'_, D> {
         Ok(indexed.filter(|seal| seal.end_position > scanned.end_position).unwrap_or(scanned))
     }
 
-    /// Extends a seal by the batches that follow it, and end after it and at or before `limit`.
+    /// Extends a seal by the next batches, while their end offsets increase and do not exceed `limit`.
     fn scan_to(&mut self, number: usize, mut seal: Seal, limit: i64) -> io::Result<Seal> {
         let (file, appended_ms) = (self.open(number)?, self.appended_ms(number));
         let mut scan = HeaderScan::new(&*file, seal.end_position, self.live[number].len);

@@ -129,7 +129,7 @@ impl<D: Disk> Recovery<'_, D> {
             {
                 return Err(error);
             }
-            // Nothing confirms the epoch of a deleted batch before the known epochs.
+            // Below the log start, a batch may have no known epoch to compare its own with.
             if least.is_some() || is_jump || header.next_offset().0 > self.log_start() {
                 epochs.assign(epoch, header.base_offset);
             }
