@@ -54,7 +54,7 @@ use crate::partition_state::StateWriter;
 use crate::producer_state::{ProducerStates, ProducerSummary};
 use crate::reader::{LogReader, LogShared};
 use crate::segment::Segment;
-use crate::segment_header::Seal;
+use crate::segment_header::{Jumps, Seal};
 use crate::shard_context::ShardContext;
 
 /// A log rewrites its state file once it has more new epochs than this.
@@ -69,6 +69,8 @@ struct ActiveSegment<D: Disk> {
     /// The end of leftovers of a failed write behind the segment's end.
     torn_end: u64,
     headers_crc: u32,
+    /// The jumps that this process has written.
+    jumps: Jumps,
     /// The data from here on is not in [`Log::appended_ranges`] yet.
     unreported_from: u64,
     /// When it got its first batch, by the broker's clock; none if it is empty.

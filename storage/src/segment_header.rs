@@ -2,9 +2,8 @@
 //!
 //! Sector 0 (bytes 0–511) contains the identity. It is written once, before the first batch. Sector
 //! 1 (bytes 512–1023) contains the seal. It is written when the segment is closed. Sector 2
-//! contains the [`LastJump`]. Each has its own
-//! CRC and fits into one sector, so after a power failure it is either complete or missing. Readers
-//! never receive slices of this page.
+//! contains the [`Jumps`]. Each has its own CRC and fits into one sector, so after a power failure
+//! it is either complete or missing. Readers never receive slices of this page.
 
 use varve_protocol::vocabulary::TopicIdPartition;
 
@@ -20,12 +19,14 @@ pub(crate) const HEADER_PAGE_BYTES: u32 = 4096;
 /// The position of the seal.
 pub(crate) const SEAL_POSITION: u64 = 512;
 
-/// The position of the [`LastJump`].
+/// The position of the [`Jumps`].
 pub(crate) const JUMP_POSITION: u64 = 1024;
 
 const JUMP_MAGIC: [u8; 8] = *b"VRVJUMP\0";
-const JUMP_VERSION: u32 = 2;
-const JUMP_CRC_AT: usize = 8 + 4 + 8 + 4 + 8 + 4;
+const JUMP_VERSION: u32 = 3;
+/// The number of jumps that fit into their sector.
+const JUMPS_MAX: usize = 20;
+const JUMP_CRC_AT: usize = 8 + 4 + JUMPS_MAX * (8 + 4 + 8 + 4);
 const HEADER_MAGIC: [u8; 8] = *b"VRVSEGMT";
 const SEAL_MAGIC: [u8; 8] = *b"VRVSEAL\0";
 /// Headers of version 1 have no [`SegmentHeader::cleaned_end`].
@@ -221,54 +222,89 @@ impl Seal {
     }
 }
 
-/// The last batch of a segment that starts it, starts a leader epoch, or follows a gap in the offsets.
-///
-/// The CRC of a batch covers neither its base offset nor its epoch. Until a checkpoint has the
-/// checksum of the headers, only this sector tells such a jump from a flipped bit. It is written
-/// before the batch, so the sync of the batch covers it.
+/// A batch that starts a segment or a leader epoch, follows a gap in the offsets, or is the first
+/// that a process appends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LastJump {
+struct Jump {
     base_offset: i64,
     epoch: i32,
     position: u64,
-    /// The checksum of the headers before `position`, which covers the earlier jumps.
+    /// The checksum of the headers before `position`.
     headers_crc: u32,
 }
 
-impl LastJump {
-    pub(crate) fn new(header: &BatchHeader, position: u64, headers_crc: u32) -> Self {
+/// The latest jumps of a segment, in the order of their positions.
+///
+/// The CRC of a batch covers neither its base offset nor its epoch. Until a checkpoint has the
+/// checksum of the headers, only this sector tells a jump from a flipped bit. It is written before
+/// the batches, so their sync covers it. It gives the offset and epoch of each batch from its first
+/// jump on. The checksum in that jump covers the earlier batches.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Jumps(Vec<Jump>);
+
+impl Jumps {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds a batch at `position`. `headers_crc` is the checksum of the headers before it.
+    pub(crate) fn push(&mut self, header: &BatchHeader, position: u64, headers_crc: u32) {
         let (base_offset, epoch) = (header.base_offset.0, header.partition_leader_epoch.0);
-        Self { base_offset, epoch, position, headers_crc }
+        if self.0.len() == JUMPS_MAX {
+            self.0.remove(0);
+        }
+        self.0.push(Jump { base_offset, epoch, position, headers_crc });
     }
 
-    /// Whether the batches of a seal end at this jump, and one of their headers has changed.
-    pub(crate) fn contradicts(self, before: &Seal) -> bool {
-        before.end_position == self.position && before.headers_crc != self.headers_crc
+    /// Removes the jumps of a failed write at `position`. Returns whether there were any.
+    pub(crate) fn truncate(&mut self, position: u64) -> bool {
+        let count = self.0.len();
+        self.0.retain(|jump| jump.position < position);
+        self.0.len() < count
     }
 
-    /// Whether a batch can be this jump or an earlier one.
-    pub(crate) fn covers(self, header: &BatchHeader) -> bool {
-        let (base_offset, epoch) = (header.base_offset.0, header.partition_leader_epoch.0);
-        (base_offset, epoch) == (self.base_offset, self.epoch)
-            || (base_offset < self.base_offset && epoch <= self.epoch)
+    /// Whether a batch has the offset and epoch that it was written with. The previous batch ends
+    /// at `next_offset`. Returns `None` if only [`Self::confirms_headers`] can tell.
+    pub(crate) fn confirms(&self, batch: &ScannedBatch, next_offset: i64) -> Option<bool> {
+        let (offset, epoch) = (batch.header.base_offset.0, batch.header.partition_leader_epoch.0);
+        let first = self.0.first()?;
+        let Some(jump) = self.0.iter().rfind(|jump| jump.position <= batch.position) else {
+            return (offset >= first.base_offset || epoch > first.epoch).then_some(false);
+        };
+        let expected = if jump.position == batch.position { jump.base_offset } else { next_offset };
+        Some((offset, epoch) == (expected, jump.epoch))
     }
 
-    pub(crate) fn encode(self) -> [u8; SECTOR] {
+    /// Whether the headers before `position` have the checksum that they were written with.
+    /// Returns `None` unless the first jump is at `position`.
+    pub(crate) fn confirms_headers(&self, position: u64, headers_crc: u32) -> Option<bool> {
+        let first = self.0.first().filter(|first| first.position == position)?;
+        Some(first.headers_crc == headers_crc)
+    }
+
+    pub(crate) fn encode(&self) -> [u8; SECTOR] {
         let mut writer = FieldWriter::with_capacity(SECTOR);
-        writer.raw(&JUMP_MAGIC).u32(JUMP_VERSION).i64(self.base_offset).i32(self.epoch);
-        writer.u64(self.position).u32(self.headers_crc);
+        writer.raw(&JUMP_MAGIC).u32(JUMP_VERSION);
+        for jump in &self.0 {
+            writer.i64(jump.base_offset).i32(jump.epoch).u64(jump.position).u32(jump.headers_crc);
+        }
+        writer.bytes.resize(JUMP_CRC_AT, 0);
         finish(writer, JUMP_CRC_AT)
     }
 
-    /// Returns `None` if the bytes are not a valid jump.
-    pub(crate) fn decode(sector: &[u8]) -> Option<Self> {
-        let mut reader = checked(sector, JUMP_MAGIC, JUMP_VERSION, JUMP_CRC_AT)?;
-        Some(Self {
-            base_offset: reader.i64().ok()?,
-            epoch: reader.i32().ok()?,
-            position: reader.u64().ok()?,
-            headers_crc: reader.u32().ok()?,
-        })
+    /// An invalid sector has no jumps.
+    pub(crate) fn decode(sector: &[u8]) -> Self {
+        let mut reader = checked(sector, JUMP_MAGIC, JUMP_VERSION, JUMP_CRC_AT);
+        let next = || {
+            let reader = reader.as_mut()?;
+            Some(Jump {
+                base_offset: reader.i64().ok()?,
+                epoch: reader.i32().ok()?,
+                position: reader.u64().ok().filter(|position| *position > 0)?,
+                headers_crc: reader.u32().ok()?,
+            })
+        };
+        Self(std::iter::from_fn(next).collect())
     }
 }
 

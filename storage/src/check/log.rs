@@ -17,7 +17,7 @@ use crate::recovery::{
     LogEvidence, SegmentIdentity, VoidRange, is_void, payload_below, payload_end, void_range,
 };
 use crate::scan::{CheckedScan, ScannedBatch, headers_crc_append, is_damage};
-use crate::segment_header::{HEADER_PAGE_BYTES, LastJump, Seal, SegmentHeader};
+use crate::segment_header::{HEADER_PAGE_BYTES, Jumps, Seal, SegmentHeader};
 use crate::small_file::{read_file, read_lossy};
 
 /// The maximum size of a derived file.
@@ -33,7 +33,7 @@ struct SegmentFile {
     identity: SegmentIdentity,
     file: Replayed,
     seal: Option<Seal>,
-    last_jump: Option<LastJump>,
+    jumps: Jumps,
     cleaned_end: i64,
 }
 
@@ -55,10 +55,8 @@ impl SegmentFile {
             known.epochs.epoch_at(offset).map_or(previous.epoch, |it| it.max(previous.epoch));
         let is_first = least.0 < 0;
         let is_next = offset.0 == previous.next_offset;
-        (is_next && epoch == least)
-            || self
-                .last_jump
-                .map_or(is_next && is_first, |jump| jump.covers(header) && epoch >= least)
+        let is_plausible = !self.jumps.is_empty() || (is_next && (is_first || epoch == least));
+        self.jumps.confirms(batch, previous.next_offset).unwrap_or(is_plausible)
             || self.file.is_journalled(batch.position)
     }
 }
@@ -215,7 +213,7 @@ impl CheckReport {
                         identity,
                         file,
                         seal: None,
-                        last_jump: None,
+                        jumps: Jumps::default(),
                         cleaned_end: 0,
                     });
                     live.len() - 1
@@ -314,8 +312,8 @@ impl CheckReport {
             let what = "corrupt seal, which the broker ignores";
             self.note(&path, Some(sector as u64), Remedy::NextStart, what);
         }
-        let last_jump = LastJump::decode(&page[SECTORS_BYTES..]);
-        let jump_bytes = last_jump.map_or(0, |_| sector);
+        let jumps = Jumps::decode(&page[SECTORS_BYTES..]);
+        let jump_bytes = if jumps.is_empty() { 0 } else { sector };
         if !is_zero(&page[SECTORS_BYTES + jump_bytes..]) {
             let what = "unknown data in the header page";
             self.note(&path, Some(SECTORS_BYTES as u64), Remedy::None, what);
@@ -328,14 +326,7 @@ impl CheckReport {
             resets: header.resets,
         };
         let file = Replayed::over(&path, len);
-        Ok(Ok(SegmentFile {
-            path,
-            identity,
-            file,
-            seal,
-            last_jump,
-            cleaned_end: header.cleaned_end,
-        }))
+        Ok(Ok(SegmentFile { path, identity, file, seal, jumps, cleaned_end: header.cleaned_end }))
     }
 
     /// Reads all batches of a segment. `limit` is the base offset of the next segment.
@@ -377,6 +368,13 @@ impl CheckReport {
             position = batch.end_position();
             next_offset = header.next_offset().0;
             headers_crc = headers_crc_append(headers_crc, &header.encode());
+            if seal.is_none()
+                && segment.jumps.confirms_headers(position, headers_crc) == Some(false)
+                && !segment.file.is_journalled(batch.position)
+            {
+                let what = "batch headers differ from those that the jump sector covers";
+                self.note(path, None, Remedy::RestoreLog, what);
+            }
         }
         index.finish(self, position);
         let place = Some(position);

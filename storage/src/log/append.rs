@@ -11,14 +11,13 @@ use varve_protocol::records::{
 };
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 
-use super::{AppendError, Log, NextCommit, PendingBatches, RolledSegment};
+use super::{ActiveSegment, AppendError, Log, NextCommit, PendingBatches, RolledSegment};
 use crate::config::LogConfig;
-use crate::epochs::EpochStart;
 use crate::file::{Disk, DiskFile, is_full};
 use crate::producer_state::{SequenceError, SequenceOutcome, TransactionError};
 use crate::sabotage::{self, Sabotage};
 use crate::scan::{ScannedBatch, headers_crc_append};
-use crate::segment_header::{HEADER_PAGE_BYTES, JUMP_POSITION, LastJump, Seal, written_ms};
+use crate::segment_header::{HEADER_PAGE_BYTES, JUMP_POSITION, Seal, written_ms};
 use crate::space::AppendOrigin;
 use crate::transactions::{TransactionCheck, marker_in};
 
@@ -178,7 +177,7 @@ impl<D: Disk> Log<D> {
         self.allocate_to(end, config)?;
         let records = batch.bytes.slice(HEADER_BYTES..);
         let file = self.active.segment.file().map_err(|error| self.failed("open", &error))?;
-        let noted = self.write_last_jump(&file, std::iter::once(&stamped.header));
+        let noted = self.write_jumps(&file, std::iter::once(&stamped.header));
         if let Err(error) = noted.and_then(|()| file.write_at(position, &[&stamped.head, &records]))
         {
             return Err(self.undo_write(end, &error));
@@ -196,31 +195,32 @@ impl<D: Disk> Log<D> {
         Ok(())
     }
 
-    /// Writes the [`LastJump`] of batches that are about to be appended, if they have one.
-    pub(super) fn write_last_jump<'a>(
-        &self,
+    /// Writes the jump sector, if the batches that are about to be appended change it.
+    pub(super) fn write_jumps<'a>(
+        &mut self,
         file: &D::File,
         headers: impl Iterator<Item = &'a BatchHeader> + Clone,
     ) -> io::Result<()> {
-        let log_end = self.log_end();
-        let continues = |latest: &EpochStart| {
-            latest.start_offset < log_end && self.active.segment.size_bytes() > 0
-        };
-        let latest = self.latest_epoch().filter(continues);
-        let (mut expected, mut jump) = (latest.map(|latest| (log_end, latest.epoch)), None);
-        for (number, header) in headers.clone().enumerate() {
+        let (log_end, latest) = (self.log_end(), self.latest_epoch());
+        let ActiveSegment { segment, jumps, headers_crc, .. } = &mut self.active;
+        let (mut position, mut crc) = (segment.end_position(), *headers_crc);
+        let is_current = !jumps.truncate(position) && !jumps.is_empty();
+        let latest = latest.filter(|latest| is_current && latest.start_offset < log_end);
+        let mut expected = latest.map(|latest| (log_end, latest.epoch));
+        // Most appends have no jump, so the checksum is extended only when one is found.
+        let (mut earlier, mut covered) = (headers.clone(), None);
+        for (number, header) in headers.enumerate() {
             if expected != Some((header.base_offset, header.partition_leader_epoch)) {
-                jump = Some((number, header));
+                for earlier in earlier.by_ref().take(number - covered.unwrap_or(0)) {
+                    position += earlier.size() as u64;
+                    crc = headers_crc_append(crc, &earlier.encode());
+                }
+                jumps.push(header, position, crc);
+                covered = Some(number);
             }
             expected = Some((header.next_offset(), header.partition_leader_epoch));
         }
-        let Some((number, jump)) = jump else { return Ok(()) };
-        let (mut position, mut crc) = (self.active.segment.end_position(), self.active.headers_crc);
-        for earlier in headers.take(number) {
-            position += earlier.size() as u64;
-            crc = headers_crc_append(crc, &earlier.encode());
-        }
-        file.write_at(JUMP_POSITION, &[&LastJump::new(jump, position, crc).encode()])
+        covered.map_or(Ok(()), |_| file.write_at(JUMP_POSITION, &[&jumps.encode()]))
     }
 
     /// Publishes a batch that was written to the active segment, and updates the log's state.

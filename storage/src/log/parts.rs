@@ -18,7 +18,7 @@ use crate::partition_state::StateWriter;
 use crate::producer_state::ProducerStates;
 use crate::reader::LogShared;
 use crate::segment::{Segment, SegmentStart, create_segment_file};
-use crate::segment_header::{HEADER_PAGE_BYTES, SegmentHeader};
+use crate::segment_header::{HEADER_PAGE_BYTES, Jumps, SegmentHeader};
 use crate::shard_context::ShardContext;
 
 /// The parts of a log that was recovered or created.
@@ -115,6 +115,7 @@ impl<D: Disk> Log<D> {
             allocated: parts.allocated,
             torn_end: 0,
             headers_crc: parts.headers_crc,
+            jumps: Jumps::default(),
             // Older versions did not store this value.
             first_append_ms: parts
                 .first_append_ms

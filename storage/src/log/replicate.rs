@@ -158,7 +158,7 @@ impl<D: Disk> Log<D> {
         let end = position + bytes.len() as u64;
         self.allocate_to(end, config).map_err(explain)?;
         let file = self.active.segment.file().map_err(|error| self.failed("open", &error))?;
-        let noted = self.write_last_jump(&file, run.iter().map(|batch| &batch.header));
+        let noted = self.write_jumps(&file, run.iter().map(|batch| &batch.header));
         if let Err(error) = noted.and_then(|()| file.write_at(position, &[&bytes])) {
             return Err(explain(self.undo_write(end, &error)));
         }

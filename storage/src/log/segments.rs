@@ -10,7 +10,7 @@ use crate::config::LogConfig;
 use crate::file::{Disk, DiskFile};
 use crate::layout::{prepared_name, segment_name};
 use crate::segment::{Segment, SegmentStart, create_segment_file};
-use crate::segment_header::{HEADER_PAGE_BYTES, SegmentHeader};
+use crate::segment_header::{HEADER_PAGE_BYTES, Jumps, SegmentHeader};
 use crate::transactions::SegmentTransactions;
 
 /// A rewritten segment that has replaced others.
@@ -199,6 +199,7 @@ impl<D: Disk> Log<D> {
             allocated: u64::from(HEADER_PAGE_BYTES),
             torn_end: 0,
             headers_crc: 0,
+            jumps: Jumps::default(),
             unreported_from: u64::from(HEADER_PAGE_BYTES),
             first_append_ms: None,
         };

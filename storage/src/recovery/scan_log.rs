@@ -27,7 +27,7 @@ use crate::layout::{PARTITIONS_DIR, partition_dir};
 use crate::log::LogParts;
 use crate::partition_state::PartitionState;
 use crate::reserve::with_reserve;
-use crate::segment_header::{HEADER_PAGE_BYTES, LastJump, Seal};
+use crate::segment_header::{HEADER_PAGE_BYTES, Jumps, Seal};
 use crate::set_aside::set_aside_corrupt;
 use crate::shard_context::ShardContext;
 
@@ -74,7 +74,7 @@ struct LiveFile {
     cleaned_end: i64,
     path: String,
     seal: Option<Seal>,
-    last_jump: Option<LastJump>,
+    jumps: Jumps,
     /// The positions that the journal has a copy of, in ascending order.
     journalled: Vec<Range<u64>>,
     len: u64,

@@ -384,9 +384,44 @@ fn a_flipped_epoch_before_the_last_jump_is_found() {
     let (disk, path, positions) = synced_directly();
     disk.flip_bit(&path, positions[1] + 15, 1);
     let shard = open(&disk);
-    assert_eq!(shard.log(&partition(0)).unwrap().doubt(), DAMAGED);
+    assert_eq!(state(&shard, 0), (1, Some(Doubt::TornEnd)));
     let epoch = shard.log(&partition(0)).unwrap().reader().epoch_at(Offset(2));
     assert_ne!(epoch, Some(LeaderEpoch(3)));
+}
+
+/// Regression: only the last jump was known, so any offset and epoch up to it were accepted.
+#[test]
+fn a_flipped_offset_or_epoch_is_found_although_a_power_failure_removed_later_jumps() {
+    // In the second case, the jump sector has no room for the early jumps.
+    for last_epoch in [7, 40] {
+        let mut world = World::open(SimDisk::new(3), tiny_options()).unwrap();
+        world.create(0).unwrap();
+        let log = world.shard().log_mut(&partition(0)).unwrap();
+        log.set_config(varve_storage::config::LogConfig {
+            segment_bytes: 1 << 20,
+            ..tiny_config()
+        });
+        world.shard().close().unwrap();
+        let mut positions = Vec::new();
+        for epoch in [1, 1, 3, 3].into_iter().chain(7..=last_epoch) {
+            positions.push(4096 + world.shard().log(&partition(0)).unwrap().size_bytes());
+            world.logs.get_mut(&0).unwrap().epoch = epoch;
+            world.append(0, 2, 800, None).unwrap();
+        }
+        let path = format!("{}/{:020}.log", first_dir(&world.disk), 0);
+        // The batches that remain, the byte of the last one, and the bit.
+        for (count, byte, bit) in [(2, 7, 0), (2, 15, 1), (3, 7, 0), (3, 15, 0), (3, 15, 2)] {
+            let disk = world.disk.after_kill();
+            let file = disk.open(&path, OpenMode::Write).unwrap();
+            file.erase(positions[count], file.len().unwrap(), false).unwrap();
+            if last_epoch == 7 {
+                assert_eq!(state(&open(&disk.after_kill()), 0), (count, None));
+            }
+            disk.flip_bit(&path, positions[count - 1] + byte, bit);
+            let (kept, doubt) = state(&open(&disk), 0);
+            assert!(kept < count && doubt.is_some(), "{last_epoch}, {count}, {byte}, {bit}");
+        }
+    }
 }
 
 /// Regression: the epochs begin at the log start, so nothing checked a batch that begins below it.
@@ -454,12 +489,22 @@ fn a_torn_offset_costs_no_earlier_batch() {
 fn the_check_reports_a_flipped_offset_epoch_or_jump_after_the_checkpoint() {
     let (intact, path, positions) = synced_directly();
     assert!(check(&intact, 1, |_| {}).unwrap().problems.is_empty());
-    for position in [1024, positions[4] + 6, positions[4] + 14] {
+    let flips = [(1024, 0), (positions[4] + 6, 0), (positions[4] + 14, 0), (positions[1] + 15, 1)];
+    for (position, bit) in flips {
         let disk = intact.after_kill();
-        disk.flip_bit(&path, position, 0);
+        disk.flip_bit(&path, position, bit);
         let problems = check(&disk, 1, |_| {}).unwrap().problems;
         assert!(problems.iter().any(|problem| problem.position >= Some(4096)), "{problems:?}");
     }
+    // After a restart, only the checksum in the jump sector covers the earlier headers.
+    let mut shard = open(&intact);
+    shard.log_mut(&partition(0)).unwrap().set_config(tiny_config());
+    let small = batch(1, 1, 10, None);
+    shard.append(&partition(0), &small, LeaderEpoch(3), AppendOrigin::Leader, None, NOW).unwrap();
+    shard.close().unwrap();
+    intact.flip_bit(&path, positions[1] + 15, 1);
+    let problems = check(&intact, 1, |_| {}).unwrap().problems;
+    assert!(format!("{problems:?}").contains("jump sector"), "{problems:?}");
 }
 
 /// The old segment still has the truncated records. Only a mark shows that they are void.

@@ -10,7 +10,7 @@ use crate::layout::parse_offset_name;
 use crate::recovery::LogEvidence;
 use crate::recovery::generations::{SegmentIdentity, VoidRange, is_void, void_range};
 use crate::scan::is_damage;
-use crate::segment_header::{HEADER_PAGE_BYTES, LastJump, SECTOR, Seal, SegmentHeader};
+use crate::segment_header::{HEADER_PAGE_BYTES, Jumps, SECTOR, Seal, SegmentHeader};
 use crate::small_file::read_lossy;
 
 use super::replay::payload_end;
@@ -79,7 +79,7 @@ impl<D: Disk> Recovery<'_, D> {
                 path,
                 uncached_from: u64::MAX,
                 seal: Seal::decode(&page[SECTOR..], &self.tp, base_offset),
-                last_jump: LastJump::decode(&page[2 * SECTOR..]),
+                jumps: Jumps::decode(&page[2 * SECTOR..]),
                 journalled: Vec::new(),
                 len,
                 needs_sync: false,

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use varve_protocol::vocabulary::{LeaderEpoch, Offset};
+use varve_protocol::vocabulary::Offset;
 
 use super::start::ScanStart;
 use super::{DamagedEnd, LiveFile, Recovery};
@@ -12,7 +12,7 @@ use crate::file::{Disk, DiskFile};
 use crate::producer_state::ProducerStates;
 use crate::sabotage::{self, Sabotage};
 use crate::scan::{CheckedScan, ScanError, ScannedBatch, is_damage};
-use crate::segment_header::{JUMP_POSITION, LastJump, SECTOR, Seal};
+use crate::segment_header::{JUMP_POSITION, Jumps, SECTOR, Seal};
 
 /// The state of the log at the end of the scan.
 pub(super) struct ScannedLog {
@@ -22,7 +22,7 @@ pub(super) struct ScannedLog {
     pub(super) producers: ProducerStates,
     pub(super) epochs: EpochCache,
     pub(super) closed: Vec<ClosedSegment>,
-    /// The end before the jump that may be corrupt.
+    /// The end before the last batch, if that is a jump which nothing confirms.
     before_jump: Option<Seal>,
 }
 
@@ -48,9 +48,8 @@ impl<D: Disk> Recovery<'_, D> {
         let mut number = start.number;
         loop {
             let next_base = self.live.get(number + 1).map(|next| next.identity.base_offset);
-            let is_refuted =
-                self.scan_segment(number, next_base.unwrap_or(i64::MAX), &mut scanned)?;
-            if let Some(before) = scanned.before_jump.filter(|_| is_refuted) {
+            let limit = next_base.unwrap_or(i64::MAX);
+            if let Some(before) = self.scan_segment(number, limit, &mut scanned)? {
                 return Ok(Err(self.damaged_after(number, &before)));
             }
             if next_base != Some(scanned.seal.next_offset) {
@@ -88,20 +87,25 @@ impl<D: Disk> Recovery<'_, D> {
     }
 
     /// Reads the batches of a segment, up to the first one that is invalid or not below `limit`.
-    /// Returns whether the next batch or the [`LastJump`] shows that an earlier jump is corrupt.
+    /// If an earlier batch may have a corrupt offset or epoch, returns the end before that batch.
     fn scan_segment(
         &mut self,
         number: usize,
         limit: i64,
         scanned: &mut ScannedLog,
-    ) -> io::Result<bool> {
+    ) -> io::Result<Option<Seal>> {
         let ScannedLog { seal, producers, epochs, before_jump, .. } = scanned;
         self.uncache(number, seal.end_position)?;
         let (file, appended_ms) = (self.open(number)?, self.appended_ms(number));
-        let base_offset = self.live[number].identity.base_offset;
-        let (mut scanned_bytes, mut is_refuted, mut last_journalled) = (0, false, None);
-        let (last_jump, mut before_first_jump) = (self.live[number].last_jump, None);
-        let mut scan = CheckedScan::new(&*file, seal.end_position, self.live[number].len);
+        let live = &self.live[number];
+        // Compaction and repairs write whole files, without jumps.
+        let is_unchecked = (!self.has_jumps && live.jumps.is_empty())
+            || live.identity.rewrite > 0
+            || sabotage::is_on(Sabotage::TrustJumps);
+        let (mut scanned_bytes, mut unnoted) = (0, None);
+        // The end before the batches that wait for the checksum in the first jump.
+        let mut before_unconfirmed = None;
+        let mut scan = CheckedScan::new(&*file, seal.end_position, live.len);
         while let Some(batch) = scan.next_batch()? {
             let header = &batch.header;
             let epoch = header.partition_leader_epoch;
@@ -110,22 +114,35 @@ impl<D: Disk> Recovery<'_, D> {
             if header.next_offset().0 > limit {
                 break;
             }
-            let is_lower = header.base_offset.0 < seal.next_offset
-                || least.is_some_and(|least| epoch < least && epoch.0 >= 0);
-            is_refuted = is_lower && !may_have_torn_offset(&batch);
-            let is_jump = header.base_offset.0 > seal.next_offset
-                || least.map_or(epochs.latest().is_none(), |it| epoch > it);
-            if is_lower || (is_jump && !self.is_known_jump(number, &batch, seal.next_offset, least))
+            if header.base_offset.0 < seal.next_offset
+                || least.is_some_and(|least| epoch < least && epoch.0 >= 0)
             {
+                if before_jump.is_some() && !may_have_torn_offset(&batch) {
+                    return Ok(before_unconfirmed.or(*before_jump));
+                }
                 break;
             }
-            let is_journalled = self.live[number].is_journalled(&batch);
-            last_journalled = is_journalled.then_some((*header, *seal)).or(last_journalled);
-            *before_jump = (is_jump && !is_journalled).then_some(*seal);
-            before_first_jump = before_first_jump.or(*before_jump);
+            let is_next = header.base_offset.0 == seal.next_offset;
+            let is_jump = !is_next || least.map_or(epochs.latest().is_none(), |it| epoch > it);
+            let confirms = live.jumps.confirms(&batch, seal.next_offset);
+            let is_journalled = live.is_journalled(&batch);
+            match confirms {
+                Some(true) => {}
+                _ if is_journalled => {
+                    let is_missing = confirms.is_some() || live.jumps.is_empty();
+                    unnoted = is_missing.then_some((*header, *seal)).or(unnoted);
+                }
+                _ if is_unchecked => {}
+                None if !live.jumps.is_empty() => {
+                    before_unconfirmed.get_or_insert(*seal);
+                }
+                None if !is_jump || (is_next && least.is_none()) => {}
+                _ => break,
+            }
+            *before_jump = (is_jump && !is_journalled && confirms != Some(true)).then_some(*seal);
             // The scan has just checked the CRC, so the batch is not corrupt.
             if let Err(ScanError::Io(error)) =
-                producers.apply_stored((&*file, base_offset), &batch, self.now_ms)
+                producers.apply_stored((&*file, live.identity.base_offset), &batch, self.now_ms)
             {
                 return Err(error);
             }
@@ -135,46 +152,29 @@ impl<D: Disk> Recovery<'_, D> {
             }
             scanned_bytes += header.size() as u64;
             seal.extend(&batch, appended_ms);
-            if before_first_jump.is_some()
-                && last_jump.is_some_and(|jump| jump.contradicts(seal))
-                && !sabotage::is_on(Sabotage::TrustJumps)
+            if let Some(is_intact) =
+                live.jumps.confirms_headers(seal.end_position, seal.headers_crc)
+                && let Some(before) = before_unconfirmed.take()
+                && !is_intact
             {
-                *before_jump = before_first_jump;
-                return Ok(true);
+                return Ok(Some(before));
             }
+        }
+        // A truncation can end the segment before its first jump.
+        if before_unconfirmed.is_some() && seal.next_offset != limit {
+            return Ok(before_unconfirmed);
         }
         // A power failure can remove the jump of a journalled batch. A start without a checkpoint
         // needs it.
-        if let Some((header, before)) = last_journalled
-            && !last_jump.is_some_and(|jump| jump.covers(&header))
-        {
-            let jump = LastJump::new(&header, before.end_position, before.headers_crc);
-            file.write_at(JUMP_POSITION, &[&jump.encode()])?;
+        if let Some((header, before)) = unnoted {
+            let mut jumps = Jumps::default();
+            jumps.push(&header, before.end_position, before.headers_crc);
+            file.write_at(JUMP_POSITION, &[&jumps.encode()])?;
         }
         self.scanned_bytes += scanned_bytes;
         let is_unsynced = self.synced_end.is_none_or(|end| seal.next_offset > end);
         self.live[number].needs_sync |= scanned_bytes > 0 && is_unsynced;
-        Ok(is_refuted)
-    }
-
-    /// Whether a batch that does not continue the log at `expected` and in `epoch` was written so.
-    fn is_known_jump(
-        &self,
-        number: usize,
-        batch: &ScannedBatch,
-        expected: i64,
-        epoch: Option<LeaderEpoch>,
-    ) -> bool {
-        let live = &self.live[number];
-        let is_first = epoch.is_none() && batch.header.base_offset.0 == expected;
-        // Compaction and repairs write whole files, without jumps.
-        let is_unchecked =
-            (!self.has_jumps && live.last_jump.is_none()) || live.identity.rewrite > 0;
-        let is_noted = live.last_jump.map_or(is_first, |jump| jump.covers(&batch.header));
-        is_unchecked
-            || is_noted
-            || live.is_journalled(batch)
-            || sabotage::is_on(Sabotage::TrustJumps)
+        Ok(None)
     }
 
     /// The segment is complete: the next one begins where it ends.
