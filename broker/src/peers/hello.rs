@@ -65,8 +65,8 @@ pub enum HelloRefused {
     },
     /// There is no cluster yet, and the two disagree about its first voters.
     #[error(
-        "broker {broker} starts a new cluster with the voters {theirs:?}, but this broker with \
-         {ours:?}; give all brokers the same cluster.voters"
+        "broker {broker} has the voters {theirs:?}, but this broker has {ours:?}, and neither has \
+         joined a cluster yet; to create a new cluster, give all brokers the same cluster.voters"
     )]
     OtherVoters {
         /// Who.

@@ -210,8 +210,8 @@ pub enum RemovalRefused {
     /// The broker is a voter of the metadata quorum.
     #[error(
         "broker {0} is a voter of the metadata quorum; remove it from the voters first: varve \
-         cluster quorum remove-voter {0}, with --allow-even if an even number of voters remains \
-         for now"
+         cluster quorum remove-voter {0}. To keep the number of voters, add another one before \
+         that: varve cluster quorum add-voter ID --allow-even"
     )]
     Votes(BrokerId),
 }
