@@ -106,10 +106,11 @@ fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
     out.put_slice(bytes);
 }
 
+/// Returns a copy. The log keeps entries for long, and a slice would keep its whole frame.
 fn take_bytes(bytes: &mut Bytes) -> Result<Bytes, MalformedBytes> {
     let count = bytes.try_get_u32().map_err(|_| SHORT)? as usize;
     if bytes.len() < count {
         return Err(SHORT);
     }
-    Ok(bytes.split_to(count))
+    Ok(Bytes::copy_from_slice(&bytes.split_to(count)))
 }

@@ -16,7 +16,7 @@ use varve_tests::connection::Connection;
 use varve_tests::process::BrokerProcess;
 
 use super::coordinator::coordinator;
-use super::{connect_to, produce, start, values};
+use super::{batch_of, connect_to, create, produce, start, values};
 
 pub(super) const TOPIC: &str = "kept";
 const GROUP: &str = "readers";
@@ -35,6 +35,23 @@ fn a_broker_that_returns_first_with_an_empty_disk_loses_nothing() {
     fs::remove_dir_all(data(&cluster, last)).unwrap();
     return_first(&mut cluster, last);
     check_records_and_offset(&cluster);
+}
+
+/// Regression: metadata entries kept their frames. A batch above `memory.replication_bytes_max` needs
+/// that whole budget, so it waited for ever, and all other replication with it.
+#[test]
+fn a_broker_with_an_empty_disk_copies_a_batch_above_its_memory_budget() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster =
+        Cluster::start(folder.path(), 3, &[("memory.replication_bytes_max", "\"4MiB\"")]);
+    create(&cluster, TOPIC, 3, &[("max.message.bytes", "8000000")]);
+    let mut leader = connect_to(&cluster, cluster.leader(TOPIC, 0));
+    assert_eq!(leader.produce(TOPIC, 0, batch_of(&"x".repeat(5 << 20))).unwrap().error_code, 0);
+    cluster.broker(1).kill();
+    cluster.wait_for_isr(TOPIC, 0, 2);
+    fs::remove_dir_all(data(&cluster, 1)).unwrap();
+    restart(&mut cluster, &[1]);
+    cluster.wait_for_isr(TOPIC, 0, 3);
 }
 
 #[test]

@@ -32,8 +32,11 @@ const ACK_LIMIT_MS: i32 = 1_000;
 
 /// A batch of one record with this number.
 fn batch(number: usize) -> Bytes {
+    batch_of(&format!("record {number}"))
+}
+
+fn batch_of(value: &str) -> Bytes {
     let mut builder = BatchBuilder::new(Compression::None);
-    let value = format!("record {number}");
     let timestamp = TimestampMs(wall_ms());
     let record = NewRecord { timestamp, value: Some(value.as_bytes()), ..NewRecord::default() };
     builder.push(record).unwrap();
