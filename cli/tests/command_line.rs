@@ -434,6 +434,10 @@ fn logs_that_restored_metadata_does_not_know_are_set_aside() {
     assert_eq!(items[1]["reason"], "unknown-log");
     let item = items[1]["item"].as_str().expect("a name");
     check(&["storage", "set-aside", data, item, "-f", "%o=%v "], 0, "0=one 1=two ", "");
+    let print = ["storage", "set-aside", data, item, "-f", "%v ", "--topic-id"];
+    let id = items[1]["topic_id"].as_str().expect("an ID");
+    check(&[&print[..], &[id]].concat(), 0, "one two ", "");
+    check(&[&print[..], &["other"]].concat(), 1, "", "has no topic with the ID other");
 }
 
 #[test]

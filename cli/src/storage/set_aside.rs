@@ -20,6 +20,9 @@ pub(crate) struct SetAsideArgs {
     /// Print the records of this item, including those of aborted transactions
     #[arg(value_name = "ITEM")]
     item: Option<String>,
+    /// With ITEM: print only the records of the topic with this ID
+    #[arg(long, value_name = "ID", requires = "item")]
+    topic_id: Option<String>,
     /// With ITEM: the format of a record, as for `varve consume`
     #[arg(short = 'f', long, default_value = r"%o %k %v\n", value_name = "FORMAT")]
     record_format: String,
@@ -39,7 +42,7 @@ pub(super) fn run(arguments: &SetAsideArgs) -> Result<(), CliError> {
     };
     let format = Format::parse(&arguments.record_format).map_err(CliError::usage)?;
     format.check_consumed().map_err(CliError::usage)?;
-    print_records(&disk, item, &format)
+    print_records(&disk, item, arguments.topic_id.as_deref(), &format)
 }
 
 fn list(items: &[SetAsideItem], arguments: &SetAsideArgs) -> Result<(), CliError> {
@@ -70,17 +73,28 @@ fn list(items: &[SetAsideItem], arguments: &SetAsideArgs) -> Result<(), CliError
     ))
 }
 
-fn print_records(disk: &RealDisk, item: &SetAsideItem, format: &Format) -> Result<(), CliError> {
+fn print_records(
+    disk: &RealDisk,
+    item: &SetAsideItem,
+    topic_id: Option<&str>,
+    format: &Format,
+) -> Result<(), CliError> {
+    let topic_of = |path: &str| item.partition_of(path).map(|name| name.topic_id.to_string());
+    let is_wanted = |path: &&String| topic_id.is_none() || topic_of(path).as_deref() == topic_id;
+    let paths: Vec<_> = item.files.iter().filter(is_wanted).collect();
+    if let Some(id) = topic_id.filter(|_| paths.is_empty()) {
+        return Err(CliError::failed(format!("{} has no topic with the ID {id}", item.name))
+            .help(r"print the topic ID and key of each record with -f '%t %k\n'"));
+    }
     let mut out = std::io::BufWriter::new(std::io::stdout().lock());
     let (mut number, mut line, mut written) = (0, Vec::new(), Ok(()));
-    for path in &item.files {
+    for path in paths {
         if !path.ends_with(".log") {
             eprintln!("{path} is not a segment; try `varve storage dump`");
             continue;
         }
-        let name = item.partition_of(path);
-        let topic = name.map(|name| name.topic_id.to_string()).unwrap_or_default();
-        let partition = name.map_or(-1, |name| name.partition.0);
+        let topic = topic_of(path).unwrap_or_default();
+        let partition = item.partition_of(path).map_or(-1, |name| name.partition.0);
         let dumped = data_dir::dump_records(disk, path, |batch, record| {
             let header = batch.header();
             let headers = record.headers.iter();
