@@ -42,7 +42,28 @@ impl Broker {
             );
         }
         warnings.extend(self.voter_warning().map(str::to_owned));
+        warnings.extend(self.only_replica_warning());
         warnings
+    }
+
+    /// Adding voters does not add replicas to the topics of users.
+    fn only_replica_warning(&self) -> Option<String> {
+        if self.metadata.quorum_status().membership.voters.len() < 3 {
+            return None;
+        }
+        let (own, image) = (self.metadata.broker_id(), self.metadata.image());
+        let mut topics = image
+            .topics()
+            .filter(|topic| topic.partitions.iter().any(|partition| *partition.replicas == [own]));
+        let name = &topics.next()?.name;
+        let others = match topics.count() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        Some(format!(
+            "has the only replica of partitions of topic {name}{others}, so the loss of its disk \
+             loses their records; see \"Move partitions\" in docs/operations.md"
+        ))
     }
 
     /// A cluster that has grown from one broker can still depend on the disk of that broker.

@@ -33,7 +33,10 @@ pub struct VoterChange {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VoterRefused {
     /// It is not registered.
-    #[error("broker {0} is not registered: start it with this cluster's cluster.voters first")]
+    #[error(
+        "broker {0} is not registered: start it with this cluster's cluster.voters first. If it has \
+         created a cluster of its own, its log says so, and it needs an empty data directory"
+    )]
     Unknown(BrokerId),
     /// Its data directory is another one.
     #[error("broker {0} does not have the given directory id")]

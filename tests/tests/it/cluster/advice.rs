@@ -205,10 +205,12 @@ fn correct_the_settings_of_restored_metadata_before_they_apply() {
 fn health_warns_while_a_grown_cluster_depends_on_its_first_disk() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = two_replicas_that_do_not_vote(folder.path());
+    create(&cluster, "single", 1, &[]);
     wait_for_warning(&cluster, "is the only voter");
     order(&cluster, &["cluster", "quorum", "add-voter", "2", "--allow-even"]);
     order(&cluster, &["cluster", "quorum", "add-voter", "3"]);
     wait_for_warning(&cluster, "would create a new cluster");
+    wait_for_warning(&cluster, "has the only replica of partitions of topic single,");
 }
 
 #[test]
