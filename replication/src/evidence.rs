@@ -96,11 +96,12 @@ impl LogEnd {
 /// The leader of a partition without in-sync replicas, or `None` while more reports are needed.
 ///
 /// `replicas` has every replica with its report, if it is alive and has sent one. Among equal logs,
-/// the first one wins.
+/// the first one wins. `recovery` is the last election of this kind.
 #[must_use]
 pub fn choose_reported_leader(
     replicas: &[(BrokerId, Option<&LogReport>)],
     elr: &[BrokerId],
+    recovery: Option<Recovery>,
     rule: ElectionRule,
 ) -> Option<BrokerId> {
     let reported = || replicas.iter().filter_map(|(id, report)| Some((*id, (*report)?)));
@@ -115,7 +116,10 @@ pub fn choose_reported_leader(
         return Some(id);
     }
     if let Some((_, report)) = best(with_state(LogState::TornEnd)) {
-        let may_lead_alone = report.state == LogState::Intact && has_waited(report);
+        // The records that only the last elected log has may be committed.
+        let elected = recovery.and_then(|recovery| recovery.log_end);
+        let is_behind = elected.is_some_and(|end| reported().all(|(_, it)| end.is_after(it.end)));
+        let may_lead_alone = report.state == LogState::Intact && has_waited(report) && !is_behind;
         let is_enough =
             candidates().count() >= 2 || have_all_reported || may_lead_alone || rule.is_unclean;
         // A single candidate may be an old copy. A better log has all its committed records.
@@ -189,11 +193,21 @@ mod tests {
     /// 0 is none.
     #[track_caller]
     fn check(rule: ElectionRule, logs: [&str; 3], expected: [i32; 2]) {
+        check_after(None, rule, logs, expected);
+    }
+
+    #[track_caller]
+    fn check_after(
+        recovery: Option<Recovery>,
+        rule: ElectionRule,
+        logs: [&str; 3],
+        expected: [i32; 2],
+    ) {
         let leaders = [0, 10_000].map(|waited_ms| {
             let reports = logs.map(|log| report(log, waited_ms));
             let replicas: Vec<_> =
                 (1..).map(BrokerId).zip(reports.iter().map(Option::as_ref)).collect();
-            choose_reported_leader(&replicas, &[BrokerId(1), BrokerId(2)], rule)
+            choose_reported_leader(&replicas, &[BrokerId(1), BrokerId(2)], recovery, rule)
                 .map_or(0, |id| id.0)
         });
         assert_eq!(leaders, expected);
@@ -224,6 +238,17 @@ mod tests {
         check(DEFAULT, ["torn 1 9", "-", "intact 1 5"], [0, 0]);
         check(DEFAULT, ["damaged 0", "-", "intact 1 5"], [0, 0]);
         check(ElectionRule { wait_ms: None, ..DEFAULT }, ["intact 1 9", "-", "-"], [0, 0]);
+    }
+
+    /// Regression: an old copy lost an election, and led alone after the winner had crashed.
+    #[test]
+    fn a_single_candidate_waits_if_a_better_log_was_elected() {
+        let log_end = Some(LogEnd { epoch: Some(LeaderEpoch(1)), offset: Offset(9) });
+        let recovery = Some(Recovery { epoch: LeaderEpoch(2), log_end });
+        check_after(recovery, DEFAULT, ["intact 1 5", "-", "intact 1 3"], [0, 0]);
+        check_after(recovery, DEFAULT, ["intact 1 9", "-", "intact 1 3"], [0, 1]);
+        check_after(recovery, DEFAULT, ["intact 1 5", "-", "intact 1 9"], [0, 3]);
+        check_after(recovery, DEFAULT, ["intact 1 5", "damaged 0", "-"], [1, 1]);
     }
 
     /// An old copy led, and a running replica with all records set them aside.

@@ -95,6 +95,7 @@ fn role(
         partition_epoch: partition.partition_epoch,
         replicas: partition.replicas.iter().map(place).collect(),
         isr: partition.isr.clone(),
+        elr: partition.elr.clone(),
         recovery: partition.recovery,
         min_insync_replicas: rule.replicas(partition.replication_factor()),
         min_insync_domains: rule.domains(),

@@ -13,6 +13,7 @@ pub(crate) struct Candidacy {
     /// Whether this replica has been in the ISR since the broker started.
     was_in_sync: bool,
     is_in_sync: bool,
+    is_eligible: bool,
     /// The highest leader epoch that the log had when it was opened.
     newest_epoch: LeaderEpoch,
     /// The metadata has a lower epoch, so it is an old copy. The log accepts no records of that epoch.
@@ -39,6 +40,7 @@ impl Candidacy {
             broker,
             was_in_sync: false,
             is_in_sync: false,
+            is_eligible: false,
             newest_epoch,
             is_ahead: false,
             recovery: None,
@@ -56,6 +58,7 @@ impl Candidacy {
             is_ahead: self.newest_epoch > role.leader_epoch,
             was_in_sync: self.was_in_sync || is_in_sync,
             is_in_sync,
+            is_eligible: role.elr.contains(&self.broker),
             recovery: role.recovery,
             leaderless_since_ms: is_leaderless.then(|| self.leaderless_since_ms.unwrap_or(now_ms)),
         }
@@ -79,6 +82,12 @@ impl Candidacy {
         self.is_ahead
             || self.leaderless_since_ms.is_some()
             || (!self.is_in_sync && self.undecided().is_some())
+    }
+
+    /// Whether the metadata counts on this replica for all committed records, although its disk may
+    /// have changed since it was in sync.
+    pub(crate) fn is_unverified(&self) -> bool {
+        self.is_eligible && !self.was_in_sync
     }
 
     /// How far a log with this doubt can be trusted.

@@ -363,6 +363,7 @@ impl World {
                 partition_epoch: 0,
                 replicas: vec![broker(1), broker(2), broker(3)],
                 isr: vec![BrokerId(1), BrokerId(2), BrokerId(3)],
+                elr: Vec::new(),
                 recovery: None,
                 min_insync_replicas: 1,
                 min_insync_domains: 1,

@@ -209,6 +209,7 @@ struct World {
     leader: i32,
     leader_epoch: i32,
     partition_epoch: i32,
+    elr: Vec<BrokerId>,
     recovery: Option<varve_replication::Recovery>,
     /// The limit for the records of one fetch. One batch is always returned.
     fetch_bytes_max: usize,
@@ -225,6 +226,7 @@ impl World {
             leader: 1,
             leader_epoch: 0,
             partition_epoch: 0,
+            elr: Vec::new(),
             recovery: None,
             fetch_bytes_max: usize::MAX,
             min_in_sync: 1,
@@ -244,6 +246,7 @@ impl World {
             partition_epoch: self.partition_epoch,
             replicas: (1..=3).map(|id| ReplicaRack { id: BrokerId(id), rack: rack(id) }).collect(),
             isr: isr.iter().map(|id| BrokerId(*id)).collect(),
+            elr: self.elr.clone(),
             recovery: self.recovery,
             min_insync_replicas: self.min_in_sync,
             min_insync_domains: self.min_domains,

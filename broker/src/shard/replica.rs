@@ -36,6 +36,8 @@ pub struct PartitionRole {
     pub replicas: Vec<ReplicaRack>,
     /// The in-sync replicas (ISR).
     pub isr: Vec<BrokerId>,
+    /// The eligible leader replicas (ELR).
+    pub elr: Vec<BrokerId>,
     /// The last election of a leader that may lack committed records.
     pub recovery: Option<Recovery>,
     /// The number of replicas that must be in sync for `acks=all`.
@@ -59,6 +61,7 @@ impl PartitionRole {
             partition_epoch: 0,
             replicas: vec![ReplicaRack { id: broker, rack: None }],
             isr: vec![broker],
+            elr: Vec::new(),
             recovery: None,
             min_insync_replicas: 1,
             min_insync_domains: 1,

@@ -103,7 +103,7 @@ pub fn plan_election(
             let is_alive = |broker| planner.broker_state(broker) > BrokerState::Unavailable;
             let logs = reported_logs(&planner, old, |broker| reports.get(&name, broker, image));
             let at_once = ElectionRule { wait_ms: Some(0), is_unclean: true };
-            let leader = choose_reported_leader(&logs, &old.elr, at_once)
+            let leader = choose_reported_leader(&logs, &old.elr, old.recovery, at_once)
                 .or_else(|| choose_leader(&old.replicas, &old.elr, is_alive))
                 .or_else(|| choose_leader(&old.replicas, &old.replicas, is_alive))
                 .ok_or(ElectionRefused::NoReplicaAlive)?;
@@ -128,7 +128,7 @@ pub fn plan_reported_election(
     let rule = planner.rule(topic);
     let logs = reported_logs(&planner, old, |broker| reports.get(&name, broker, image));
     let leader = if old.leader.is_none() {
-        choose_reported_leader(&logs, &old.elr, rule.election)?
+        choose_reported_leader(&logs, &old.elr, old.recovery, rule.election)?
     } else {
         let elected = old.recovery?.log_end?;
         let is_better = |log: &LogReport| log.end.is_after(elected);

@@ -141,6 +141,34 @@ fn doubt_lasts_through_restarts_until_the_replica_is_in_sync() {
     assert_eq!(doubt(&mut world), None);
 }
 
+/// Regression: an old copy fetched a part of what it lacked, and later led as an intact replica.
+#[test]
+fn an_eligible_replica_that_lacks_committed_records_is_in_doubt() {
+    let mut world = World::with_longer_log();
+    world.nodes.values_mut().for_each(|node| node.maintain(0));
+    let old_copies = [2, 3].map(|id| world.node(id).disk.after_kill());
+    world.catch_up(2);
+    world.catch_up(3);
+    world.produce(1, NOBODY, Acks::All, "uncommitted");
+    world.node(1).commit();
+    let state_after_fetch = |world: &mut World, id| {
+        world.elect(1, &[1]);
+        world.fetch(id);
+        world.node(id).commit();
+        world.restart(id);
+        world.lose_leader();
+        world.report(id).unwrap().0
+    };
+    (world.elr, world.fetch_bytes_max) = (vec![BrokerId(2)], 1);
+    world.restart(2);
+    assert_eq!(state_after_fetch(&mut world, 2), LogState::Intact);
+    for (id, disk) in (2..).zip(old_copies) {
+        world.nodes.insert(id, Node::new(id, disk));
+    }
+    assert_eq!(state_after_fetch(&mut world, 2), LogState::Damaged);
+    assert_eq!(state_after_fetch(&mut world, 3), LogState::Intact, "it was only behind");
+}
+
 #[test]
 fn a_better_log_that_missed_the_election_is_reported_and_not_truncated() {
     let mut world = World::with_longer_log();

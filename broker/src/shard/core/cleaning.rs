@@ -13,7 +13,7 @@
 
 use varve_protocol::vocabulary::{BrokerId, Offset, TopicIdPartition};
 use varve_replication::FollowerReplica;
-use varve_storage::{Disk, Doubt, Log, LogSetError, SetAsideReason};
+use varve_storage::{Disk, Doubt, Log, SetAsideReason};
 
 use super::{Now, ShardCore};
 use crate::partition::Partition;
@@ -81,10 +81,7 @@ impl<D: Disk, A> ShardCore<D, A> {
     ) -> Result<(), ReplicaAppendError> {
         if self.logs.log(tp).is_some_and(|log| log.log_start() < log.log_end()) {
             // The replica may be eligible, and must not lead with an empty log.
-            self.logs.raise_doubt(&[*tp], Doubt::Damaged).map_err(|error| match error {
-                LogSetError::DirectoryFailed(failed) => failed.into(),
-                _ => ReplicaAppendError::DiskFull,
-            })?;
+            self.mark_damaged(tp)?;
         }
         let follower = self.partitions.get_mut(tp).and_then(Partition::follower_mut);
         let (Some(follower), Some(log)) = (follower, self.logs.log_mut(tp)) else {

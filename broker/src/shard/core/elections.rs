@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 use varve_replication::{Divergence, LogReport, choose_divergence};
-use varve_storage::{Disk, SetAsideReason};
+use varve_storage::{Disk, Doubt, LogSetError, SetAsideReason};
 
 use super::truncation::truncate;
 use super::{Now, ShardCore};
@@ -42,6 +42,34 @@ impl<D: Disk, A> ShardCore<D, A> {
             doubt: log.doubt(),
         };
         partition.candidacy.report(&stored, now.monotonic_ms)
+    }
+
+    /// An eligible replica had all committed records. If it lacks some, its disk is an old copy.
+    pub(super) fn check_committed_end(
+        &mut self,
+        tp: &TopicIdPartition,
+        committed_end: Offset,
+    ) -> Result<(), ReplicaAppendError> {
+        if self.partitions.get(tp).is_some_and(|it| it.candidacy.is_unverified())
+            && let Some(log) = self.logs.log(tp)
+            && log.log_end() < committed_end
+            && log.doubt() < Some(Doubt::Damaged)
+        {
+            tracing::warn!(
+                partition = %tp, log_end = %log.log_end(), %committed_end,
+                "log lacks committed records and may be an old copy, it is in doubt until it is in sync"
+            );
+            self.mark_damaged(tp)?;
+        }
+        Ok(())
+    }
+
+    /// Keeps a follower from leading alone until it is in sync again. Durable on return.
+    pub(super) fn mark_damaged(&mut self, tp: &TopicIdPartition) -> Result<(), ReplicaAppendError> {
+        self.logs.raise_doubt(&[*tp], Doubt::Damaged).map_err(|error| match error {
+            LogSetError::DirectoryFailed(failed) => failed.into(),
+            _ => ReplicaAppendError::DiskFull,
+        })
     }
 
     /// Lets a leader commit records once it has stored its epoch as confirmed.

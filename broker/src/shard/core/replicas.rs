@@ -140,10 +140,15 @@ impl<D: Disk, A> ShardCore<D, A> {
                     partition = %tp, log_end = %log.log_end(), leader_log_start = %log_start,
                     "discarding log that ends before the leader's log start"
                 );
-                log.reset_to(log_start, now.wall)?;
-                partition.follower_mut().ok_or(gone.clone())?.on_reset_to_leader(log_start);
+                self.check_committed_end(&tp, log_start)?;
+                self.logs.log_mut(&tp).ok_or(gone.clone())?.reset_to(log_start, now.wall)?;
+                let follower = self.partitions.get_mut(&tp).and_then(Partition::follower_mut);
+                follower.ok_or(gone.clone())?.on_reset_to_leader(log_start);
             }
             Ok(FollowerStep::Append) => {
+                if let LeaderResponse::Records { high_watermark, .. } = response {
+                    self.check_committed_end(&tp, high_watermark)?;
+                }
                 if self.follow_cleaned_end(&tp, cleaned_end, !was_reconciled, now)? {
                     // Advance the high watermark and the log start even if the append failed. Consumers
                     // can read up to the high watermark, and on a full disk, the deletion frees space.
