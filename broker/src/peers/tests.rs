@@ -258,7 +258,7 @@ fn a_hello_is_accepted_only_from_other_brokers_of_the_cluster() {
     check_hello(|hello| hello.broker_id = -1, "invalid broker handshake");
     check_hello(
         |hello| hello.first_voters = vec![1, 3],
-        "with the voters [1, 3], but this broker with [1, 2]",
+        "has the voters [1, 3], but this broker has [1, 2]",
     );
     check_hello(|hello| hello.lane = 9, "connection type 9");
 }
