@@ -92,7 +92,7 @@ impl DataDir {
         if !is_current {
             match write_format(&disk, shard_count) {
                 // The shards show their number again at the next start.
-                Err(error) if is_full(&error) && !only_lock(&disk) => {}
+                Err(error) if is_full(&error) && !is_new(&disk) => {}
                 written => written.map_err(explain)?,
             }
         }
@@ -137,11 +137,11 @@ impl DataDir {
     }
 }
 
-/// Whether the directory contains only what an interrupted start leaves.
-fn only_lock<D: Disk>(disk: &D) -> bool {
+/// Whether the directory contains only what a new file system has, or an interrupted start leaves.
+fn is_new<D: Disk>(disk: &D) -> bool {
     let scratch = format!("{FORMAT_FILE}.new");
     let entries = disk.list("").unwrap_or_default();
-    entries.iter().all(|entry| entry.name == LOCK_FILE || entry.name == scratch)
+    entries.iter().all(|entry| [LOCK_FILE, &scratch, "lost+found"].contains(&entry.name.as_str()))
 }
 
 /// The lock file has no content, so a damaged one is simply replaced.
@@ -219,7 +219,7 @@ fn read_format(disk: &RealDisk, path: &Path) -> Result<Option<(u32, bool)>, Data
         .or(format.map(|format| format.shard_count))
         .or(shards.iter().max().map(|last| last.0.saturating_add(1)));
     // Before its first shard opens, a directory works with any number of shards.
-    let is_ours = only_lock(disk) || names.iter().any(|entry| entry.name == FORMAT_FILE);
+    let is_ours = is_new(disk) || names.iter().any(|entry| entry.name == FORMAT_FILE);
     match shard_count {
         None if !is_ours => Err(DataDirError::Foreign { path: path.to_owned() }),
         found => Ok(found.map(|shard_count| (shard_count, false))),
@@ -317,6 +317,13 @@ mod tests {
             assert_eq!(DataDir::lock(dir.path(), 8).unwrap().shard_count(), 3);
             assert!(std::fs::read_to_string(&path).unwrap().starts_with("varve 2\nshards 3\n"));
         }
+    }
+
+    #[test]
+    fn the_root_of_a_new_file_system_counts_as_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("lost+found")).unwrap();
+        assert_eq!(DataDir::lock(dir.path(), 2).unwrap().shard_count(), 2);
     }
 
     #[test]
