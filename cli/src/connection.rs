@@ -150,8 +150,10 @@ fn connect_failed(error: &ConnectError, list: &BrokerList) -> CliError {
     }
     let message = format!("{reason} {brokers}");
     if is_connect_unreachable(error) {
-        return CliError::unreachable(message)
-            .help("start a broker with varve dev, or set --brokers host:port");
+        return CliError::unreachable(message).help(
+            "start a broker with varve dev, or set --brokers host:port; if the brokers are \
+                 running, their logs say what they wait for",
+        );
     }
     CliError::failed(message)
 }
