@@ -359,7 +359,7 @@ async fn trim_prefix(
         arguments.offset,
         partitions.len()
     );
-    confirm(&question, arguments.yes, false)?;
+    confirm(&question, arguments.yes, arguments.partitions.is_empty() && partitions.len() > 1)?;
     let before: Vec<(TopicPartition, i64)> = resolved
         .into_iter()
         .map(|(partition, offset)| {

@@ -290,6 +290,8 @@ fn a_first_hour() {
     assert_eq!(dev.says(&[&group[..], &["1"]].concat(), ""), "1\n");
     assert_eq!(dev.says(&["group", "delete", "billing"], ""), "GROUP    STATUS\nbilling  OK\n");
 
+    let all = dev.varve(&["topic", "trim-prefix", "orders", "-o", "2"], "");
+    assert!(String::from_utf8_lossy(&all.stderr).contains("use --yes"), "{all:?}");
     let trimmed = dev.says(&["topic", "trim-prefix", "orders", "-o", "2", "-p", "1"], "");
     assert!(trimmed.contains("NEW-START-OFFSET"), "{trimmed}");
     assert_eq!(dev.says(&["consume", "orders", "-o", ":end", "-f", "%v\\n"], ""), "3\n");

@@ -90,7 +90,7 @@ fn seek_past_lost_records_or_delete_them() {
     wait_for_warning(&cluster, "has unreadable records in 1 partition");
     check_records(&cluster, CORRUPT + 1..RECORDS);
     let offset = (CORRUPT + 1).to_string();
-    order(&cluster, &["topic", "trim-prefix", TOPIC, "--offset", &offset, "--yes"]);
+    order(&cluster, &["topic", "trim-prefix", TOPIC, "-p", "0", "--offset", &offset]);
     assert_eq!(connect_to(&cluster, 1).offset_at(TOPIC, 0, -2).unwrap().to_string(), offset);
     check_records(&cluster, CORRUPT + 1..RECORDS + 1);
 }
