@@ -21,7 +21,9 @@ use varve_protocol::records::{
     BatchError, BatchHeader, BatchOrigin, Compression, DecompressLimits, TimestampType,
     ValidatedBatch, ValidationLimits, validate_batch,
 };
-use varve_protocol::vocabulary::{Acks, PartitionIndex, TimestampMs, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    Acks, LeaderEpoch, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
+};
 use varve_storage::AppendError;
 use varve_storage::config::LogConfig;
 
@@ -77,6 +79,8 @@ enum TargetState {
     /// The batch was queued in its shard.
     Started {
         handle: PartitionHandle,
+        /// The leader epoch before the batch was queued.
+        epoch: LeaderEpoch,
         bytes: usize,
         records: i32,
     },
@@ -122,8 +126,9 @@ pub(crate) fn start(
             let checked = checked.map(|(handle, batch)| {
                 let bytes = batch.bytes.len();
                 let records = batch.header.record_count;
+                let epoch = handle.leader_epoch();
                 batches.push(&broker.verified_partitions, handle.clone(), batch);
-                TargetState::Started { handle, bytes, records }
+                TargetState::Started { handle, epoch, bytes, records }
             });
             let state = checked.unwrap_or_else(TargetState::Refused);
             let partition = found.ok().map(|topic| TopicIdPartition {
@@ -178,14 +183,15 @@ impl StartedProduce {
                     }
                     refused(target.index, refusal)
                 }
-                TargetState::Started { handle, bytes, records } => {
+                TargetState::Started { handle, epoch, bytes, records } => {
                     let mut result = appended.next().expect("every started batch has a result");
                     match &result {
-                        // The next leader may have the missing batches.
+                        // The next leader may have the missing batches. The result can be old,
+                        // and a broker that has been replaced since then has a lease again.
                         Err(NotAppended::Failed(ProduceError::Append(
                             AppendError::OutOfOrderSequence { .. }
                             | AppendError::UnknownProducer { .. },
-                        ))) if !broker.is_up_to_date() => {
+                        ))) if !broker.is_up_to_date() || handle.leader_epoch() != epoch => {
                             result = Err(NotAppended::Failed(ProduceError::NotLeader));
                         }
                         Err(NotAppended::Failed(ProduceError::Append(

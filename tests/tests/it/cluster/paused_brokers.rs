@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use varve_protocol::messages::offset_commit::{
@@ -12,14 +13,15 @@ use varve_protocol::messages::offset_commit::{
 use varve_protocol::messages::offset_fetch::OffsetFetchRequestTopic;
 use varve_protocol::messages::{
     CreateTopicsRequest, DeleteTopicsRequest, FetchRequest, ListOffsetsRequest,
-    OffsetCommitRequest, OffsetFetchRequest, OffsetFetchResponse,
+    OffsetCommitRequest, OffsetFetchRequest, OffsetFetchResponse, ProduceRequest,
 };
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
 use varve_tests::clock::{now, pause, wait_for, wall_ms};
 use varve_tests::cluster::{Cluster, PATIENCE};
 use varve_tests::connection::{
-    Connection, FETCH_VERSION, OFFSETS_VERSION, fetch_request, offset_found, offset_request,
+    Connection, FETCH_VERSION, OFFSETS_VERSION, PRODUCE_VERSION, fetch_request, offset_found,
+    offset_request, only_partition, produce_request,
 };
 
 use super::coordinator::coordinator;
@@ -194,18 +196,54 @@ fn an_isolated_leader_reports_no_gap_in_sequences() {
     let mut cluster = Cluster::start(folder.path(), 3, &[]);
     create(&cluster, TOPIC, 3, &[]);
     let lonely = cluster.leader(TOPIC, 0);
-    let mut builder = BatchBuilder::new(Compression::None);
-    builder.set_producer(ProducerId(1), ProducerEpoch(0), 5);
-    builder.push(NewRecord { timestamp: TimestampMs(wall_ms()), ..NewRecord::default() }).unwrap();
-    let (batch, mut connection) = (builder.build().unwrap(), connect_to(&cluster, lonely));
+    let mut connection = connect_to(&cluster, lonely);
     let mut is_redirected = || {
-        let code = connection.produce(TOPIC, 0, batch.clone()).unwrap().error_code;
+        let code = connection.produce(TOPIC, 0, batch_after_gap()).unwrap().error_code;
         assert_ne!(code, 0);
         code == ErrorCode::NotLeaderOrFollower.code()
     };
     wait_for("the gap", PATIENCE, || (!is_redirected()).then_some(()));
     (1..=3).filter(|id| *id != lonely).for_each(|id| cluster.broker(id).pause());
     wait_for("the end of the lease", PATIENCE, || is_redirected().then_some(()));
+}
+
+/// Regression: the response waited behind an earlier request. By then the replaced leader had a
+/// lease again, as a follower, and reported the gap.
+#[test]
+fn a_replaced_leader_reports_no_gap_that_it_found_earlier() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    create(&cluster, TOPIC, 3, &[]);
+    let replaced = cluster.leader(TOPIC, 0);
+    let is_followed = |topic: &String| {
+        create(&cluster, topic, 3, &[]);
+        cluster.leader(topic, 0) != replaced
+    };
+    let followed = (0..10).map(|number| format!("followed-{number}")).find(is_followed).unwrap();
+    let mut connection = connect_to(&cluster, replaced);
+    wait_for("the follower's log", PATIENCE, || {
+        (connection.fetch(&followed, 0, 0, 0).unwrap().0 == ErrorCode::None).then_some(())
+    });
+    let fetch = connection.send(FETCH_VERSION, &fetch_request(&followed, &[(0, 0)], 30_000));
+    let gap = connection.send(PRODUCE_VERSION, &produce_request(TOPIC, 0, batch_after_gap()));
+    produce(&cluster, TOPIC, None, 0);
+    cluster.broker(replaced).pause();
+    produce_beside(&cluster, TOPIC, replaced);
+    cluster.broker(replaced).resume();
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    produce(&cluster, &followed, None, 0);
+    connection.receive::<FetchRequest>(FETCH_VERSION, fetch.unwrap()).unwrap();
+    let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION, gap.unwrap()).unwrap();
+    let code = only_partition(response).unwrap().error_code;
+    assert_eq!(ErrorCode::from_code(code), ErrorCode::NotLeaderOrFollower);
+}
+
+/// A batch of a producer whose first five records are missing.
+fn batch_after_gap() -> Bytes {
+    let mut builder = BatchBuilder::new(Compression::None);
+    builder.set_producer(ProducerId(1), ProducerEpoch(0), 5);
+    builder.push(NewRecord { timestamp: TimestampMs(wall_ms()), ..NewRecord::default() }).unwrap();
+    builder.build().unwrap()
 }
 
 /// Regression: a coordinator that was busy with new logs took offsets of a recreated topic for those
