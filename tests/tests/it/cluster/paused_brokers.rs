@@ -221,10 +221,16 @@ fn a_replaced_leader_reports_no_gap_that_it_found_earlier() {
     };
     let followed = (0..10).map(|number| format!("followed-{number}")).find(is_followed).unwrap();
     let mut connection = connect_to(&cluster, replaced);
+    // A follower serves only clients that have a rack.
+    let fetch = |max_wait_ms| FetchRequest {
+        rack_id: "any".to_owned(),
+        ..fetch_request(&followed, &[(0, 0)], max_wait_ms)
+    };
     wait_for("the follower's log", PATIENCE, || {
-        (connection.fetch(&followed, 0, 0, 0).unwrap().0 == ErrorCode::None).then_some(())
+        let response = connection.call(FETCH_VERSION, &fetch(0)).unwrap();
+        (response.responses[0].partitions[0].error_code == 0).then_some(())
     });
-    let fetch = connection.send(FETCH_VERSION, &fetch_request(&followed, &[(0, 0)], 30_000));
+    let fetch = connection.send(FETCH_VERSION, &fetch(30_000));
     let gap = connection.send(PRODUCE_VERSION, &produce_request(TOPIC, 0, batch_after_gap()));
     produce(&cluster, TOPIC, None, 0);
     cluster.broker(replaced).pause();
