@@ -146,7 +146,7 @@ impl Payload {
             KIND_EMPTY if bytes.is_empty() => Ok(Self::Empty),
             KIND_DATA => Ok(Self::Data(bytes)),
             KIND_ADD_VOTER | KIND_ADD_LEARNER | KIND_REMOVE if bytes.len() == 4 => {
-                let broker = BrokerId(bytes.get_i32());
+                let broker = take_member(&mut bytes)?;
                 Ok(Self::Membership(match kind {
                     KIND_ADD_VOTER => MembershipChange::AddVoter(broker),
                     KIND_ADD_LEARNER => MembershipChange::AddLearner(broker),
@@ -271,9 +271,35 @@ impl Membership {
             if count > MEMBERS_MAX || bytes.len() < count * 4 {
                 return Err(MalformedBytes("too many quorum members"));
             }
-            list.extend((0..count).map(|_| BrokerId(bytes.get_i32())));
+            *list = (0..count).map(|_| take_member(bytes)).collect::<Result<_, _>>()?;
         }
         let [voters, learners] = lists;
         Ok(Self { voters, learners })
+    }
+}
+
+/// Reads the ID of a member. The raft crate cannot represent a negative one.
+fn take_member(bytes: &mut Bytes) -> Result<BrokerId, MalformedBytes> {
+    match bytes.try_get_i32().map_err(|_| SHORT)? {
+        id @ 0.. => Ok(BrokerId(id)),
+        _ => Err(MalformedBytes("negative broker ID")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: the decoder accepted such an ID, and its conversion for the raft crate panicked.
+    #[test]
+    fn a_negative_broker_id_is_malformed() {
+        for (id, is_valid) in [(0, true), (-1, false)] {
+            let change = Payload::Membership(MembershipChange::AddVoter(BrokerId(id)));
+            assert_eq!(Payload::decode(change.encode()).is_ok(), is_valid);
+            let mut bytes = BytesMut::new();
+            Membership { voters: vec![BrokerId(1)], learners: vec![BrokerId(id)] }
+                .encode(&mut bytes);
+            assert_eq!(Membership::decode(&mut bytes.freeze()).is_ok(), is_valid);
+        }
     }
 }
