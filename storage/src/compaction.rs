@@ -20,7 +20,7 @@
 //!   it has the producer's epoch.
 //! - Tombstones and markers are removed only below the cleaned end ([`Log::cleaned_end`]).
 //!
-//! All rounds share a memory limit ([`CompactionMemory`]). If the keys do not fit, the round ends
+//! All rounds share a memory limit ([`crate::CompactionMemory`]). If the keys do not fit, the round ends
 //! within a segment, and rewrites that segment only up to there. The segment's header contains the
 //! offset at which the next round continues. As in Kafka's `Cleaner`, records after that offset are
 //! not removed, and do not make others obsolete yet.
@@ -30,7 +30,6 @@
 
 mod aborted;
 mod key_map;
-mod memory;
 mod pacing;
 mod rewrite;
 mod source;
@@ -42,20 +41,16 @@ use std::sync::Arc;
 use varve_protocol::records::DecompressLimits;
 use varve_protocol::vocabulary::TopicIdPartition;
 
-use crate::config::LogConfig;
-use crate::file::Disk;
-use crate::log::{InstalledSegment, Log};
+use crate::config::{LogConfig, Reservation};
+use crate::disk::Disk;
+use crate::format::segment_header::HEADER_PAGE_BYTES;
+use crate::log::{InstalledSegment, Log, Rewritten, ShardContext};
 use crate::reader::LogReader;
 use crate::segment::Segment;
-use crate::segment_header::HEADER_PAGE_BYTES;
-use crate::shard_context::ShardContext;
 
 use aborted::AbortedBatches;
 use key_map::{KeyMap, table_bytes};
-pub use memory::CompactionMemory;
-use memory::Reservation;
 pub(crate) use pacing::Pacing;
-pub(crate) use rewrite::Rewritten;
 use rewrite::{Rewriter, Rules, discard_scratch};
 use source::{CompactionError, each_batch, load};
 

@@ -1,13 +1,16 @@
 //! The settings of logs and shards. They are plain values, and the code that parses them also
 //! checks them.
 
+mod compaction_memory;
+
 use std::fmt;
 
 use varve_protocol::records::Compression;
 
 pub use varve_protocol::records::TimestampType;
 
-pub use crate::compaction::CompactionMemory;
+pub use self::compaction_memory::CompactionMemory;
+pub(crate) use self::compaction_memory::Reservation;
 
 /// Settings of one log. The names and defaults are Kafka's.
 #[derive(Debug, Clone, PartialEq)]

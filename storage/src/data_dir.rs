@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use rustix::fs::FlockOperation;
 use varve_protocol::vocabulary::TimestampMs;
 
-use crate::checkpoint::Checkpoint;
 use crate::config::ShardId;
-use crate::file::{Disk, is_full, is_unreadable};
-use crate::layout::{FORMAT_FILE, LOCK_FILE, PARTITIONS_DIR, SET_ASIDE_DIR, parse_shard_dir};
-use crate::mmap::RealDisk;
+use crate::disk::{Disk, RealDisk, is_full, is_unreadable, read_file, replace_file};
+use crate::format::layout::{
+    FORMAT_FILE, LOCK_FILE, PARTITIONS_DIR, SET_ASIDE_DIR, parse_shard_dir,
+};
+use crate::journal::checkpoint::Checkpoint;
 use crate::set_aside::renew_dir;
-use crate::small_file::{read_file, replace_file};
 
 /// The format version of the data directory. FORMAT.md describes the format.
 pub const FORMAT_VERSION: u32 = 2;

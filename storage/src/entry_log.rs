@@ -26,11 +26,10 @@ use std::io;
 use bytes::Bytes;
 
 use self::synced::HARD_STATE_BYTES_MAX;
-use crate::fields::FieldWriter;
-use crate::file::{DirectoryFailed, Disk, DiskFile, OpenMode, is_full};
-use crate::reserve::with_reserve;
-use crate::small_file::replace_file;
-use crate::write_back::write_paced;
+use crate::disk::{
+    DirectoryFailed, Disk, DiskFile, OpenMode, is_full, replace_file, with_reserve, write_paced,
+};
+use crate::format::fields::FieldWriter;
 
 const LOG_MAGIC: [u8; 8] = *b"VRVENTRY";
 const SNAPSHOT_MAGIC: [u8; 8] = *b"VRVESNAP";
@@ -525,7 +524,7 @@ fn snapshot_path(dir: &str, number: u64) -> String {
 fn encode_snapshot((index, term): (u64, u64), data: &[u8]) -> Vec<u8> {
     let mut body = FieldWriter::with_capacity(data.len() + 16);
     body.u64(index).u64(term).raw(data);
-    crate::fields::seal_envelope(SNAPSHOT_MAGIC, SNAPSHOT_VERSION, &body.bytes)
+    crate::format::fields::seal_envelope(SNAPSHOT_MAGIC, SNAPSHOT_VERSION, &body.bytes)
 }
 
 fn file_header(version: u32, number: u64, snapshot: (u64, u64)) -> Vec<u8> {

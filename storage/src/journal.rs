@@ -27,6 +27,8 @@
 //! chain and an end entry. Anything else is an incomplete write, which puts all logs of the shard
 //! in doubt. If a later entry shows that the missing bytes were synced, the file is damaged.
 
+pub(crate) mod checkpoint;
+mod durable_mark;
 mod read;
 
 use std::io;
@@ -35,13 +37,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use varve_protocol::vocabulary::TopicIdPartition;
 
+pub(crate) use durable_mark::{
+    DurableMark, MARK_BYTES, decode_durable_marks, encode_durable_marks,
+};
 pub(crate) use read::{JournalContent, JournalFault, read_entries};
 
 use crate::config::ShardId;
-use crate::fields::FieldWriter;
-use crate::file::{Disk, DiskFile, OpenMode, is_full, is_unreadable};
-use crate::layout::{journal_file, parent};
-use crate::reserve::with_reserve;
+use crate::disk::{Disk, DiskFile, OpenMode, is_full, is_unreadable, parent, with_reserve};
+use crate::format::fields::FieldWriter;
+use crate::format::layout::journal_file;
 use crate::sabotage::{self, Sabotage};
 
 /// The position of the first entry. The file header is before it.

@@ -10,90 +10,84 @@
 //! [`MaintenanceJob`]), which the caller runs on its own threads. All disk access goes through one
 //! interface ([`Disk`]). It is implemented by a real disk ([`RealDisk`]) and by a simulated one
 //! that can lose power ([`SimDisk`]).
+//!
+//! # Modules
+//!
+//! Each module uses only those above it.
+//!
+//! | module | content |
+//! |---|---|
+//! | `config`, `sabotage`, `spawn` | settings, deliberate bugs, threads |
+//! | `disk` | the disk interface, the real and the simulated disk, free space |
+//! | `format` | file names, and the encoding of segments and small files |
+//! | `set_aside` | data that the broker removed without a user's order |
+//! | `entry_log` | the log of the metadata quorum |
+//! | `producers` | sequences and transactions of one log |
+//! | `journal` | the journal and the checkpoint of a shard |
+//! | `segment` | one segment, shared by its log and the readers |
+//! | `reader` | reads a log on any thread |
+//! | `log` | appends to one log, truncates and repairs it |
+//! | `compaction` | rewrites the segments of one log |
+//! | `shard` | the logs of one thread: group commit, checkpoints, retention |
+//! | `recovery` | opens a shard after any crash |
+//! | `data_dir`, `tools` | locks a data directory, checks it, prints its files |
 #![deny(unsafe_code)]
 
-mod check;
-mod checkpoint;
-mod commit;
 mod compaction;
 pub mod config;
-mod corruption;
 mod data_dir;
-mod descriptors;
-mod doubt;
-mod dump;
-mod durable_mark;
+mod disk;
 mod entry_log;
-mod epochs;
-mod fields;
-mod file;
-mod index;
+mod format;
 mod journal;
-mod layout;
 mod log;
-mod max_timestamp;
-mod mem;
-mod mmap;
-mod open_files;
-mod partition_state;
-mod producer_state;
-mod published;
+mod producers;
 mod reader;
 mod recovery;
-mod reserve;
-mod retention;
 pub mod sabotage;
-mod scan;
 mod segment;
-mod segment_header;
 mod set_aside;
 mod shard;
-mod shard_context;
-mod slice;
-mod small_file;
-mod space;
 mod spawn;
-mod tracked_map;
-mod transactions;
-mod write_back;
+mod tools;
 
 use varve_protocol::vocabulary::TopicIdPartition;
 
-pub use check::{CheckProgress, CheckReport, Problem, Remedy, Severity, check};
-pub use commit::{CommitDone, CommitJob};
 pub use config::{
     CleanupPolicy, CompactionMemory, LogConfig, ShardId, ShardOptions, TimestampType,
 };
-pub use corruption::{Corruption, CorruptionKind};
 pub use data_dir::{DataDir, DataDirError, FORMAT_VERSION, inspect, is_in_use};
-pub use doubt::{Doubt, mark_restored};
-pub use dump::{DumpLine, dump, dump_records};
+pub use disk::{
+    AppendOrigin, DirEntry, DirectoryFailed, Disk, DiskFault, DiskFile, DiskSpace, FailureLatch,
+    OpenMode, RESERVE_BYTES, RealDisk, RealFile, SECTOR_BYTES, SimCounts, SimDisk, SimFile,
+    SpaceGuard, SpaceLimits,
+};
 pub use entry_log::{
     ENTRY_BYTES_MAX, Entry, EntryLog, EntryLogError, EntrySnapshot, RecoveredEntries,
     SalvagedEntries,
 };
-pub use epochs::EpochStart;
-pub use file::{DirEntry, DirectoryFailed, Disk, DiskFile, FailureLatch, OpenMode, SECTOR_BYTES};
-pub use layout::{RESTORED_FILE, SET_ASIDE_DIR};
+pub use format::doubt::{Doubt, mark_restored};
+pub use format::epochs::EpochStart;
+pub use format::layout::{RESTORED_FILE, SET_ASIDE_DIR};
 pub use log::{AppendBatchesError, AppendError, Appended, AppendedBatches, Log, TruncateError};
-pub use mem::{DiskFault, SimCounts, SimDisk, SimFile};
-pub use mmap::{RealDisk, RealFile};
-pub use producer_state::{BATCHES_RETAINED, ProducerSummary};
-pub use reader::{LogReader, ReadError, ReadSlices, TimestampOffset};
+pub use producers::{AbortedTransaction, BATCHES_RETAINED, ProducerSummary, TransactionCheck};
+pub use reader::{FileSlice, LogReader, ReadError, ReadSlices, TimestampOffset};
 pub use recovery::{CorruptLog, OpenError, RecoveryReport};
-pub use reserve::RESERVE_BYTES;
+pub use segment::{Corruption, CorruptionKind};
 pub use set_aside::{
     SetAside, SetAsideItem, SetAsideReason, expire_set_aside, list_set_aside, renew_dir,
     set_aside_shards,
 };
-pub use shard::{LogSetError, LogShard, MaintenanceDone, MaintenanceJob, MaintenanceTally};
-pub use slice::FileSlice;
-pub use space::{AppendOrigin, DiskSpace, SpaceGuard, SpaceLimits};
-pub use tracked_map::TrackedMap;
-pub use transactions::{AbortedTransaction, TransactionCheck};
+pub use shard::{
+    CommitDone, CommitJob, LogSetError, LogShard, MaintenanceDone, MaintenanceJob,
+    MaintenanceTally, TrackedMap,
+};
+pub use tools::{
+    CheckProgress, CheckReport, DumpLine, Problem, Remedy, Severity, check, dump, dump_records,
+};
 
 /// The shard of a partition's log. The partitions of one topic are distributed evenly.
 #[must_use]
 pub fn shard_of(partition: &TopicIdPartition, shard_count: u32) -> ShardId {
-    layout::shard_of(partition, shard_count)
+    format::layout::shard_of(partition, shard_count)
 }

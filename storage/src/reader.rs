@@ -11,6 +11,7 @@ mod checked;
 mod compacted;
 mod headers;
 mod shared;
+mod slice;
 mod timestamps;
 
 use std::io;
@@ -22,15 +23,14 @@ use bytes::Bytes;
 use varve_protocol::records::BatchError;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartition};
 
-use crate::corruption::{Corruption, CorruptionKind};
-use crate::epochs::EpochStart;
-use crate::file::{Disk, DiskFile};
-use crate::scan::{ScanError, ScannedBatch, is_damage};
-use crate::segment::Segment;
-use crate::slice::FileSlice;
+use crate::disk::{Disk, DiskFile};
+use crate::format::epochs::EpochStart;
+use crate::format::scan::{ScanError, ScannedBatch, is_damage};
+use crate::segment::{Corruption, CorruptionKind, Segment};
 use behind::{release_behind, release_segment};
 use checked::{CheckedRange, RangeLimits, check_range, find_corruption};
 pub(crate) use shared::LogShared;
+pub use slice::FileSlice;
 
 /// Maximum number of segments in one read. Each can keep a file open until the records are sent.
 const SLICES_MAX: usize = 64;

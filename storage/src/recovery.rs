@@ -26,17 +26,18 @@ use std::sync::atomic::Ordering;
 
 use varve_protocol::vocabulary::{Offset, TimestampMs, TopicIdPartition};
 
-use crate::checkpoint::{Checkpoint, CheckpointCopies, CheckpointError, Lineage};
 use crate::config::{ShardId, ShardOptions};
-use crate::doubt::{Doubt, DoubtMarker};
-use crate::fields::GENERATION_MAX;
-use crate::file::{DirectoryFailed, Disk, is_full, is_unreadable};
+use crate::disk::{DirectoryFailed, Disk, is_full, is_unreadable};
+use crate::format::doubt::{Doubt, DoubtMarker};
+use crate::format::fields::GENERATION_MAX;
+use crate::format::layout::{
+    DELETED_SUFFIX, PARTITIONS_DIR, parse_partition_dir, shard_dir, shard_of,
+};
+use crate::journal::checkpoint::{Checkpoint, CheckpointCopies, CheckpointError, Lineage};
 use crate::journal::{Journal, JournalContent, JournalFault, ReplayEntry};
-use crate::layout::{DELETED_SUFFIX, PARTITIONS_DIR, parse_partition_dir, shard_dir, shard_of};
-use crate::log::Log;
+use crate::log::{Log, ShardContext};
 use crate::set_aside::{SetAside, SetAsideReason, renew_dir};
 use crate::shard::LogShard;
-use crate::shard_context::ShardContext;
 use crate::spawn::in_parallel;
 
 pub(crate) use evidence::LogEvidence;

@@ -5,8 +5,12 @@
 //! segment at a lower end for ever, and later records go to a new file. Bytes below an end that was
 //! ever published are never written again.
 
+mod corruption;
 mod lookup;
 mod open_file;
+pub(crate) mod open_files;
+mod published;
+mod replay;
 mod transactions;
 
 use std::io;
@@ -17,20 +21,20 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock};
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 
-use crate::corruption::{Corruption, CorruptionKind};
-use crate::fields::{decode_optional, encode_optional};
-use crate::file::{Disk, DiskFile, OpenMode};
-use crate::index::{IndexedBatch, SegmentIndex};
-use crate::layout::{parent, segment_name};
-use crate::max_timestamp::MaxTimestamp;
-use crate::open_files::OpenFiles;
-use crate::published::PublishedEnd;
-use crate::scan::{ScannedBatch, is_damage};
-use crate::segment_header::{HEADER_PAGE_BYTES, Seal, SegmentHeader};
-use crate::transactions::SegmentTransactions;
-use crate::write_back::choose_write_back;
+use crate::disk::{Disk, DiskFile, OpenMode, choose_write_back, parent};
+use crate::format::fields::{decode_optional, encode_optional};
+use crate::format::index::{IndexedBatch, SegmentIndex};
+use crate::format::layout::segment_name;
+use crate::format::max_timestamp::MaxTimestamp;
+use crate::format::scan::{ScannedBatch, is_damage};
+use crate::format::segment_header::{HEADER_PAGE_BYTES, Seal, SegmentHeader};
+use crate::producers::SegmentTransactions;
+use crate::segment::open_files::OpenFiles;
+use crate::segment::published::PublishedEnd;
 
+pub use self::corruption::{Corruption, CorruptionKind};
 pub(crate) use self::lookup::FoundBatch;
+pub(crate) use self::replay::{Replay, newest_snapshot, producers_at};
 
 /// A segment of a log.
 #[derive(Debug)]
@@ -38,11 +42,11 @@ pub(crate) struct Segment<D: Disk> {
     pub(crate) tp: TopicIdPartition,
     pub(crate) path: Box<str>,
     pub(crate) base_offset: i64,
-    /// See [`crate::segment_header::SegmentHeader::generation`].
+    /// See [`crate::format::segment_header::SegmentHeader::generation`].
     pub(crate) generation: u32,
-    /// See [`crate::segment_header::SegmentHeader::rewrite`].
+    /// See [`crate::format::segment_header::SegmentHeader::rewrite`].
     pub(crate) rewrite: u32,
-    /// See [`crate::segment_header::SegmentHeader::dirty_from`].
+    /// See [`crate::format::segment_header::SegmentHeader::dirty_from`].
     pub(crate) dirty_from: Option<i64>,
     /// The segment has no file. It stands for lost records until they are repaired or deleted.
     pub(crate) is_missing: bool,
@@ -66,7 +70,7 @@ pub(crate) struct Segment<D: Disk> {
     first_append_ms: AtomicI64,
     /// Everything below this position is synced.
     synced_position: AtomicU64,
-    /// The write-back of everything below this position was started; see [`crate::write_back`].
+    /// The write-back of everything below this position was started; see `disk/write_back.rs`.
     write_back_position: AtomicU64,
     /// The shard has released the page cache below this position.
     released_position: AtomicU64,

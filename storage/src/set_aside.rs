@@ -10,12 +10,13 @@ use std::ops::Range;
 
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 
-use crate::file::{Disk, DiskFile, OpenMode, SECTOR_BYTES, is_full, is_unreadable};
-use crate::layout::{PARTITIONS_DIR, SET_ASIDE_DIR, parent, parse_partition_dir, partition_of_dir};
-use crate::reserve::with_reserve;
+use crate::disk::{
+    Disk, DiskFile, OpenMode, SECTOR_BYTES, is_full, is_unreadable, parent, read_lossy,
+    with_reserve,
+};
+use crate::format::layout::{PARTITIONS_DIR, SET_ASIDE_DIR, parse_partition_dir, partition_of_dir};
+use crate::format::segment_header::HEADER_PAGE_BYTES;
 use crate::sabotage::{self, Sabotage};
-use crate::segment_header::HEADER_PAGE_BYTES;
-use crate::small_file::read_lossy;
 
 /// The size of the buffer of a copy.
 const COPY_BYTES: u64 = 256 << 10;

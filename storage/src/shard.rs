@@ -10,6 +10,7 @@
 mod cache_window;
 mod checkpoints;
 mod clock;
+mod commit;
 mod compactions;
 mod confirmations;
 mod doubts;
@@ -17,6 +18,8 @@ mod job;
 mod maintain;
 mod removals;
 mod repairs;
+mod retention;
+mod tracked_map;
 mod visits;
 mod write_backs;
 
@@ -30,31 +33,33 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartit
 use self::cache_window::CacheWindow;
 use self::checkpoints::Checkpoints;
 use self::clock::ShardClock;
+pub use self::commit::{CommitDone, CommitJob};
+use self::commit::{CommittedLog, Confirmation};
 use self::compactions::Compactions;
 use self::job::RetainJob;
 pub use self::job::{MaintenanceDone, MaintenanceJob, MaintenanceTally};
 use self::removals::{DeletedLog, Removals};
 use self::repairs::Repairs;
+pub use self::tracked_map::TrackedMap;
 use self::visits::Visits;
 use self::write_backs::WriteBacks;
 
-use crate::checkpoint::Lineage;
-use crate::commit::{CommitDone, CommitJob, CommittedLog, Confirmation};
 use crate::config::{LogConfig, ShardId, ShardOptions};
-use crate::doubt::{Doubt, DoubtMarker};
-use crate::durable_mark::{DurableMark, MARK_BYTES, encode_durable_marks};
-use crate::file::{DirectoryFailed, Disk, is_full};
-use crate::journal::{ENTRY_HEADER_BYTES, EntryKind, Journal, OutgoingEntry};
-use crate::layout::{DELETED_SUFFIX, PARTITIONS_DIR, partition_dir, shard_of};
-use crate::log::{
-    AppendBatchesError, AppendError, Appended, AppendedBatches, Log, LogId, LogParts, TruncateError,
+use crate::disk::{AppendOrigin, DirectoryFailed, Disk, is_full};
+use crate::format::doubt::{Doubt, DoubtMarker};
+use crate::format::layout::{DELETED_SUFFIX, PARTITIONS_DIR, partition_dir, shard_of};
+use crate::format::segment_header::SegmentHeader;
+use crate::journal::checkpoint::Lineage;
+use crate::journal::{
+    DurableMark, ENTRY_HEADER_BYTES, EntryKind, Journal, MARK_BYTES, OutgoingEntry,
+    encode_durable_marks,
 };
-use crate::segment_header::SegmentHeader;
+use crate::log::{
+    AppendBatchesError, AppendError, Appended, AppendedBatches, Log, LogId, LogParts, ShardContext,
+    TruncateError,
+};
+use crate::producers::TransactionCheck;
 use crate::set_aside::SetAsideReason;
-use crate::shard_context::ShardContext;
-use crate::space::AppendOrigin;
-use crate::tracked_map::TrackedMap;
-use crate::transactions::TransactionCheck;
 
 /// Why a log was not created, deleted or put in doubt.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

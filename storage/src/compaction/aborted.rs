@@ -6,7 +6,7 @@ use std::sync::Arc;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::Offset;
 
-use crate::file::Disk;
+use crate::disk::Disk;
 use crate::reader::{LogReader, ReadError};
 use crate::segment::Segment;
 

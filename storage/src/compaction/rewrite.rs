@@ -14,29 +14,17 @@ use super::aborted::AbortedBatches;
 use super::key_map::KeyMap;
 use super::pacing::Pacing;
 use super::source::{CompactionError, each_batch, load};
-use crate::file::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, PacedWriteBack};
+use crate::format::scan::headers_crc_append;
+use crate::format::segment_header::{SEAL_POSITION, Seal, SegmentHeader, written_ms};
+use crate::log::{Rewritten, ShardContext};
+use crate::producers::marker_in;
 use crate::reader::LogReader;
 use crate::sabotage::{self, Sabotage};
-use crate::scan::headers_crc_append;
 use crate::segment::{Segment, SegmentStart, create_segment_file};
-use crate::segment_header::{SEAL_POSITION, Seal, SegmentHeader, written_ms};
-use crate::shard_context::ShardContext;
-use crate::transactions::{SegmentTransactions, marker_in};
-use crate::write_back::PacedWriteBack;
 
 /// The size of the write buffer.
 const WRITE_BYTES: usize = 256 << 10;
-
-/// A new segment file. It is durable, but still has a scratch name.
-#[derive(Debug)]
-pub(crate) struct Rewritten<D: Disk> {
-    pub(crate) context: Arc<ShardContext<D>>,
-    pub(crate) sources: Vec<Arc<Segment<D>>>,
-    pub(crate) scratch: String,
-    pub(crate) start: SegmentStart,
-    /// Those of the sources.
-    pub(crate) transactions: Option<SegmentTransactions>,
-}
 
 pub(super) fn discard_scratch<D: Disk>(rewritten: &Rewritten<D>) {
     // If this fails, the next start removes the file.

@@ -9,12 +9,12 @@ use varve_protocol::records::{BatchError, RecordBatch};
 use varve_protocol::vocabulary::Offset;
 
 use super::pacing::Pacing;
-use crate::file::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile};
+use crate::format::scan::{HeaderScan, ScanError, ScannedBatch, headers_crc_append};
+use crate::format::segment_header::HEADER_PAGE_BYTES;
+use crate::log::ShardContext;
 use crate::reader::ReadError;
-use crate::scan::{HeaderScan, ScanError, ScannedBatch, headers_crc_append};
 use crate::segment::Segment;
-use crate::segment_header::HEADER_PAGE_BYTES;
-use crate::shard_context::ShardContext;
 
 /// Why a round stopped. Segments that are complete are installed.
 #[derive(Debug, thiserror::Error)]

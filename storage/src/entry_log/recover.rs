@@ -13,10 +13,11 @@ use super::{
     RecoveredEntries, SNAPSHOT_MAGIC, SNAPSHOT_VERSION, create, file_header, log_path,
     scratch_path, snapshot_path,
 };
-use crate::fields::{FieldReader, open_envelope};
-use crate::file::{Disk, DiskFile, OpenMode, SECTOR_BYTES, is_unreadable};
+use crate::disk::{
+    Disk, DiskFile, OpenMode, SECTOR_BYTES, is_unreadable, read_lossy, replace_file,
+};
+use crate::format::fields::{FieldReader, open_envelope};
 use crate::set_aside::SetAside;
-use crate::small_file::{read_lossy, replace_file};
 
 const FILE_BYTES_MAX: u64 = 8 << 30;
 
@@ -39,7 +40,7 @@ impl<D: Disk> EntryLog<D> {
     /// [`EntryLogError::Version`], [`EntryLogError::Io`], [`EntryLogError::DirectoryFailed`].
     pub fn open(disk: D, dir: &str) -> Result<(Self, RecoveredEntries), EntryLogError> {
         let created = disk.create_dir(dir);
-        created.and_then(|()| disk.sync_dir(crate::layout::parent(dir))).map_err(io_error(dir))?;
+        created.and_then(|()| disk.sync_dir(crate::disk::parent(dir))).map_err(io_error(dir))?;
         let is_new = |name: &String| name.ends_with(".new") || !is_own(name);
         let has_end = !SyncedEnd::read(&disk, dir).map_err(io_error(dir))?.is_empty();
         if !has_end && names(&disk, dir)?.iter().all(is_new) {

@@ -13,9 +13,8 @@ use std::io;
 
 use bytes::Bytes;
 
-use crate::fields::{FieldReader, FieldWriter, open_envelope, seal_envelope};
-use crate::file::{Disk, DiskFile, OpenMode, is_unreadable};
-use crate::small_file::replace_file;
+use crate::disk::{Disk, DiskFile, OpenMode, is_unreadable, replace_file};
+use crate::format::fields::{FieldReader, FieldWriter, open_envelope, seal_envelope};
 
 pub(crate) const SYNCED_SUFFIX: &str = ".synced";
 const MAGIC: [u8; 8] = *b"VRVESYNC";

@@ -1,7 +1,7 @@
 use varve_protocol::vocabulary::TimestampMs;
 
 use super::*;
-use crate::mem::SimDisk;
+use crate::disk::SimDisk;
 use crate::set_aside::{SetAside, SetAsideReason, list_set_aside};
 
 fn entry(index: u64, term: u64, size: usize) -> Entry {

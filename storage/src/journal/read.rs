@@ -10,12 +10,11 @@ use super::{
     VERSION_WITHOUT_END, file_header,
 };
 use crate::config::ShardId;
-use crate::doubt::Doubt;
-use crate::fields::FieldReader;
-use crate::file::{Disk, DiskFile, OpenMode, is_unreadable};
-use crate::layout::journal_file;
-use crate::segment_header::HEADER_PAGE_BYTES;
-use crate::small_file::read_lossy;
+use crate::disk::{Disk, DiskFile, OpenMode, is_unreadable, read_lossy};
+use crate::format::doubt::Doubt;
+use crate::format::fields::FieldReader;
+use crate::format::layout::journal_file;
+use crate::format::segment_header::HEADER_PAGE_BYTES;
 
 /// What both files contain after a checkpoint.
 #[derive(Debug)]

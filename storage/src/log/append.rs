@@ -13,13 +13,13 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 
 use super::{ActiveSegment, AppendError, Log, NextCommit, PendingBatches, RolledSegment};
 use crate::config::LogConfig;
-use crate::file::{Disk, DiskFile, is_full};
-use crate::producer_state::{SequenceError, SequenceOutcome, TransactionError};
+use crate::disk::{AppendOrigin, Disk, DiskFile, is_full};
+use crate::format::scan::{ScannedBatch, headers_crc_append};
+use crate::format::segment_header::{HEADER_PAGE_BYTES, JUMP_POSITION, Seal, written_ms};
+use crate::producers::{
+    SequenceError, SequenceOutcome, TransactionCheck, TransactionError, marker_in,
+};
 use crate::sabotage::{self, Sabotage};
-use crate::scan::{ScannedBatch, headers_crc_append};
-use crate::segment_header::{HEADER_PAGE_BYTES, JUMP_POSITION, Seal, written_ms};
-use crate::space::AppendOrigin;
-use crate::transactions::{TransactionCheck, marker_in};
 
 /// Space is allocated in multiples of this.
 const BLOCK_BYTES: u64 = 4096;

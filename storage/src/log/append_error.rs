@@ -2,8 +2,8 @@
 
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 
-use crate::file::DirectoryFailed;
-use crate::producer_state::TransactionError;
+use crate::disk::DirectoryFailed;
+use crate::producers::TransactionError;
 
 /// Why a batch was not appended. Nothing has changed, unless the variant says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

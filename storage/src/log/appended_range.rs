@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Weak;
 
-use crate::file::Disk;
+use crate::disk::Disk;
 use crate::segment::Segment;
 
 /// Appended data in one segment.

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use varve_protocol::vocabulary::Offset;
 
 use super::{AppendError, Log, TruncateError};
-use crate::file::{Disk, is_full};
+use crate::disk::{Disk, is_full};
 
 impl<D: Disk> Log<D> {
     /// The offset up to which all replicas have compacted their logs.

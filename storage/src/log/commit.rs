@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use varve_protocol::vocabulary::Offset;
 
 use super::{Log, NextCommit, PendingBatches};
-use crate::file::Disk;
+use crate::disk::Disk;
 use crate::journal::{EntryKind, EntryTarget, OutgoingEntry};
 use crate::segment::Segment;
 

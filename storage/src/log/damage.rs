@@ -11,14 +11,12 @@ use bytes::Bytes;
 use varve_protocol::vocabulary::{Offset, TimestampMs};
 
 use super::repair::{Copies, DamagedSegment, RepairJob};
-use super::{InstalledSegment, Log, producers_at};
-use crate::corruption::Corruption;
-use crate::file::{Disk, is_full};
-use crate::layout::snapshot_name;
-use crate::producer_state::ProducerStates;
+use super::{InstalledSegment, Log};
+use crate::disk::{Disk, is_full, replace_file};
+use crate::format::layout::snapshot_name;
+use crate::producers::ProducerStates;
 use crate::reader::ReadError;
-use crate::segment::Segment;
-use crate::small_file::replace_file;
+use crate::segment::{Corruption, Segment, producers_at};
 
 /// A read of this size covers an interval of the index.
 const CONFIRM_BYTES: usize = 8 << 10;

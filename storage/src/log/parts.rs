@@ -11,15 +11,15 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
 use super::prepared::Preparation;
 use super::{ActiveSegment, Log, LogId, NextCommit, RolledSegment, TruncationGuard};
 use crate::config::LogConfig;
-use crate::epochs::EpochCache;
-use crate::file::Disk;
-use crate::layout::{partition_dir, segment_name};
-use crate::partition_state::StateWriter;
-use crate::producer_state::ProducerStates;
+use crate::disk::Disk;
+use crate::format::epochs::EpochCache;
+use crate::format::layout::{partition_dir, segment_name};
+use crate::format::partition_state::StateWriter;
+use crate::format::segment_header::{HEADER_PAGE_BYTES, Jumps, SegmentHeader};
+use crate::log::shard_context::ShardContext;
+use crate::producers::ProducerStates;
 use crate::reader::LogShared;
 use crate::segment::{Segment, SegmentStart, create_segment_file};
-use crate::segment_header::{HEADER_PAGE_BYTES, Jumps, SegmentHeader};
-use crate::shard_context::ShardContext;
 
 /// The parts of a log that was recovered or created.
 pub(crate) struct LogParts<D: Disk> {
@@ -31,7 +31,7 @@ pub(crate) struct LogParts<D: Disk> {
     pub(crate) segments: Vec<Arc<Segment<D>>>,
     pub(crate) allocated: u64,
     pub(crate) headers_crc: u32,
-    /// See [`Seal::first_append_ms`](crate::segment_header::Seal::first_append_ms).
+    /// See [`Seal::first_append_ms`](crate::format::segment_header::Seal::first_append_ms).
     pub(crate) first_append_ms: Option<i64>,
     pub(crate) log_start: i64,
     pub(crate) log_end: i64,

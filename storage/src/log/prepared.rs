@@ -8,7 +8,7 @@
 
 use std::io;
 
-use crate::file::{Disk, DiskFile, OpenMode};
+use crate::disk::{Disk, DiskFile, OpenMode};
 
 /// The next file is created if the segment would be full after this many maintenance turns, at the
 /// rate of the last one.

@@ -1,8 +1,8 @@
 //! The record of a log in a checkpoint.
 
 use super::Log;
-use crate::checkpoint::{LogRecord, RecordedProducers};
-use crate::file::Disk;
+use crate::disk::Disk;
+use crate::journal::checkpoint::{LogRecord, RecordedProducers};
 
 impl<D: Disk> Log<D> {
     /// The log as it is now, for a checkpoint that is written after `unsynced_segments` are synced.

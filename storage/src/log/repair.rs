@@ -15,15 +15,14 @@ use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::Offset;
 
 use super::LogId;
-use crate::compaction::Rewritten;
-use crate::file::{Disk, DiskFile, OpenMode};
+use crate::disk::{Disk, DiskFile, OpenMode, PacedWriteBack};
+use crate::format::scan::{ScannedBatch, check_batch};
+use crate::format::segment_header::{SECTOR, Seal, SegmentHeader};
+use crate::log::Rewritten;
+use crate::log::shard_context::ShardContext;
 use crate::reader::{LogReader, ReadError};
 use crate::sabotage::{self, Sabotage};
-use crate::scan::{ScannedBatch, check_batch};
 use crate::segment::{Segment, SegmentStart};
-use crate::segment_header::{SECTOR, Seal, SegmentHeader};
-use crate::shard_context::ShardContext;
-use crate::write_back::PacedWriteBack;
 
 /// The size of a read from the old file, and of a write to the new one.
 const PIECE_BYTES: usize = 1 << 20;

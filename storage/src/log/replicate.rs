@@ -15,10 +15,9 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use super::append::may_follow;
 use super::{AppendError, Log, PendingBatches};
 use crate::config::LogConfig;
-use crate::file::{DirectoryFailed, Disk, DiskFile};
-use crate::scan::{ScannedBatch, check_batch};
-use crate::space::AppendOrigin;
-use crate::transactions::marker_in;
+use crate::disk::{AppendOrigin, DirectoryFailed, Disk, DiskFile};
+use crate::format::scan::{ScannedBatch, check_batch};
+use crate::producers::marker_in;
 
 /// The result of a follower's append. The batches are not durable yet: see
 /// `LogShard::finish_commit`.

@@ -5,13 +5,24 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::{ActiveSegment, AppendedRange, Log, PreparationStep, PreparedSegment, RolledSegment};
-use crate::compaction::Rewritten;
 use crate::config::LogConfig;
-use crate::file::{Disk, DiskFile};
-use crate::layout::{prepared_name, segment_name};
+use crate::disk::{Disk, DiskFile};
+use crate::format::layout::{prepared_name, segment_name};
+use crate::format::segment_header::{HEADER_PAGE_BYTES, Jumps, SegmentHeader};
+use crate::log::shard_context::ShardContext;
+use crate::producers::SegmentTransactions;
 use crate::segment::{Segment, SegmentStart, create_segment_file};
-use crate::segment_header::{HEADER_PAGE_BYTES, Jumps, SegmentHeader};
-use crate::transactions::SegmentTransactions;
+
+/// A new segment file. It is durable, but still has a scratch name.
+#[derive(Debug)]
+pub(crate) struct Rewritten<D: Disk> {
+    pub(crate) context: Arc<ShardContext<D>>,
+    pub(crate) sources: Vec<Arc<Segment<D>>>,
+    pub(crate) scratch: String,
+    pub(crate) start: SegmentStart,
+    /// Those of the sources.
+    pub(crate) transactions: Option<SegmentTransactions>,
+}
 
 /// A rewritten segment that has replaced others.
 #[derive(Debug)]

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use varve_protocol::vocabulary::{Offset, TimestampMs};
 
 use super::{Log, TruncateError};
-use crate::file::{Disk, is_full};
-use crate::scan::is_damage;
+use crate::disk::{Disk, is_full};
+use crate::format::scan::is_damage;
+use crate::format::segment_header::HEADER_PAGE_BYTES;
 use crate::segment::Segment;
-use crate::segment_header::HEADER_PAGE_BYTES;
 use crate::set_aside::{SetAside, SetAsideReason};
 
 impl<D: Disk> Log<D> {

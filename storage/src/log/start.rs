@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use varve_protocol::vocabulary::Offset;
 
 use super::{Log, TruncateError};
-use crate::file::{Disk, is_full};
-use crate::partition_state::{PartitionState, StateWrite};
+use crate::disk::{Disk, is_full};
+use crate::format::partition_state::{PartitionState, StateWrite};
 
 impl<D: Disk> Log<D> {
     /// Moves the log start to `offset` (DeleteRecords). Durable on return. The next retention

@@ -13,15 +13,13 @@ use std::sync::atomic::Ordering;
 
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 
-use super::{Discarded, Log, RolledSegment, producers_at};
-use crate::file::{DirectoryFailed, Disk, DiskFile, is_full};
-use crate::layout::{PARTITIONS_DIR, index_path, parse_offset_name, snapshot_name};
-use crate::producer_state::ProducerStates;
-use crate::reserve::with_reserve;
-use crate::scan::is_damage;
-use crate::segment::{Segment, SegmentStart, create_segment_file};
-use crate::segment_header::{HEADER_PAGE_BYTES, Seal};
-use crate::small_file::replace_file;
+use super::{Discarded, Log, RolledSegment};
+use crate::disk::{DirectoryFailed, Disk, DiskFile, is_full, replace_file, with_reserve};
+use crate::format::layout::{PARTITIONS_DIR, index_path, parse_offset_name, snapshot_name};
+use crate::format::scan::is_damage;
+use crate::format::segment_header::{HEADER_PAGE_BYTES, Seal};
+use crate::producers::ProducerStates;
+use crate::segment::{Segment, SegmentStart, create_segment_file, producers_at};
 
 /// Why a truncation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -241,7 +239,7 @@ impl<D: Disk> Log<D> {
         let disk = &self.context.disk;
         let path = self.segment_path(base_offset);
         let scratch = format!("{path}.new");
-        let header = crate::segment_header::SegmentHeader {
+        let header = crate::format::segment_header::SegmentHeader {
             cluster_id: self.context.cluster_id,
             tp: self.shared.tp,
             base_offset,

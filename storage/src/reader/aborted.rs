@@ -5,10 +5,9 @@ use std::sync::Arc;
 use varve_protocol::vocabulary::Offset;
 
 use super::{LogReader, ReadError};
-use crate::corruption::CorruptionKind;
-use crate::file::Disk;
-use crate::segment::Segment;
-use crate::transactions::AbortedTransaction;
+use crate::disk::Disk;
+use crate::producers::AbortedTransaction;
+use crate::segment::{CorruptionKind, Segment};
 
 impl<D: Disk> LogReader<D> {
     /// The aborted transactions that have records or their marker in `from..to`, ordered by their

@@ -9,9 +9,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::LogShared;
-use crate::file::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, LARGE_PAGE_BYTES};
 use crate::segment::Segment;
-use crate::write_back::LARGE_PAGE_BYTES;
 
 /// The distance between a read and the data that it releases. Consumers that are closer to each
 /// other than this share their reads from the disk.

@@ -25,11 +25,10 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset};
 
 use super::LogShared;
 use super::headers::HeaderCheck;
-use crate::corruption::{Corruption, CorruptionKind};
-use crate::file::Disk;
-use crate::index::HeaderMark;
-use crate::scan::{CheckedScan, ScanSource, ScannedBatch};
-use crate::segment::{FoundBatch, Segment};
+use crate::disk::Disk;
+use crate::format::index::HeaderMark;
+use crate::format::scan::{CheckedScan, ScanSource, ScannedBatch};
+use crate::segment::{Corruption, CorruptionKind, FoundBatch, Segment};
 
 thread_local! {
     /// The buffer for reads during a check. At most 256 KiB.

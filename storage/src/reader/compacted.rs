@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use varve_protocol::vocabulary::Offset;
 
 use super::LogReader;
-use crate::file::Disk;
+use crate::disk::Disk;
 
 impl<D: Disk> LogReader<D> {
     /// [`Log::cleaned_end`](crate::Log::cleaned_end), but at most the log end.

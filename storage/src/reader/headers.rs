@@ -2,9 +2,9 @@
 
 use std::io;
 
-use crate::file::DiskFile;
-use crate::index::HeaderMark;
-use crate::scan::{HeaderScan, ScanError, ScannedBatch, headers_crc_append};
+use crate::disk::DiskFile;
+use crate::format::index::HeaderMark;
+use crate::format::scan::{HeaderScan, ScanError, ScannedBatch, headers_crc_append};
 
 /// The state of the comparison, which goes from mark to mark of an index.
 pub(super) struct HeaderCheck {

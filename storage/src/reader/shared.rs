@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use parking_lot::RwLock;
 use varve_protocol::vocabulary::TopicIdPartition;
 
-use crate::epochs::EpochCache;
-use crate::file::Disk;
+use crate::disk::Disk;
+use crate::format::epochs::EpochCache;
 use crate::segment::Segment;
 
 /// The positions, segments and epochs of a log. The log changes them, readers use them.

@@ -7,9 +7,9 @@ use varve_protocol::records::{BatchError, DecompressLimits, RecordBatch};
 use varve_protocol::vocabulary::{Offset, TimestampMs};
 
 use super::{LogReader, ReadError, TimestampOffset};
-use crate::file::{Disk, DiskFile};
-use crate::max_timestamp::MaxTimestamp;
-use crate::scan::{HeaderScan, ScanError, is_damage};
+use crate::disk::{Disk, DiskFile};
+use crate::format::max_timestamp::MaxTimestamp;
+use crate::format::scan::{HeaderScan, ScanError, is_damage};
 use crate::segment::Segment;
 
 impl<D: Disk> LogReader<D> {
@@ -154,7 +154,7 @@ impl<D: Disk> LogReader<D> {
     ) -> Result<Option<i64>, ReadError> {
         let explain = |error| self.explain(segment, log_start, error);
         let file = segment.file().map_err(|error| explain(error.into()))?;
-        let first = u64::from(crate::segment_header::HEADER_PAGE_BYTES);
+        let first = u64::from(crate::format::segment_header::HEADER_PAGE_BYTES);
         let mut scan = HeaderScan::new(&*file, first, segment.end().0);
         let mut max = MaxTimestamp::NONE;
         while let Some(batch) = scan.next_batch().map_err(explain)? {

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use varve_protocol::vocabulary::{LeaderEpoch, TopicIdPartition};
 
-use crate::checkpoint::LogRecord;
-use crate::doubt::Doubt;
-use crate::durable_mark::{DurableMark, decode_durable_marks};
-use crate::journal::{EntryKind, ReplayEntry};
+use crate::format::doubt::Doubt;
+use crate::journal::checkpoint::LogRecord;
+use crate::journal::{DurableMark, EntryKind, ReplayEntry, decode_durable_marks};
 
 /// Everything that checkpoint, journal and directories contain about one log.
 #[derive(Debug, Default)]

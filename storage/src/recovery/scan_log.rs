@@ -20,16 +20,14 @@ pub(crate) use self::replay::{payload_below, payload_end};
 use super::LogEvidence;
 use super::evidence::DamagedEnd;
 use super::generations::SegmentIdentity;
-use crate::checkpoint::LogRecord;
-use crate::doubt::{Doubt, DoubtMarker};
-use crate::file::{Disk, DiskFile, OpenMode, is_unreadable};
-use crate::layout::{PARTITIONS_DIR, partition_dir};
-use crate::log::LogParts;
-use crate::partition_state::PartitionState;
-use crate::reserve::with_reserve;
-use crate::segment_header::{HEADER_PAGE_BYTES, Jumps, Seal};
+use crate::disk::{Disk, DiskFile, OpenMode, is_unreadable, with_reserve};
+use crate::format::doubt::{Doubt, DoubtMarker};
+use crate::format::layout::{PARTITIONS_DIR, partition_dir};
+use crate::format::partition_state::PartitionState;
+use crate::format::segment_header::{HEADER_PAGE_BYTES, Jumps, Seal};
+use crate::journal::checkpoint::LogRecord;
+use crate::log::{LogParts, ShardContext};
 use crate::set_aside::set_aside_corrupt;
-use crate::shard_context::ShardContext;
 
 const FIRST: u64 = HEADER_PAGE_BYTES as u64;
 
@@ -66,11 +64,11 @@ struct HeaderlessFile {
 struct LiveFile {
     identity: SegmentIdentity,
     created_ms: i64,
-    /// See [`crate::segment_header::SegmentHeader::is_rolled`].
+    /// See [`crate::format::segment_header::SegmentHeader::is_rolled`].
     is_rolled: bool,
-    /// See [`crate::segment_header::SegmentHeader::dirty_from`].
+    /// See [`crate::format::segment_header::SegmentHeader::dirty_from`].
     dirty_from: Option<i64>,
-    /// See [`crate::segment_header::SegmentHeader::cleaned_end`].
+    /// See [`crate::format::segment_header::SegmentHeader::cleaned_end`].
     cleaned_end: i64,
     path: String,
     seal: Option<Seal>,

@@ -4,14 +4,13 @@ use std::io;
 use std::sync::Arc;
 
 use super::{IndexState, Segment};
-use crate::file::Disk;
-use crate::index::{
+use crate::disk::{Disk, read_file};
+use crate::format::index::{
     HeaderMark, INDEX_FILE_BYTES_MAX, IndexEntry, REBUILD_INTERVAL_BYTES, SegmentIndex,
 };
-use crate::layout::index_path;
-use crate::scan::{HeaderScan, ScanError, ScannedBatch, headers_crc_append};
-use crate::segment_header::{HEADER_PAGE_BYTES, Seal};
-use crate::small_file::read_file;
+use crate::format::layout::index_path;
+use crate::format::scan::{HeaderScan, ScanError, ScannedBatch, headers_crc_append};
+use crate::format::segment_header::{HEADER_PAGE_BYTES, Seal};
 
 /// If an index is rebuilt from headers and one of them is corrupt, this many bytes before it are not
 /// trusted either: a misplaced write may have begun before the corrupt header. Most writes are

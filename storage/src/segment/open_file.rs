@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::{IndexState, Segment};
-use crate::descriptors::is_exhausted;
-use crate::file::{Disk, OpenMode};
-use crate::open_files::{FileOwner, HeldFile};
+use crate::disk::{Disk, OpenMode, is_exhausted};
+use crate::segment::open_files::{FileOwner, HeldFile};
 
 impl<D: Disk> Segment<D> {
     /// Sets the open file.
@@ -122,10 +121,9 @@ mod tests {
     use varve_protocol::vocabulary::TopicIdPartition;
 
     use super::*;
-    use crate::file::DiskFile;
-    use crate::mem::SimDisk;
-    use crate::open_files::OpenFiles;
+    use crate::disk::{DiskFile, SimDisk};
     use crate::segment::SegmentStart;
+    use crate::segment::open_files::OpenFiles;
 
     /// Regression: a truncation replaced a segment, and the old segment was sealed afterwards. The
     /// seal was written to the new file of the same name.

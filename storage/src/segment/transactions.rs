@@ -3,11 +3,9 @@
 use std::io;
 use std::sync::Arc;
 
-use super::Segment;
-use crate::file::Disk;
-use crate::layout::parent;
-use crate::log::producers_at;
-use crate::transactions::{AbortedTransaction, SegmentTransactions};
+use super::{Segment, producers_at};
+use crate::disk::{Disk, parent};
+use crate::producers::{AbortedTransaction, SegmentTransactions};
 
 impl<D: Disk> Segment<D> {
     /// The log has appended the marker of an aborted transaction to this segment.

@@ -16,11 +16,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::job::Work;
-use crate::file::Disk;
+use crate::disk::{Disk, LARGE_PAGE_BYTES, PAGE_BYTES};
+use crate::format::segment_header::HEADER_PAGE_BYTES;
 use crate::log::{AppendedRange, Log};
 use crate::segment::Segment;
-use crate::segment_header::HEADER_PAGE_BYTES;
-use crate::write_back::{LARGE_PAGE_BYTES, PAGE_BYTES};
 
 /// One release drops at least this much, because the kernel may interrupt every processor for it.
 const RELEASE_BYTES_MIN: u64 = 8 << 20;

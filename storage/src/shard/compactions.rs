@@ -9,10 +9,9 @@ use varve_protocol::vocabulary::TopicIdPartition;
 use super::job::ReplaceSegmentsJob;
 use crate::compaction::{CompactedLog, CompactionJob, InstallStep, priority};
 use crate::config::LogConfig;
-use crate::file::{DirectoryFailed, Disk};
-use crate::log::Log;
-use crate::shard_context::ShardContext;
-use crate::tracked_map::TrackedMap;
+use crate::disk::{DirectoryFailed, Disk};
+use crate::log::{Log, ShardContext};
+use crate::shard::tracked_map::TrackedMap;
 
 /// The schedule of compaction. One round runs at a time.
 #[derive(Debug)]

@@ -6,10 +6,11 @@
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
 
 use super::LogShard;
-use crate::commit::Confirmation;
-use crate::durable_mark::{DurableMark, MARK_BYTES, encode_durable_marks};
-use crate::file::Disk;
-use crate::journal::{ENTRY_HEADER_BYTES, EntryKind, OutgoingEntry};
+use crate::disk::Disk;
+use crate::journal::{
+    DurableMark, ENTRY_HEADER_BYTES, EntryKind, MARK_BYTES, OutgoingEntry, encode_durable_marks,
+};
+use crate::shard::commit::Confirmation;
 
 impl<D: Disk> LogShard<D> {
     /// Returns whether `epoch`, which starts at `start`, is durably confirmed or needs no

@@ -3,8 +3,8 @@
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use super::{LogSetError, LogShard};
-use crate::doubt::{Doubt, DoubtMarker};
-use crate::file::{Disk, is_full};
+use crate::disk::{Disk, is_full};
+use crate::format::doubt::{Doubt, DoubtMarker};
 
 impl<D: Disk> LogShard<D> {
     /// The doubt that a new log gets. A shard that has lost data cannot tell a new log from a lost

@@ -10,11 +10,11 @@ use std::sync::Arc;
 pub(super) use self::checkpoint::{CheckpointJob, SealWork, SnapshotWrite};
 use self::segments::Retained;
 pub(super) use self::segments::{ReplaceSegmentsJob, RetainJob};
-use crate::commit::{WrittenSegments, sync_segments};
 use crate::compaction::{CompactedLog, CompactionJob, Pacing};
-use crate::file::{DirectoryFailed, Disk, DiskFile, is_full};
+use crate::disk::{DirectoryFailed, Disk, DiskFile, is_full};
 use crate::log::{Discarded, LogId, PreparedSegment, RepairJob};
 use crate::segment::Segment;
+use crate::shard::commit::{WrittenSegments, sync_segments};
 
 /// A piece of maintenance. Run it on any thread, then give the result to
 /// `LogShard::finish_maintenance`.
@@ -83,7 +83,7 @@ pub(super) enum Work<D: Disk> {
     Repair(Box<RepairJob<D>>),
     /// Writes the index of a repaired segment, and closes the old file.
     IndexRepaired(ReplaceSegmentsJob<D>),
-    /// See [`crate::write_back`].
+    /// See `disk/write_back.rs`.
     WriteBack(Vec<(Arc<Segment<D>>, Range<u64>)>),
     /// Drops synced data from the page cache.
     Release(Vec<(Arc<Segment<D>>, Range<u64>)>),

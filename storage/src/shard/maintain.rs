@@ -18,11 +18,10 @@ use super::LogShard;
 use super::job::{
     CheckpointJob, JobKind, MaintenanceDone, MaintenanceJob, Outcome, SealWork, SnapshotWrite, Work,
 };
-use crate::checkpoint::{Checkpoint, CheckpointEncoder};
-use crate::file::{DirectoryFailed, Disk};
+use crate::disk::{AppendOrigin, DirectoryFailed, Disk};
+use crate::journal::checkpoint::{Checkpoint, CheckpointEncoder};
 use crate::log::{LogId, UNSAVED_EPOCHS_MAX};
 use crate::sabotage::{self, Sabotage};
-use crate::space::AppendOrigin;
 
 impl<D: Disk> LogShard<D> {
     /// Whether [`Self::maintain`] should be called now rather than at its next regular turn: the

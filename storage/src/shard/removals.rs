@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use super::job::Work;
-use crate::file::Disk;
-use crate::layout::PARTITIONS_DIR;
+use crate::disk::{Disk, with_reserve};
+use crate::format::layout::PARTITIONS_DIR;
 use crate::log::Discarded;
-use crate::reserve::with_reserve;
 use crate::segment::Segment;
 
 /// Deleted logs wait for the next turn once a turn removes this many paths. Freeing a file can take

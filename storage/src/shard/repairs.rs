@@ -6,9 +6,9 @@ use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 
 use super::checkpoints::Checkpoints;
 use super::job::{ReplaceSegmentsJob, Work};
-use crate::file::{DirectoryFailed, Disk};
+use crate::disk::{DirectoryFailed, Disk};
 use crate::log::{Log, RepairJob};
-use crate::tracked_map::TrackedMap;
+use crate::shard::tracked_map::TrackedMap;
 
 type Logs<D> = TrackedMap<TopicIdPartition, Log<D>>;
 

@@ -1,13 +1,13 @@
-//! Which logs start to write their page cache to the disk; see [`crate::write_back`].
+//! Which logs start to write their page cache to the disk; see `disk/write_back.rs`.
 
 use std::collections::BTreeSet;
 
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use super::job::Work;
-use crate::file::Disk;
+use crate::disk::Disk;
 use crate::log::Log;
-use crate::tracked_map::TrackedMap;
+use crate::shard::tracked_map::TrackedMap;
 
 /// A log that receives little is written back once in this many turns.
 const TURNS: usize = 5;

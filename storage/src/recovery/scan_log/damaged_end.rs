@@ -10,14 +10,13 @@ use std::sync::atomic::Ordering;
 use varve_protocol::vocabulary::TimestampMs;
 
 use super::{DamagedEnd, FIRST, RecoveredLog, Recovery, recover_log};
-use crate::doubt::Doubt;
-use crate::file::{Disk, is_full};
-use crate::layout::{index_path, segment_name};
+use crate::disk::{Disk, is_full, replace_file};
+use crate::format::doubt::Doubt;
+use crate::format::layout::{index_path, segment_name};
+use crate::format::scan::is_damage;
+use crate::format::segment_header::SegmentHeader;
 use crate::recovery::LogEvidence;
-use crate::scan::is_damage;
-use crate::segment_header::SegmentHeader;
 use crate::set_aside::{SetAside, SetAsideReason};
-use crate::small_file::replace_file;
 
 impl<D: Disk> Recovery<'_, D> {
     pub(super) fn damaged_end(&self, offset: i64, reason: String) -> DamagedEnd {

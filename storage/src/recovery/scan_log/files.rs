@@ -4,14 +4,13 @@ use std::io;
 use std::sync::Arc;
 
 use super::{HeaderlessFile, LiveFile, Recovery};
-use crate::file::{Disk, DiskFile, OpenMode};
+use crate::disk::{Disk, DiskFile, OpenMode, read_lossy};
+use crate::format::layout::parse_offset_name;
+use crate::format::scan::is_damage;
+use crate::format::segment_header::{HEADER_PAGE_BYTES, Jumps, SECTOR, Seal, SegmentHeader};
 use crate::journal::ReplayEntry;
-use crate::layout::parse_offset_name;
 use crate::recovery::LogEvidence;
 use crate::recovery::generations::{SegmentIdentity, VoidRange, is_void, void_range};
-use crate::scan::is_damage;
-use crate::segment_header::{HEADER_PAGE_BYTES, Jumps, SECTOR, Seal, SegmentHeader};
-use crate::small_file::read_lossy;
 
 use super::replay::payload_end;
 

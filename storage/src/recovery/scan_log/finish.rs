@@ -8,12 +8,12 @@ use varve_protocol::vocabulary::LeaderEpoch;
 use super::scan::{ClosedSegment, ScannedLog};
 use super::start::ScanStart;
 use super::{HeaderlessFile, RecoveredLog, Recovery};
-use crate::doubt::Doubt;
-use crate::file::Disk;
-use crate::layout::{parse_offset_name, segment_name};
+use crate::disk::Disk;
+use crate::format::doubt::Doubt;
+use crate::format::layout::{parse_offset_name, segment_name};
+use crate::format::segment_header::Seal;
 use crate::log::{LogParts, RolledSegment};
 use crate::segment::{Segment, SegmentStart};
-use crate::segment_header::Seal;
 
 impl<D: Disk> Recovery<'_, D> {
     /// Removes the files without a header that begin at or after an offset. They were never durable,

@@ -4,12 +4,11 @@ use std::io;
 use std::ops::Range;
 
 use super::{RecoveredLog, Recovery};
-use crate::doubt::Doubt;
-use crate::file::Disk;
+use crate::disk::{Disk, with_reserve};
+use crate::format::doubt::Doubt;
+use crate::format::segment_header::SegmentHeader;
 use crate::log::LogParts;
 use crate::recovery::evidence::LogEvidence;
-use crate::reserve::with_reserve;
-use crate::segment_header::SegmentHeader;
 
 impl<D: Disk> Recovery<'_, D> {
     /// Whether the log only has a directory: a full disk or a crash prevented its first segment. It

@@ -6,13 +6,12 @@
 use std::io;
 
 use super::{FIRST, LiveFile, Recovery};
-use crate::file::{Disk, DiskFile, OpenMode, is_full};
-use crate::index::{INDEX_FILE_BYTES_MAX, SegmentIndex};
-use crate::layout::{index_path, segment_name};
+use crate::disk::{Disk, DiskFile, OpenMode, is_full, read_file};
+use crate::format::index::{INDEX_FILE_BYTES_MAX, SegmentIndex};
+use crate::format::layout::{index_path, segment_name};
+use crate::format::scan::{HeaderScan, ScanError};
+use crate::format::segment_header::{Seal, SegmentHeader};
 use crate::recovery::LogEvidence;
-use crate::scan::{HeaderScan, ScanError};
-use crate::segment_header::{Seal, SegmentHeader};
-use crate::small_file::read_file;
 
 impl<D: Disk> Recovery<'_, D> {
     /// Replaces corrupt headers of files that fill a gap in the log.

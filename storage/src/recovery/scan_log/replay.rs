@@ -7,16 +7,14 @@ use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::TimestampMs;
 
 use super::{FIRST, LiveFile, Recovery};
-use crate::doubt::Doubt;
-use crate::file::{Disk, DiskFile, OpenMode};
+use crate::disk::{Disk, DiskFile, OpenMode, read_lossy, with_reserve};
+use crate::format::doubt::Doubt;
+use crate::format::layout::segment_name;
+use crate::format::segment_header::SegmentHeader;
 use crate::journal::ReplayEntry;
-use crate::layout::segment_name;
 use crate::recovery::generations::{VoidRange, void_range};
-use crate::reserve::with_reserve;
 use crate::segment::create_segment_file;
-use crate::segment_header::SegmentHeader;
 use crate::set_aside::set_aside_corrupt;
-use crate::small_file::read_lossy;
 
 impl<D: Disk> Recovery<'_, D> {
     pub(super) fn replay(&mut self, entries: &[ReplayEntry]) -> io::Result<()> {

@@ -6,13 +6,13 @@ use varve_protocol::vocabulary::Offset;
 
 use super::start::ScanStart;
 use super::{DamagedEnd, LiveFile, Recovery};
-use crate::doubt::Doubt;
-use crate::epochs::EpochCache;
-use crate::file::{Disk, DiskFile};
-use crate::producer_state::ProducerStates;
+use crate::disk::{Disk, DiskFile};
+use crate::format::doubt::Doubt;
+use crate::format::epochs::EpochCache;
+use crate::format::scan::{CheckedScan, ScanError, ScannedBatch, is_damage};
+use crate::format::segment_header::{JUMP_POSITION, Jumps, SECTOR, Seal};
+use crate::producers::ProducerStates;
 use crate::sabotage::{self, Sabotage};
-use crate::scan::{CheckedScan, ScanError, ScannedBatch, is_damage};
-use crate::segment_header::{JUMP_POSITION, Jumps, SECTOR, Seal};
 
 /// The state of the log at the end of the scan.
 pub(super) struct ScannedLog {

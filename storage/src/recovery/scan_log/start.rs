@@ -3,14 +3,14 @@
 use std::io;
 
 use super::{DamagedEnd, LiveFile, Recovery};
-use crate::checkpoint::{LogRecord, RecordedProducers};
-use crate::epochs::EpochCache;
-use crate::file::Disk;
-use crate::layout::segment_name;
-use crate::log::{Replay, newest_snapshot};
-use crate::producer_state::ProducerStates;
+use crate::disk::Disk;
+use crate::format::epochs::EpochCache;
+use crate::format::layout::segment_name;
+use crate::format::segment_header::Seal;
+use crate::journal::checkpoint::{LogRecord, RecordedProducers};
+use crate::producers::ProducerStates;
 use crate::recovery::generations::void_range;
-use crate::segment_header::Seal;
+use crate::segment::{Replay, newest_snapshot};
 
 /// Where the scan begins.
 pub(super) struct ScanStart {

@@ -6,13 +6,13 @@ use varve_protocol::vocabulary::{Offset, TimestampMs};
 
 use super::start::ScanStart;
 use super::{DamagedEnd, FIRST, Recovery};
-use crate::doubt::Doubt;
-use crate::epochs::EpochCache;
-use crate::file::{Disk, is_unreadable};
-use crate::layout::STATE_FILE;
-use crate::partition_state::{PartitionState, PartitionStateError};
+use crate::disk::{Disk, is_unreadable};
+use crate::format::doubt::Doubt;
+use crate::format::epochs::EpochCache;
+use crate::format::layout::STATE_FILE;
+use crate::format::partition_state::{PartitionState, PartitionStateError};
+use crate::format::scan::{HeaderScan, ScanError};
 use crate::recovery::generations::void_range;
-use crate::scan::{HeaderScan, ScanError};
 use crate::set_aside::set_aside_corrupt;
 
 impl<D: Disk> Recovery<'_, D> {

@@ -5,16 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use crate::checkpoint::Checkpoint;
-use crate::commit::{WrittenSegments, sync_segments};
 use crate::config::ShardId;
-use crate::file::{Disk, DiskFile, OpenMode, is_full};
-use crate::layout::{parent, parse_offset_name, snapshot_name};
+use crate::disk::{Disk, DiskFile, OpenMode, is_full, parent, replace_file, write_paced};
+use crate::format::layout::{parse_offset_name, snapshot_name};
+use crate::format::partition_state::StateWrite;
+use crate::format::segment_header::SEAL_POSITION;
+use crate::journal::checkpoint::Checkpoint;
 use crate::log::{LogId, RolledSegment, TruncationGuard};
-use crate::partition_state::StateWrite;
-use crate::segment_header::SEAL_POSITION;
-use crate::small_file::replace_file;
-use crate::write_back::write_paced;
+use crate::shard::commit::{WrittenSegments, sync_segments};
 
 /// More simultaneous syncs would delay the commits, which use the same disk.
 const SYNC_THREADS_MAX: usize = 2;

@@ -4,14 +4,13 @@ use std::io;
 use std::sync::Arc;
 
 use super::checkpoint::{ignore_deleted, write_derived};
-use crate::file::{Disk, DiskFile, OpenMode, is_full};
-use crate::layout::{parse_offset_name, snapshot_name};
-use crate::log::{Discarded, InstalledSegment, TruncationGuard, newest_snapshot};
-use crate::partition_state::StateWrite;
-use crate::reserve::with_reserve;
+use crate::disk::{Disk, DiskFile, OpenMode, is_full, with_reserve};
+use crate::format::layout::{parse_offset_name, snapshot_name};
+use crate::format::partition_state::StateWrite;
+use crate::format::segment_header::SegmentHeader;
+use crate::log::{Discarded, InstalledSegment, TruncationGuard};
 use crate::sabotage::{self, Sabotage};
-use crate::segment::Segment;
-use crate::segment_header::SegmentHeader;
+use crate::segment::{Segment, newest_snapshot};
 
 /// Removes the oldest segments of a log, after the log's new start is durable. Otherwise a restart
 /// that finds them missing would take the log for corrupt, or for empty.

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use crate::config::LogConfig;
-use crate::file::Disk;
+use crate::disk::Disk;
+use crate::format::segment_header::HEADER_PAGE_BYTES;
 use crate::log::{Log, PreparationStep};
-use crate::retention::{RetentionInput, SegmentSummary, choose_retention};
 use crate::sabotage::{self, Sabotage};
-use crate::segment_header::HEADER_PAGE_BYTES;
 use crate::shard::job::{RetainJob, Work};
+use crate::shard::retention::{RetentionInput, SegmentSummary, choose_retention};
 
 /// The settings of a log, without the rules that this replica must not apply now. Only the leader
 /// decides where the log starts, and nothing expires by a clock that may be wrong.

@@ -9,7 +9,7 @@ use varve_protocol::vocabulary::{
 
 use super::*;
 use crate::config::{CleanupPolicy, LogConfig, ShardId, ShardOptions};
-use crate::mem::SimDisk;
+use crate::disk::SimDisk;
 
 const START_MS: i64 = 1_000_000;
 

@@ -1,0 +1,29 @@
+//! Access to files: the [`Disk`] interface, its real and its simulated implementation, and the free
+//! space. This module does not know what the files contain.
+
+mod descriptors;
+mod file;
+mod mem;
+mod mmap;
+mod reserve;
+mod small_file;
+mod space;
+mod write_back;
+
+pub(crate) use descriptors::is_exhausted;
+pub use file::{DirEntry, DirectoryFailed, Disk, DiskFile, FailureLatch, OpenMode, SECTOR_BYTES};
+pub(crate) use file::{is_full, is_unreadable};
+pub use mem::{DiskFault, SimCounts, SimDisk, SimFile};
+pub use mmap::{RealDisk, RealFile};
+pub use reserve::RESERVE_BYTES;
+pub(crate) use reserve::with_reserve;
+pub(crate) use small_file::{read_file, read_lossy, replace_file, replace_unsynced};
+pub use space::{AppendOrigin, DiskSpace, SpaceGuard, SpaceLimits};
+pub(crate) use write_back::{
+    LARGE_PAGE_BYTES, PAGE_BYTES, PacedWriteBack, choose_write_back, write_paced,
+};
+
+/// The directory that contains `path`. The root is the empty string.
+pub(crate) fn parent(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(parent, _)| parent)
+}

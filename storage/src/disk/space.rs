@@ -1,0 +1,169 @@
+//! Decides whether records are accepted, by the free space of a data directory.
+//!
+//! Does not use the disk: [`crate::disk::reserve`] measures the space and manages the reserve.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::{Mutex, MutexGuard};
+
+/// The free space has not been measured yet.
+const UNKNOWN: u64 = u64::MAX;
+
+/// The limits for the free space of a data directory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SpaceLimits {
+    /// Leaders reject records while less is free, followers while less than half of it is free. So
+    /// records that a leader has accepted are still replicated.
+    pub free_bytes_min: u64,
+    /// The size of the reserve; 0 disables it.
+    pub reserve_bytes: u64,
+}
+
+impl SpaceLimits {
+    /// Leaders accept records again once this much is free. The margin prevents them from switching
+    /// back and forth.
+    pub(crate) fn resume_bytes(&self) -> u64 {
+        with_margin(self.free_bytes_min)
+    }
+}
+
+/// The space of a file system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// Bytes that can still be written.
+    pub free_bytes: u64,
+    /// Bytes of the file system.
+    pub total_bytes: u64,
+}
+
+/// The origin of an append.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AppendOrigin {
+    /// The partition's leader appends a client's batch. It assigns offsets and checks everything.
+    Leader,
+    /// A follower appends fetched batches. Offsets and epochs stay, and nothing is checked again.
+    Follower,
+    /// A coordinator of this broker appends records. It assigns offsets, and is responsible for its
+    /// control batches.
+    Coordinator,
+    /// Like [`Self::Coordinator`], for the marker of a transaction that ends in a new producer
+    /// epoch (`transaction.version` 2). Such a marker cannot end a transaction of its own epoch. So
+    /// a delayed repetition of a marker does not end the producer's next transaction. For other
+    /// batches, there is no difference.
+    MarkerInNewEpoch,
+}
+
+/// Decides whether records are accepted, and manages the reserve. Shared by all clones of a disk.
+/// Before [`Self::open`] nothing is rejected, and there is no reserve.
+#[derive(Debug, Clone, Default)]
+pub struct SpaceGuard {
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    refuses_leaders: AtomicBool,
+    refuses_followers: AtomicBool,
+    /// The last measurement, minus what logs have allocated since; [`UNKNOWN`] before the first
+    /// one.
+    free_bytes: AtomicU64,
+    /// See [`SpaceLimits::resume_bytes`].
+    resume_bytes: AtomicU64,
+    /// Guards the file of the reserve.
+    reserve: Mutex<Reserve>,
+}
+
+/// The file of the reserve.
+#[derive(Debug, Default)]
+pub(crate) struct Reserve {
+    pub(crate) limits: SpaceLimits,
+    /// The size of the file. Invariant: `held_bytes <= limits.reserve_bytes`.
+    pub(crate) held_bytes: u64,
+}
+
+impl Reserve {
+    /// The missing part. Records must not use its space.
+    pub(crate) fn missing_bytes(&self) -> u64 {
+        self.limits.reserve_bytes - self.held_bytes
+    }
+}
+
+impl Default for Shared {
+    fn default() -> Self {
+        Self {
+            refuses_leaders: AtomicBool::new(false),
+            refuses_followers: AtomicBool::new(false),
+            free_bytes: AtomicU64::new(UNKNOWN),
+            resume_bytes: AtomicU64::new(0),
+            reserve: Mutex::default(),
+        }
+    }
+}
+
+impl SpaceGuard {
+    /// Whether records are rejected for lack of space. Coordinators may write until the disk is
+    /// full, so that groups can commit offsets.
+    #[must_use]
+    pub fn refuses(&self, origin: AppendOrigin) -> bool {
+        match origin {
+            AppendOrigin::Leader => self.shared.refuses_leaders.load(Ordering::Relaxed),
+            AppendOrigin::Follower => self.shared.refuses_followers.load(Ordering::Relaxed),
+            AppendOrigin::Coordinator | AppendOrigin::MarkerInNewEpoch => false,
+        }
+    }
+
+    /// Whether space may be allocated in advance.
+    pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
+        let free = self.shared.free_bytes.load(Ordering::Relaxed);
+        let least = self.shared.resume_bytes.load(Ordering::Relaxed);
+        !self.refuses(AppendOrigin::Leader) && free.saturating_sub(bytes) >= least
+    }
+
+    /// Whether so little is free that records are rejected, or soon will be.
+    pub(crate) fn is_low(&self, space: DiskSpace) -> bool {
+        let reserve = self.lock_reserve();
+        space.free_bytes <= reserve.limits.resume_bytes() + reserve.missing_bytes()
+    }
+
+    /// Locks the reserve, and with it the limits.
+    pub(crate) fn lock_reserve(&self) -> MutexGuard<'_, Reserve> {
+        self.shared.reserve.lock()
+    }
+
+    pub(crate) fn set_reserve(&self, reserve: Reserve) {
+        self.shared.resume_bytes.store(reserve.limits.resume_bytes(), Ordering::Relaxed);
+        *self.lock_reserve() = reserve;
+    }
+
+    /// Decides by a new measurement.
+    pub(crate) fn on_measured(&self, reserve: &Reserve, free_bytes: u64) {
+        let missing = reserve.missing_bytes();
+        let decide = |refuses: &AtomicBool, least: u64| {
+            let least = if refuses.load(Ordering::Relaxed) { with_margin(least) } else { least };
+            refuses.store(free_bytes < least + missing, Ordering::Relaxed);
+        };
+        decide(&self.shared.refuses_leaders, reserve.limits.free_bytes_min);
+        decide(&self.shared.refuses_followers, reserve.limits.free_bytes_min / 2);
+        self.shared.free_bytes.store(free_bytes, Ordering::Relaxed);
+    }
+
+    /// Subtracts allocated space from the last measurement. Returns whether it is used up: a fast
+    /// log can fill the disk between two measurements.
+    pub(crate) fn subtract(&self, bytes: u64) -> bool {
+        let take = |free: u64| (free != UNKNOWN).then(|| free.saturating_sub(bytes));
+        let free_bytes = &self.shared.free_bytes;
+        let taken = free_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+        taken.is_ok() && !self.refuses(AppendOrigin::Leader) && !self.has_room_for(0)
+    }
+
+    /// Rejects the records of leaders and followers until the next measurement.
+    pub(crate) fn refuse_records(&self) {
+        self.shared.refuses_leaders.store(true, Ordering::Relaxed);
+        self.shared.refuses_followers.store(true, Ordering::Relaxed);
+    }
+}
+
+fn with_margin(bytes: u64) -> u64 {
+    bytes + bytes / 4
+}

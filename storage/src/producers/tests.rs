@@ -1,0 +1,341 @@
+use varve_protocol::records::{Attributes, MAGIC as BATCH_MAGIC};
+use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
+
+use super::*;
+use crate::format::fields::{FieldWriter, seal_envelope};
+
+fn header(producer: i64, epoch: i16, sequence: i32, count: i32, offset: i64) -> BatchHeader {
+    BatchHeader {
+        base_offset: Offset(offset),
+        batch_length: 49,
+        partition_leader_epoch: LeaderEpoch(0),
+        magic: BATCH_MAGIC,
+        crc: 0,
+        attributes: Attributes(0),
+        last_offset_delta: count - 1,
+        base_timestamp: TimestampMs(0),
+        max_timestamp: TimestampMs(7),
+        producer_id: ProducerId(producer),
+        producer_epoch: ProducerEpoch(epoch),
+        base_sequence: sequence,
+        record_count: count,
+    }
+}
+
+/// Applies each `(epoch, sequence, count)`, and checks the result for the last one.
+#[track_caller]
+fn check(
+    applied: &[(i16, i32, i32)],
+    validated: (i16, i32, i32),
+    expected: Result<SequenceOutcome, SequenceError>,
+) {
+    let mut states = ProducerStates::default();
+    let mut offset = 100;
+    for (epoch, sequence, count) in applied {
+        states.apply(&header(9, *epoch, *sequence, *count, offset), None, 1);
+        offset += i64::from(*count);
+    }
+    let found = states.validate(&header(9, validated.0, validated.1, validated.2, -1), None);
+    assert_eq!(found, expected);
+}
+
+#[track_caller]
+fn check_duplicate(applied: &[(i16, i32, i32)], validated: (i16, i32, i32), base_offset: i64) {
+    let mut states = ProducerStates::default();
+    let mut offset = 100;
+    for (epoch, sequence, count) in applied {
+        states.apply(&header(9, *epoch, *sequence, *count, offset), None, 1);
+        offset += i64::from(*count);
+    }
+    match states.validate(&header(9, validated.0, validated.1, validated.2, -1), None) {
+        Ok(SequenceOutcome::Duplicate(batch)) => assert_eq!(batch.base_offset, base_offset),
+        other => panic!("no duplicate but {other:?}"),
+    }
+}
+
+const APPEND: Result<SequenceOutcome, SequenceError> = Ok(SequenceOutcome::Append);
+
+fn out_of_order(expected: i32, found: i32) -> Result<SequenceOutcome, SequenceError> {
+    Err(SequenceError::OutOfOrder { expected, found })
+}
+
+#[test]
+fn an_unknown_producer_begins_at_zero_unless_the_log_may_have_forgotten_it() {
+    let is_refused = |states: &ProducerStates, sequence, log_end| {
+        states.lacks_first_batch(&header(9, 0, sequence, 1, -1), Offset(log_end))
+    };
+    let mut states = ProducerStates::default();
+    assert!(is_refused(&states, 3, 0));
+    assert!(!is_refused(&states, 0, 0));
+    // A follower has started at the log start of its leader.
+    assert!(!is_refused(&states, 3, 5));
+    states.apply(&header(1, 0, 0, 2, 0), None, 1);
+    states.apply(&header(-1, -1, -1, 3, 2), None, 1);
+    states.expire(2, 10, 10);
+    assert!(is_refused(&states, 3, 5));
+    assert!(!states.lacks_first_batch(&header(1, 0, 2, 1, -1), Offset(5)));
+    let stored = ProducerStates::decode_snapshot(
+        &states.encode_snapshot(&TopicIdPartition::default(), 5, 1),
+        None,
+        5,
+    )
+    .unwrap()
+    .0;
+    assert!(is_refused(&stored, 3, 5));
+
+    let losses: [fn(&mut ProducerStates); 3] = [
+        |states| states.expire(11, 10, 10),
+        |states| states.bound(0),
+        // Compaction has removed the batch at offset 5 before this replica copied it.
+        |states| assert_eq!(states.apply(&header(1, 0, 2, 1, 6), None, 1), None),
+    ];
+    for (lose, log_end) in losses.into_iter().zip([5, 5, 7]) {
+        let mut states = states.clone();
+        lose(&mut states);
+        assert!(!is_refused(&states, 3, log_end));
+        states.apply(&header(2, 0, 0, 1, log_end), None, 12);
+        assert!(!is_refused(&states, 3, log_end + 1));
+    }
+}
+
+#[test]
+fn the_last_timestamp_comes_from_the_batch() {
+    let mut states = ProducerStates::default();
+    states.apply(&transactional(1, 0, 0, 0), None, 100);
+    assert_eq!(states.summaries()[0].last_timestamp, 7);
+    let marker = BatchHeader { max_timestamp: TimestampMs(8), ..control(1, 0, 1) };
+    states.apply(&marker, Some(COMMIT), 200);
+    assert_eq!(states.summaries()[0].last_timestamp, 8);
+}
+
+#[test]
+fn sequences_follow_each_other() {
+    check(&[(0, 0, 3)], (0, 3, 1), APPEND);
+    check(&[(0, 0, 3)], (0, 4, 1), out_of_order(3, 4));
+    check(&[(0, 0, 3)], (0, 1, 1), out_of_order(3, 1));
+}
+
+#[test]
+fn sequences_wrap() {
+    check(&[(0, i32::MAX - 1, 2)], (0, 0, 5), APPEND);
+    check(&[(0, i32::MAX - 1, 4)], (0, 2, 5), APPEND);
+    check_duplicate(&[(0, i32::MAX - 1, 4)], (0, i32::MAX - 1, 4), 100);
+}
+
+#[test]
+fn the_last_five_batches_are_recognised() {
+    let six = [(0, 0, 2), (0, 2, 2), (0, 4, 2), (0, 6, 2), (0, 8, 2), (0, 10, 2)];
+    check_duplicate(&six, (0, 10, 2), 110);
+    check_duplicate(&six, (0, 2, 2), 102);
+    check(&six, (0, 0, 2), out_of_order(12, 0));
+    // The first sequence is the same, but the count differs, so this is not a duplicate.
+    check(&six, (0, 10, 1), out_of_order(12, 10));
+}
+
+#[test]
+fn epochs_fence_and_begin_at_zero() {
+    check(&[(3, 0, 1)], (2, 1, 1), Err(SequenceError::OldEpoch { current: 3, found: 2 }));
+    check(&[(3, 0, 1)], (4, 0, 1), APPEND);
+    check(&[(3, 0, 1)], (4, 1, 1), out_of_order(0, 1));
+    // A batch of the old epoch does not make the new epoch's first batch a duplicate.
+    check(&[(3, 0, 1), (4, 0, 1)], (4, 1, 1), APPEND);
+}
+
+#[test]
+fn the_snapshot_holds_everything() {
+    let mut states = ProducerStates::default();
+    for sequence in 0..9 {
+        states.apply(&header(1, 0, sequence, 1, i64::from(sequence)), None, 5);
+    }
+    states.apply(&header(2, 7, 0, 10, 9), None, 6);
+    let file = states.encode_snapshot(&TopicIdPartition::default(), 19, 3);
+    assert_eq!(ProducerStates::decode_snapshot(&file, None, 19).unwrap(), (states, 3));
+    assert!(ProducerStates::decode_snapshot(&file, None, 20).is_err());
+    for end in 0..file.len() {
+        assert!(ProducerStates::decode_snapshot(&file[..end], None, 19).is_err());
+    }
+}
+
+#[test]
+fn expiry_and_bound_take_the_oldest() {
+    let mut states = ProducerStates::default();
+    for producer in 0..100 {
+        states.apply(&header(producer, 0, 0, 1, producer), None, producer);
+    }
+    states.expire(100, 90, 1_000);
+    assert_eq!(states.len(), 89);
+    states.bound(32);
+    assert_eq!(states.len(), 30);
+    assert!(states.summaries().iter().all(|summary| summary.producer_id.0 >= 70));
+}
+
+/// Regression: with too many of them, every append searched for others to remove.
+#[test]
+fn producers_with_an_open_transaction_do_not_count() {
+    let mut states = ProducerStates::default();
+    for producer in 0..40 {
+        states.apply(&transactional(producer, 0, 0, producer), None, 1);
+    }
+    for producer in 40..50 {
+        states.apply(&header(producer, 0, 0, 1, producer), None, 2);
+    }
+    states.bound(16);
+    assert_eq!(states.len(), 50);
+}
+
+fn transactional(producer: i64, epoch: i16, sequence: i32, offset: i64) -> BatchHeader {
+    let attributes = Attributes(0).with_transactional(true);
+    BatchHeader { attributes, ..header(producer, epoch, sequence, 1, offset) }
+}
+
+fn control(producer: i64, epoch: i16, offset: i64) -> BatchHeader {
+    let attributes = Attributes(0).with_transactional(true).with_control(true);
+    BatchHeader { attributes, ..header(producer, epoch, -1, 1, offset) }
+}
+
+const COMMIT: EndTransactionMarker = EndTransactionMarker { is_commit: true, coordinator_epoch: 5 };
+const ABORT: EndTransactionMarker = EndTransactionMarker { is_commit: false, coordinator_epoch: 5 };
+
+/// Producer 1 has a transaction from offset 10 on, which the marker at offset 20 has ended.
+fn ended(marker: EndTransactionMarker, epoch: i16) -> ProducerStates {
+    let mut states = ProducerStates::default();
+    states.apply(&transactional(1, 3, 0, 10), None, 1);
+    states.apply(&control(1, epoch, 20), Some(marker), 2);
+    states
+}
+
+fn verified(from: i64, starts_at_zero: bool) -> TransactionCheck {
+    TransactionCheck { verified_from: Offset(from), coordinator_epoch: i32::MAX, starts_at_zero }
+}
+
+#[track_caller]
+fn check_records(states: &ProducerStates, verified_from: Option<i64>, expected: bool) {
+    let check = verified_from.map(|offset| verified(offset, false));
+    let expected = if expected { Ok(()) } else { Err(TransactionError::NotVerified) };
+    assert_eq!(states.check_records(&transactional(1, 3, 1, -1), check), expected);
+}
+
+#[test]
+fn a_transaction_only_begins_if_it_was_verified_after_the_last_marker() {
+    let mut states = ended(COMMIT, 3);
+    check_records(&states, None, false);
+    check_records(&states, Some(20), false);
+    check_records(&states, Some(21), true);
+    states.apply(&transactional(1, 3, 1, 21), None, 3);
+    check_records(&states, Some(20), true);
+    check_records(&states, None, false);
+    check_records(&ProducerStates::default(), Some(0), true);
+    let mismatch = states.check_records(&header(1, 3, 2, 1, -1), None);
+    assert_eq!(mismatch, Err(TransactionError::Mismatch));
+    assert_eq!(states.check_records(&header(2, 3, 2, 1, -1), None), Ok(()));
+}
+
+/// Regression: a replaced coordinator confirmed a late batch of a transaction that its successor had
+/// aborted. The batch became part of the next transaction.
+#[test]
+fn a_confirmation_of_a_replaced_coordinator_begins_no_transaction() {
+    let states = ended(EndTransactionMarker { coordinator_epoch: 5, ..COMMIT }, 3);
+    let check = |coordinator_epoch| {
+        let check = TransactionCheck { coordinator_epoch, ..verified(21, false) };
+        states.check_records(&transactional(1, 3, 1, -1), Some(check))
+    };
+    assert_eq!((check(4), check(5)), (Err(TransactionError::NotVerified), Ok(())));
+}
+
+#[test]
+fn an_unknown_producer_starts_a_transaction_with_sequence_0() {
+    let states = ProducerStates::default();
+    let check = Some(verified(0, true));
+    assert_eq!(states.validate(&transactional(1, 3, 5, -1), check), out_of_order(0, 5));
+    assert_eq!(states.validate(&transactional(1, 3, 0, -1), check), APPEND);
+    assert_eq!(states.validate(&control(1, 3, -1), check), APPEND);
+    // Its state may have expired.
+    assert_eq!(states.validate(&header(1, 3, 5, 1, -1), None), APPEND);
+    assert_eq!(states.validate(&transactional(1, 3, 5, -1), Some(verified(0, false))), APPEND);
+}
+
+#[test]
+fn a_marker_in_a_new_epoch_restarts_the_sequence() {
+    let states = ended(COMMIT, 4);
+    let old_epoch = SequenceError::OldEpoch { current: 4, found: 3 };
+    assert_eq!(states.validate(&transactional(1, 3, 1, -1), None), Err(old_epoch));
+    assert_eq!(states.validate(&transactional(1, 4, 1, -1), None), out_of_order(0, 1));
+    assert_eq!(states.validate(&transactional(1, 4, 0, -1), None), APPEND);
+    // In the same epoch, the sequence continues.
+    assert_eq!(ended(COMMIT, 3).validate(&transactional(1, 3, 1, -1), None), APPEND);
+}
+
+/// It was acknowledged as a duplicate of the aborted batch, so a committed record was lost.
+#[test]
+fn a_sequence_of_an_ended_transaction_is_no_duplicate() {
+    let states = ended(ABORT, 3);
+    assert_eq!(states.validate(&transactional(1, 3, 0, -1), None), Err(SequenceError::Reused));
+}
+
+#[test]
+fn late_markers_are_rejected() {
+    let mut states = ended(COMMIT, 4);
+    let older = EndTransactionMarker { coordinator_epoch: 4, ..COMMIT };
+    let fenced = TransactionError::CoordinatorFenced { current: 5, found: 4 };
+    assert_eq!(states.check_marker(&control(1, 4, -1), older, false), Err(fenced));
+    assert_eq!(states.check_marker(&control(2, 4, -1), older, false), Ok(()));
+    // A repetition has no effect until the next transaction begins.
+    assert_eq!(states.check_marker(&control(1, 4, -1), COMMIT, true), Ok(()));
+    states.apply(&transactional(1, 4, 0, 21), None, 3);
+    let old_marker = TransactionError::OldMarker { current: 4, found: 4 };
+    assert_eq!(states.check_marker(&control(1, 4, -1), COMMIT, true), Err(old_marker));
+    assert_eq!(states.check_marker(&control(1, 5, -1), COMMIT, true), Ok(()));
+    assert_eq!(states.check_marker(&control(1, 4, -1), COMMIT, false), Ok(()));
+}
+
+#[test]
+fn a_snapshot_contains_transactions() {
+    let mut states = ended(ABORT, 3);
+    states.apply(&transactional(2, 0, 0, 30), None, 3);
+    let aborted = AbortedTransaction {
+        producer_id: ProducerId(1),
+        first_offset: Offset(10),
+        last_offset: Offset(20),
+    };
+    assert_eq!(states.aborted(), [aborted]);
+    assert!(ended(COMMIT, 3).aborted().is_empty());
+    let decoded = ProducerStates::decode_snapshot(
+        &states.encode_snapshot(&TopicIdPartition::default(), 31, 1),
+        None,
+        31,
+    )
+    .unwrap()
+    .0;
+    assert_eq!(decoded, states);
+    assert_eq!(decoded.first_unstable_offset(Offset(20)), Some(Offset(10)));
+    assert_eq!(decoded.first_unstable_offset(Offset(21)), Some(Offset(30)));
+    assert_eq!(decoded.summaries()[0].coordinator_epoch, Some(5));
+}
+
+/// After an upgrade, the first start reads a snapshot of version 2.
+#[test]
+fn a_snapshot_without_markers_is_read() {
+    let mut body = FieldWriter::default();
+    body.i64(31).u32(1).count(1);
+    body.i64(1).i16(3).i64(7).i64(-1).u8(1);
+    body.i32(0).i32(4).i64(10).i64(14).i64(7);
+    let file = seal_envelope(*b"VRVPRODS", 2, &body.bytes);
+    let mut expected = ProducerStates::default();
+    expected.apply(&header(1, 3, 0, 5, 10), None, 7);
+    assert_eq!(ProducerStates::decode_snapshot(&file, None, 31).unwrap(), (expected, 1));
+}
+
+/// It does not show whether the log has forgotten a producer.
+#[test]
+fn a_snapshot_without_timestamps_is_read() {
+    let mut body = FieldWriter::default();
+    body.i64(5).u32(1).count(1);
+    body.i64(1).i16(3).i64(7).i64(-1).i64(-1).i32(-1).i64(-1).u8(1);
+    body.i32(0).i32(4).i64(0).i64(4).i64(7);
+    body.i64(0).count(0);
+    let file = seal_envelope(*b"VRVPRODS", 3, &body.bytes);
+    let mut expected = ProducerStates::default();
+    expected.apply(&header(1, 3, 0, 5, 0), None, 7);
+    let expected = ProducerStates { complete_end: 0, ..expected };
+    assert_eq!(ProducerStates::decode_snapshot(&file, None, 5).unwrap(), (expected, 1));
+}

@@ -1,0 +1,167 @@
+//! A range of a segment: the result of a read, which the server sends.
+
+use std::any::Any;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use varve_protocol::wire::RecordSource;
+
+use crate::disk::{Disk, DiskFile, LARGE_PAGE_BYTES, PAGE_BYTES};
+use crate::segment::Segment;
+use crate::segment::open_files::HeldFile;
+
+/// A range of complete batches in one file.
+///
+/// Up to [`slice_files_max`](crate::ShardOptions::slice_files_max) slices of a shard keep their
+/// files open, and can be read for as long as they exist. Further ones get the file from their
+/// segment for each access. That fails once the segment has left its log.
+#[derive(Debug)]
+pub struct FileSlice<D: Disk> {
+    /// Prevents the removal of the file.
+    segment: Arc<Segment<D>>,
+    held: Option<HeldFile<D::File>>,
+    position: u64,
+    len: usize,
+    is_hot: bool,
+    /// Returned instead of the file's content.
+    content: Option<Bytes>,
+}
+
+impl<D: Disk> Clone for FileSlice<D> {
+    fn clone(&self) -> Self {
+        Self {
+            segment: Arc::clone(&self.segment),
+            held: self.held.clone(),
+            content: self.content.clone(),
+            ..*self
+        }
+    }
+}
+
+impl<D: Disk> FileSlice<D> {
+    pub(crate) fn new(
+        segment: Arc<Segment<D>>,
+        file: Arc<D::File>,
+        position: u64,
+        len: usize,
+        is_hot: bool,
+    ) -> Self {
+        let held = segment.hold_file(file);
+        Self { segment, held, position, len, is_hot, content: None }
+    }
+
+    /// Replaces the content of the range. The length must be the same.
+    pub(crate) fn with_content(self, content: Bytes) -> Self {
+        assert!(content.len() == self.len);
+        Self { content: Some(content), ..self }
+    }
+
+    /// The position of the range in [`Self::file`]. `None` if the content is in memory.
+    #[must_use]
+    pub fn file_position(&self) -> Option<u64> {
+        self.content.is_none().then_some(self.position)
+    }
+
+    /// The file, for `sendfile`. Do not keep it while you wait for a socket: it does not count
+    /// towards any limit.
+    ///
+    /// # Errors
+    /// The slice does not keep its file open, and the segment is gone or cannot be opened now.
+    pub fn file(&self) -> io::Result<Arc<D::File>> {
+        match &self.held {
+            Some(held) => Ok(Arc::clone(&held.file)),
+            None => self.segment.try_file(),
+        }
+    }
+
+    /// The size of the range in bytes.
+    #[must_use]
+    pub fn len_bytes(&self) -> usize {
+        self.len
+    }
+
+    /// Whether the range is in memory: it was written recently and is in the page cache, or its
+    /// content was replaced.
+    #[must_use]
+    pub fn is_hot(&self) -> bool {
+        self.content.is_some() || (self.is_hot && !self.is_released())
+    }
+
+    /// Whether the shard has released the page cache at the start of the range.
+    pub(crate) fn is_released(&self) -> bool {
+        self.segment.is_released(self.position)
+    }
+
+    /// Returns `count` bytes of the range, starting at `from` bytes after its start. For transports
+    /// that send a large range in parts.
+    ///
+    /// # Panics
+    /// If the part is not within the range.
+    #[must_use]
+    pub fn part(&self, from: usize, count: usize) -> Self {
+        assert!(from <= self.len && count <= self.len - from, "a part within the range");
+        let content = self.content.as_ref().map(|content| content.slice(from..from + count));
+        Self { position: self.position + from as u64, len: count, content, ..self.clone() }
+    }
+
+    /// Drops the page cache of the range, if its segment is closed. With `includes_old`, also of an
+    /// active segment, except for the data that the shard keeps in the page cache.
+    pub(crate) fn drop_from_cache(&self, includes_old: bool) -> io::Result<()> {
+        let mut end = self.position + self.len as u64;
+        if !self.segment.is_sealed() {
+            // The next append needs the last page.
+            end = end.min(self.segment.old_end());
+            end -= end % PAGE_BYTES;
+            if !includes_old || end <= self.position {
+                return Ok(());
+            }
+            self.segment.note_released(end);
+        }
+        self.file()?.uncache(self.position.saturating_sub(LARGE_PAGE_BYTES), end)
+    }
+
+    /// The bytes of the range. Recent data is mapped. Other data is read from the file, because a
+    /// disk error then returns an error instead of raising a signal.
+    ///
+    /// # Errors
+    /// An error of the operating system, or of [`Self::file`].
+    pub fn bytes(&self) -> io::Result<Bytes> {
+        if let Some(content) = &self.content {
+            return Ok(content.clone());
+        }
+        if !self.is_hot() {
+            let mut copy = vec![0; self.len];
+            self.file()?.read_at(self.position, &mut copy)?;
+            return Ok(copy.into());
+        }
+        let mapped = self.file()?.map(self.position, self.len)?;
+        Ok(Bytes::from_owner(KeptBytes { bytes: mapped, _segment: Arc::clone(&self.segment) }))
+    }
+}
+
+impl<D: Disk> RecordSource for FileSlice<D> {
+    fn len(&self) -> usize {
+        self.len
+    }
+
+    fn to_bytes(&self) -> io::Result<Bytes> {
+        self.bytes()
+    }
+
+    fn as_any(&self) -> &dyn Any {
+        self
+    }
+}
+
+/// Mapped bytes, with the segment whose file must not be removed while they exist.
+struct KeptBytes<D: Disk> {
+    bytes: Bytes,
+    _segment: Arc<Segment<D>>,
+}
+
+impl<D: Disk> AsRef<[u8]> for KeptBytes<D> {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}

@@ -1,0 +1,148 @@
+//! Group commit. A job on another thread writes and syncs what a shard has appended.
+//!
+//! The shard's thread takes a [`CommitJob`], continues to append, and later receives the
+//! [`CommitDone`]. At most one job is in flight. All small appends share one journal write and one
+//! fdatasync. Large appends need a sync of their own segment.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+use varve_protocol::vocabulary::{LeaderEpoch, TopicIdPartition};
+
+use crate::disk::{DirectoryFailed, Disk, DiskFile, parent};
+use crate::format::layout::PARTITIONS_DIR;
+use crate::journal::JournalWrite;
+use crate::log::LogId;
+use crate::segment::Segment;
+use crate::spawn::in_parallel;
+
+/// Segments, and the position up to which each was written when the job was created.
+pub(crate) type WrittenSegments<D> = Vec<(Arc<Segment<D>>, u64)>;
+
+/// A log in a commit. It is durable up to `end_offset` once the job has finished.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CommittedLog {
+    pub(crate) tp: TopicIdPartition,
+    pub(crate) generation: u32,
+    pub(crate) end_offset: i64,
+    /// Its segments were synced, and the journal was not used.
+    pub(crate) is_direct: bool,
+}
+
+/// A confirmed epoch that is not durable yet.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Confirmation {
+    pub(crate) log: LogId,
+    pub(crate) generation: u32,
+    pub(crate) epoch: LeaderEpoch,
+    /// The durable end of the log at that time.
+    pub(crate) end_offset: i64,
+    /// The first checkpoint that contains it.
+    pub(crate) checkpoint: u64,
+}
+
+/// What a group commit writes and syncs. Run it on any thread, then give the result to
+/// `LogShard::finish_commit`.
+#[derive(Debug)]
+#[must_use = "nothing becomes durable until the job has run"]
+pub struct CommitJob<D: Disk> {
+    pub(crate) disk: D,
+    pub(crate) journal: Option<JournalWrite<D>>,
+    pub(crate) segments: WrittenSegments<D>,
+    pub(crate) logs: Vec<CommittedLog>,
+    pub(crate) confirmations: Vec<Confirmation>,
+}
+
+/// A commit that has finished, successfully or not.
+#[derive(Debug)]
+#[must_use = "pass it to the shard"]
+pub struct CommitDone {
+    pub(crate) result: Result<(), DirectoryFailed>,
+    pub(crate) was_journal_synced: bool,
+    pub(crate) logs: Vec<CommittedLog>,
+    pub(crate) confirmations: Vec<Confirmation>,
+}
+
+impl<D: Disk> CommitJob<D> {
+    /// The number of logs in the commit.
+    #[must_use]
+    pub fn log_count(&self) -> usize {
+        self.logs.len()
+    }
+
+    /// The number of segments that are synced directly.
+    #[must_use]
+    pub fn synced_segment_count(&self) -> usize {
+        self.segments.len()
+    }
+
+    /// Writes and syncs the data. Everything in the commit is durable if [`CommitDone::is_ok`]
+    /// returns true.
+    pub fn run(self) -> CommitDone {
+        let was_journal_synced = self.journal.as_ref().is_some_and(|write| write.must_sync);
+        let ran = self.write();
+        let result = ran.map_err(|error| self.disk.latch().fail("group commit", &error));
+        CommitDone {
+            result,
+            was_journal_synced,
+            logs: self.logs,
+            confirmations: self.confirmations,
+        }
+    }
+
+    fn write(&self) -> io::Result<()> {
+        if let Some(journal) = &self.journal {
+            journal.run()?;
+        }
+        sync_segments(&self.disk, &self.segments, 1)
+    }
+}
+
+impl CommitDone {
+    /// Whether the commit was successful, so that all its data is durable.
+    #[must_use]
+    pub fn is_ok(&self) -> bool {
+        self.result.is_ok()
+    }
+}
+
+/// Syncs segments, and the directories of those whose names are not durable yet.
+pub(crate) fn sync_segments<D: Disk>(
+    disk: &D,
+    segments: &WrittenSegments<D>,
+    threads: usize,
+) -> io::Result<()> {
+    let synced = in_parallel(threads, segments.iter().collect(), |(segment, written)| {
+        match segment.file() {
+            Ok(file) => file.sync()?,
+            // The segment was deleted or truncated in the meantime, so nothing waits for its sync.
+            Err(_) if segment.is_retired() => return Ok(()),
+            Err(error) if segment.is_lost(&error) => return Ok(()),
+            Err(error) => return Err(error),
+        }
+        segment.note_synced(*written);
+        Ok(())
+    });
+    synced.into_iter().collect::<io::Result<Vec<()>>>()?;
+    let unnamed: Vec<&Arc<Segment<D>>> = segments
+        .iter()
+        .map(|(segment, _)| segment)
+        .filter(|segment| !segment.is_name_synced() && !segment.is_retired())
+        .collect();
+    if unnamed.is_empty() {
+        return Ok(());
+    }
+    let dirs: BTreeSet<&str> = unnamed.iter().map(|segment| parent(&segment.path)).collect();
+    for dir in dirs {
+        match disk.sync_dir(dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            other => other?,
+        }
+    }
+    disk.sync_dir(PARTITIONS_DIR)?;
+    for segment in unnamed {
+        segment.note_name_synced();
+    }
+    Ok(())
+}
