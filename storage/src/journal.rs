@@ -57,8 +57,6 @@ const ALIGNMENT: u64 = 8;
 const FILE_MAGIC: [u8; 8] = *b"VRVJRNL\0";
 const ENTRY_MAGIC: u32 = 0x5652_564a;
 const VERSION: u32 = 2;
-/// Files of this version may have no end entries.
-const VERSION_WITHOUT_END: u32 = 1;
 const KIND_APPEND: u8 = 1;
 const KIND_MARKS: u8 = 2;
 const KIND_END: u8 = 3;
@@ -303,9 +301,9 @@ impl<D: Disk> Journal<D> {
         here.max(self.files[1 - self.current].room_from(JOURNAL_START))
     }
 
-    /// Replaces files that are damaged, or do not have the configured size or the current version.
-    /// Removes incomplete writes. Does nothing until a checkpoint covers all entries. On a full
-    /// disk the old files stay.
+    /// Replaces files that are damaged, or do not have the configured size. Removes incomplete
+    /// writes. Does nothing until a checkpoint covers all entries. On a full disk the old
+    /// files stay.
     pub(crate) fn renew_files(&mut self, shard: ShardId, file_bytes: u64) -> io::Result<()> {
         if self.wants_checkpoint() {
             return Ok(());
@@ -313,7 +311,7 @@ impl<D: Disk> Journal<D> {
         assert!(self.position == JOURNAL_START, "nothing was written since the open");
         let file_bytes = file_bytes.max(FILE_BYTES_MIN);
         for (number, renewal) in self.renewals.into_iter().enumerate() {
-            let header = file_header(VERSION, shard, number, file_bytes);
+            let header = file_header(shard, number, file_bytes);
             let JournalFile { file, bytes } = &self.files[number];
             let mut found = vec![0; header.len()];
             let is_wanted =
@@ -427,7 +425,7 @@ fn create_file<D: Disk>(
 ) -> io::Result<JournalFile<D::File>> {
     let path = journal_file(shard, number);
     let file_bytes = file_bytes.max(FILE_BYTES_MIN);
-    let header = file_header(VERSION, shard, number, file_bytes);
+    let header = file_header(shard, number, file_bytes);
     let scratch = scratch_path(shard, number);
     let file = disk.open(&scratch, OpenMode::Replace)?;
     file.allocate(file_bytes)?;
@@ -451,9 +449,9 @@ fn create_file<D: Disk>(
     Ok(JournalFile { file: Arc::new(file), bytes })
 }
 
-fn file_header(version: u32, shard: ShardId, number: usize, file_bytes: u64) -> Vec<u8> {
+fn file_header(shard: ShardId, number: usize, file_bytes: u64) -> Vec<u8> {
     let mut writer = FieldWriter::with_capacity(FILE_HEADER_BYTES);
-    writer.raw(&FILE_MAGIC).u32(version).u32(shard.0).count(number).u64(file_bytes);
+    writer.raw(&FILE_MAGIC).u32(VERSION).u32(shard.0).count(number).u64(file_bytes);
     let crc = crc32c::crc32c(&writer.bytes);
     writer.u32(crc);
     writer.bytes

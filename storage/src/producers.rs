@@ -27,7 +27,6 @@ use crate::disk::DiskFile;
 use crate::format::scan::{ScanError, ScannedBatch};
 use crate::format::segment_header::HEADER_PAGE_BYTES;
 use crate::sabotage::{self, Sabotage};
-pub(crate) use encoding::ProducersFormat;
 use transactions::{
     ABORTED_IN_SEGMENT_MAX, UnknownTransactions, UnstableTransactions, read_marker,
 };

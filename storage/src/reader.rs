@@ -15,17 +15,15 @@ mod slice;
 mod timestamps;
 
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
 use varve_protocol::records::BatchError;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartition};
 
 use crate::disk::{Disk, DiskFile};
 use crate::format::epochs::EpochStart;
-use crate::format::scan::{ScanError, ScannedBatch, is_damage};
+use crate::format::scan::{ScanError, is_damage};
 use crate::segment::{Corruption, CorruptionKind, Segment};
 use behind::{release_behind, release_segment};
 use checked::{CheckedRange, RangeLimits, check_range, find_corruption};
@@ -290,11 +288,11 @@ impl<D: Disk> LogReader<D> {
                 break;
             }
             match self.read_segment(segment, &read, (room, upper, at_least_one && is_first), ask) {
-                Ok(SegmentRead::Range { slices, first_batch, next_offset, is_segment_end }) => {
+                Ok(SegmentRead::Range { slice, first_batch, next_offset, is_segment_end }) => {
                     read.first_batch.get_or_insert(first_batch);
                     read.next_offset = next_offset;
-                    read.len += slices.iter().map(FileSlice::len_bytes).sum::<usize>();
-                    read.slices.extend(slices);
+                    read.len += slice.len_bytes();
+                    read.slices.push(slice);
                     if !is_segment_end {
                         break;
                     }
@@ -373,12 +371,9 @@ impl<D: Disk> LogReader<D> {
         if !is_hot {
             release_behind(&self.shared, segment, begin..range.end);
         }
-        let slice = |from: u64, to: u64| {
-            let len = usize::try_from(to - from).expect("a segment fits into memory");
-            FileSlice::new(Arc::clone(segment), Arc::clone(&file), from, len, is_hot)
-        };
+        let len = usize::try_from(range.end - begin).expect("a segment fits into memory");
         Ok(SegmentRead::Range {
-            slices: serve(begin..range.end, &range.without_payload, slice),
+            slice: FileSlice::new(Arc::clone(segment), file, begin, len, is_hot),
             first_batch: first.batch.header.base_offset,
             next_offset: Offset(range.next_offset),
             is_segment_end: range.end >= end_position,
@@ -496,37 +491,7 @@ struct ReadRequest {
     is_for_replica: bool,
 }
 
-/// The slices of a range. Earlier versions of compaction left empty batches that name a codec, on
-/// which clients hang. They are served without the codec.
-fn serve<D: Disk>(
-    range: Range<u64>,
-    without_payload: &[ScannedBatch],
-    slice: impl Fn(u64, u64) -> FileSlice<D>,
-) -> Vec<FileSlice<D>> {
-    let mut slices = Vec::with_capacity(1);
-    let mut begin = range.start;
-    for batch in without_payload {
-        if begin < batch.position {
-            slices.push(slice(begin, batch.position));
-        }
-        let empty = Bytes::copy_from_slice(&batch.header.without_records());
-        slices.push(slice(batch.position, batch.end_position()).with_content(empty));
-        begin = batch.end_position();
-    }
-    if begin < range.end {
-        slices.push(slice(begin, range.end));
-    }
-    slices
-}
-
 enum SegmentRead<D: Disk> {
-    Range {
-        slices: Vec<FileSlice<D>>,
-        first_batch: Offset,
-        next_offset: Offset,
-        is_segment_end: bool,
-    },
-    Nothing {
-        is_segment_end: bool,
-    },
+    Range { slice: FileSlice<D>, first_batch: Offset, next_offset: Offset, is_segment_end: bool },
+    Nothing { is_segment_end: bool },
 }

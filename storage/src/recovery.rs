@@ -211,10 +211,7 @@ fn find_doubt(
     options: &ShardOptions,
     report: &mut RecoveryReport,
 ) -> Option<Doubt> {
-    let has_run = copies.newest.as_ref().map_or(!journal.entries.is_empty(), |checkpoint| {
-        // Earlier versions wrote only one copy.
-        checkpoint.lineage.shard.is_some()
-    });
+    let has_run = copies.newest.is_some() || !journal.entries.is_empty();
     for (path, fault) in &copies.faults {
         if has_run || !matches!(fault, CheckpointError::Missing) {
             report.damage.push(format!("{path}: {fault}"));
@@ -224,8 +221,8 @@ fn find_doubt(
         report.damage.push(format!("{}: {}", fault.path, fault.what));
     }
     let Some(checkpoint) = &copies.newest else { return Some(Doubt::Damaged) };
-    let epoch_min = options.broker_epoch_min;
-    if let Some(epoch) = checkpoint.lineage.broker_epoch.filter(|epoch| *epoch < epoch_min) {
+    let (epoch, epoch_min) = (checkpoint.lineage.broker_epoch, options.broker_epoch_min);
+    if epoch < epoch_min {
         report.damage.push(format!(
             "the shard is an old copy: it has broker epoch {epoch}, but served in epoch {epoch_min}"
         ));
@@ -261,9 +258,9 @@ fn secure_evidence<D: Disk>(
 
 /// The lineage that the checkpoints of this run continue.
 fn next_lineage(stored: Option<Lineage>, id: ShardId, options: &ShardOptions) -> Lineage {
-    let stored = stored.unwrap_or(Lineage { broker_epoch: Some(-1), ..Lineage::default() });
+    let stored = stored.unwrap_or(Lineage { shard: id, number: 0, broker_epoch: -1 });
     let broker_epoch = Some(options.broker_epoch).filter(|epoch| *epoch >= 0);
-    Lineage { shard: Some(id), broker_epoch: broker_epoch.or(stored.broker_epoch), ..stored }
+    Lineage { broker_epoch: broker_epoch.unwrap_or(stored.broker_epoch), ..stored }
 }
 
 /// Gives each log the doubt that the checkpoint and the markers contain.
@@ -358,7 +355,6 @@ fn gather<D: Disk>(
         }
     }
     let is_checkpoint_lost = checkpoint.is_none();
-    let has_jumps = checkpoint.as_ref().is_some_and(|it| it.lineage.shard.is_some());
     for record in checkpoint.map(|checkpoint| checkpoint.logs).unwrap_or_default() {
         let tp = record.tp;
         evidence.entry(tp).or_default().record = Some(record);
@@ -373,7 +369,7 @@ fn gather<D: Disk>(
     // A misdirected write can bring entries of another shard.
     evidence.retain(|tp, _| shard_of(tp, options.shard_count) == id);
     for log in evidence.values_mut() {
-        (log.is_checkpoint_lost, log.has_jumps) = (is_checkpoint_lost, has_jumps);
+        log.is_checkpoint_lost = is_checkpoint_lost;
     }
     Ok((evidence.into_iter().collect(), deleted_dirs))
 }

@@ -74,7 +74,7 @@ pub(super) fn bytes_held(frame: &EncodedFrame) -> u64 {
 
 fn file_range(source: &dyn RecordSource) -> Option<(&FileSlice<RealDisk>, u64)> {
     let slice = source.as_any().downcast_ref::<FileSlice<RealDisk>>()?;
-    Some((slice, slice.file_position()?))
+    Some((slice, slice.file_position()))
 }
 
 async fn write_gathered(

@@ -283,13 +283,6 @@ impl BatchHeader {
         plain.encode()
     }
 
-    /// Whether the batch has a codec but no data to decompress; see [`Self::without_records`].
-    pub const fn lacks_payload(&self) -> bool {
-        self.record_count == 0
-            && self.records_size() == 0
-            && self.attributes.compression_code() != Compression::None.code()
-    }
-
     /// Whether an idempotent or transactional producer wrote the batch.
     pub const fn has_producer(&self) -> bool {
         self.producer_id.0 >= 0

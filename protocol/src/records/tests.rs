@@ -191,9 +191,6 @@ fn a_batch_without_records_names_no_codec() {
     assert_eq!(found.compression(), Some(Compression::None));
     assert_eq!(found.last_offset(), header.last_offset());
     assert_eq!(found.max_timestamp, header.max_timestamp);
-    assert!(!header.lacks_payload() && !found.lacks_payload());
-    let attributes = header.attributes;
-    assert!(BatchHeader { attributes, ..*found }.lacks_payload());
 
     let mut builder = BatchBuilder::new(Compression::Gzip);
     builder.set_last_offset_delta(4);

@@ -197,12 +197,8 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         }
         if attributes.is_control() || header.record_count == 0 {
             let stays = header.record_count > 0 || self.retains_empty_batch(header);
-            self.has_changed |= !stays || header.lacks_payload();
-            return match stays {
-                true if header.lacks_payload() => self.put(&header.without_records()),
-                true => self.put(batch.bytes()),
-                false => Ok(()),
-            };
+            self.has_changed |= !stays;
+            return if stays { self.put(batch.bytes()) } else { Ok(()) };
         }
         let records = batch.records(&DecompressLimits::STORED)?;
         // One byte for each record. A list of the records would need several times the memory of

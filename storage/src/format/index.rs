@@ -16,7 +16,6 @@ use crate::format::max_timestamp::MaxTimestamp;
 use crate::format::segment_header::HEADER_PAGE_BYTES;
 
 const MAGIC: [u8; 8] = *b"VRVINDEX";
-/// Version 1 had no checksums of headers. Such an index is rebuilt.
 const VERSION: u32 = 2;
 /// Larger index files are not read.
 pub(crate) const INDEX_FILE_BYTES_MAX: u64 = 256 << 20;

@@ -19,7 +19,6 @@ use crate::format::fields::{
 use crate::format::layout::{STATE_FILE, partition_of_dir};
 
 const MAGIC: [u8; 8] = *b"VRVPSTAT";
-/// Version 1 has only the generation, the log start and the epochs.
 const VERSION: u32 = 2;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
@@ -33,7 +32,7 @@ pub(crate) struct PartitionState {
     pub(crate) epochs: Vec<EpochStart>,
     /// See [`Log::cleaned_end`](crate::Log::cleaned_end).
     pub(crate) cleaned_end: i64,
-    /// The offsets of each rewritten segment, and how often it was rewritten. An earlier version of
+    /// The offsets of each rewritten segment, and how often it was rewritten. An older copy of
     /// such a segment can have records whose tombstones and markers are gone.
     pub(crate) rewrites: Vec<(Range<i64>, u32)>,
 }
@@ -69,24 +68,19 @@ impl PartitionState {
 
     /// A file of another partition than `owner` is corrupt: its log start would delete records.
     fn decode(file: &[u8], owner: Option<TopicIdPartition>) -> Result<Self, EnvelopeError> {
-        let (body, has_cleaned_end) = match open_envelope(MAGIC, VERSION, file) {
-            Err(EnvelopeError::Version { found: 1, .. }) => (open_envelope(MAGIC, 1, file)?, false),
-            body => (body?, true),
-        };
-        let mut reader = FieldReader::new(body);
+        let mut reader = FieldReader::new(open_envelope(MAGIC, VERSION, file)?);
         let mut state = Self {
             generation: reader.generation()?,
             log_start: reader.i64()?,
             epochs: EpochCache::decode(&mut reader)?,
-            cleaned_end: if has_cleaned_end { reader.i64()? } else { 0 },
+            cleaned_end: reader.i64()?,
             rewrites: Vec::new(),
         };
-        if has_cleaned_end {
-            for _ in 0..reader.count(20)? {
-                state.rewrites.push((reader.i64()?..reader.i64()?, reader.generation()?));
-            }
-            reader.owner(owner)?;
+
+        for _ in 0..reader.count(20)? {
+            state.rewrites.push((reader.i64()?..reader.i64()?, reader.generation()?));
         }
+        reader.owner(owner)?;
         reader.end()?;
         Ok(state)
     }
@@ -215,14 +209,15 @@ impl StateWrite {
 mod tests {
     use super::*;
 
-    /// Existing data directories have files of version 1.
     #[test]
-    fn both_versions_are_read() {
-        let mut body = FieldWriter::default();
-        body.u32(3).i64(70).u32(0);
-        let state = PartitionState::decode(&seal_envelope(MAGIC, 1, &body.bytes), None).unwrap();
-        assert_eq!((state.generation, state.log_start, state.cleaned_end), (3, 70, 0));
-        let state = PartitionState { cleaned_end: 90, rewrites: vec![(70..80, 2)], ..state };
+    fn a_state_is_read_as_it_was_written() {
+        let state = PartitionState {
+            generation: 3,
+            log_start: 70,
+            epochs: Vec::new(),
+            cleaned_end: 90,
+            rewrites: vec![(70..80, 2)],
+        };
         let tp = TopicIdPartition::default();
         assert_eq!(PartitionState::decode(&state.encode(&tp), Some(tp)).unwrap(), state);
     }

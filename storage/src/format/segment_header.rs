@@ -29,14 +29,10 @@ const JUMPS_MAX: usize = 20;
 const JUMP_CRC_AT: usize = 8 + 4 + JUMPS_MAX * (8 + 4 + 8 + 4);
 const HEADER_MAGIC: [u8; 8] = *b"VRVSEGMT";
 const SEAL_MAGIC: [u8; 8] = *b"VRVSEAL\0";
-/// Headers of version 1 have no [`SegmentHeader::cleaned_end`].
 const HEADER_VERSION: u32 = 2;
-/// Seals of version 1 have no [`Seal::newest_ms`].
 const SEAL_VERSION: u32 = 2;
-const HEADER_1_CRC_AT: usize = 8 + 4 + 4 + 16 + 16 + 4 + 8 + 4 + 4 + 8 + 8;
-const HEADER_CRC_AT: usize = HEADER_1_CRC_AT + 8;
-const SEAL_1_CRC_AT: usize = 8 + 4 + 4 + 8 + 8 + 8 + 8 + 4;
-const SEAL_CRC_AT: usize = SEAL_1_CRC_AT + 8;
+const HEADER_CRC_AT: usize = 8 + 4 + 4 + 16 + 16 + 4 + 8 + 4 + 4 + 8 + 8 + 8;
+const SEAL_CRC_AT: usize = 8 + 4 + 4 + 8 + 8 + 8 + 8 + 4 + 8;
 /// The size of the identity and of the seal, including padding.
 pub(crate) const SECTOR: usize = 512;
 
@@ -93,9 +89,7 @@ impl SegmentHeader {
 
     /// Returns `None` if the bytes are not a valid header.
     pub(crate) fn decode(sector: &[u8]) -> Option<Self> {
-        let current = checked(sector, HEADER_MAGIC, HEADER_VERSION, HEADER_CRC_AT);
-        let has_cleaned_end = current.is_some();
-        let mut reader = current.or_else(|| checked(sector, HEADER_MAGIC, 1, HEADER_1_CRC_AT))?;
+        let mut reader = checked(sector, HEADER_MAGIC, HEADER_VERSION, HEADER_CRC_AT)?;
         let flags = reader.u32().ok()?;
         let mut cluster_id = [0; 16];
         cluster_id.copy_from_slice(reader.raw(16).ok()?);
@@ -107,7 +101,7 @@ impl SegmentHeader {
             rewrite: reader.generation().ok()?,
             covers_end: reader.i64().ok()?,
             created_ms: reader.i64().ok()?,
-            cleaned_end: if has_cleaned_end { reader.i64().ok()? } else { 0 },
+            cleaned_end: reader.i64().ok()?,
             resets: flags & FLAG_RESETS != 0,
             is_rolled: flags & FLAG_ROLLED != 0,
             is_partly_compacted: flags & FLAG_PARTLY_COMPACTED != 0,
@@ -131,15 +125,14 @@ pub(crate) struct Seal {
     /// The offset after the last record.
     pub(crate) next_offset: i64,
     pub(crate) max_timestamp: MaxTimestamp,
-    /// The broker's time when the first batch was appended. `None` without a batch. Not positive in
-    /// files of versions that did not store it.
+    /// The broker's time when the first batch was appended. `None` without a batch.
     pub(crate) first_append_ms: Option<i64>,
     /// The CRC-32C of the first 21 bytes of all batches, in order. These include each batch's own
     /// CRC, so the checksum covers every byte of the segment, including those that a batch's CRC
     /// does not cover.
     pub(crate) headers_crc: u32,
-    /// The time of the newest batch, see [`written_ms`]. `None` without a batch, and in seals of
-    /// version 1, which did not store it.
+    /// The time of the newest batch, see [`written_ms`]. `None` without a batch, and in a seal that
+    /// recovery has taken from an index.
     pub(crate) newest_ms: Option<i64>,
 }
 
@@ -169,7 +162,7 @@ impl Seal {
         }
     }
 
-    /// [`Self::newest_ms`], with a fallback for seals that did not store it. `appended_ms` is the
+    /// [`Self::newest_ms`], with a fallback for seals that do not have it. `appended_ms` is the
     /// latest possible time of the last append.
     pub(crate) fn newest_or(&self, appended_ms: i64) -> Option<i64> {
         let is_empty = self.end_position == HEADER_PAGE_BYTES.into();
@@ -206,18 +199,15 @@ impl Seal {
 
     /// Returns `None` if the bytes are not a valid seal, or the seal of another segment.
     pub(crate) fn decode(sector: &[u8], tp: &TopicIdPartition, base_offset: i64) -> Option<Self> {
-        let current = checked(sector, SEAL_MAGIC, SEAL_VERSION, SEAL_CRC_AT);
-        let has_newest = current.is_some();
-        let mut reader = current.or_else(|| checked(sector, SEAL_MAGIC, 1, SEAL_1_CRC_AT))?;
-        // Older seals have 0 here.
-        reader.u32().ok().filter(|crc| [0, segment_crc(tp, base_offset)].contains(crc))?;
+        let mut reader = checked(sector, SEAL_MAGIC, SEAL_VERSION, SEAL_CRC_AT)?;
+        reader.u32().ok().filter(|crc| *crc == segment_crc(tp, base_offset))?;
         Some(Self {
             end_position: reader.u64().ok()?,
             next_offset: reader.i64().ok()?,
             max_timestamp: MaxTimestamp::from_stored(reader.i64().ok()?),
             first_append_ms: reader.optional_i64().ok()?,
             headers_crc: reader.u32().ok()?,
-            newest_ms: if has_newest { reader.optional_i64().ok()? } else { None },
+            newest_ms: reader.optional_i64().ok()?,
         })
     }
 }
@@ -338,33 +328,32 @@ fn checked(sector: &[u8], magic: [u8; 8], version: u32, crc_at: usize) -> Option
 mod tests {
     use super::*;
 
-    /// Existing data directories have headers of version 1.
     #[test]
-    fn both_versions_of_the_header_are_read() {
+    fn a_header_is_read_as_it_was_written() {
         let mut writer = FieldWriter::default();
-        writer.raw(&HEADER_MAGIC).u32(1).u32(FLAG_ROLLED).raw(&[0; 16]);
-        writer.partition(&TopicIdPartition::default()).i64(70).u32(2).u32(3).i64(90).i64(5);
-        let old = SegmentHeader::decode(&finish(writer, HEADER_1_CRC_AT)).unwrap();
-        assert_eq!((old.base_offset, old.rewrite, old.created_ms, old.cleaned_end), (70, 3, 5, 0));
-        let new = SegmentHeader { cleaned_end: 80, ..old };
-        assert_eq!(SegmentHeader::decode(&new.encode()), Some(new));
+        writer.raw(&HEADER_MAGIC).u32(2).u32(FLAG_ROLLED).raw(&[0; 16]);
+        writer.partition(&TopicIdPartition::default()).i64(70).u32(2).u32(3).i64(90).i64(5).i64(80);
+        let sector = finish(writer, HEADER_CRC_AT);
+        let header = SegmentHeader::decode(&sector).unwrap();
+        let SegmentHeader { base_offset, rewrite, created_ms, cleaned_end, .. } = header;
+        assert_eq!((base_offset, rewrite, created_ms, cleaned_end), (70, 3, 5, 80));
+        assert_eq!(header.encode(), sector);
     }
 
-    /// Existing data directories have seals of version 1, and their records may have no timestamps.
     #[test]
-    fn seals_of_version_1_are_read() {
-        let mut writer = FieldWriter::default();
-        writer.raw(&SEAL_MAGIC).u32(1).u32(0).u64(9_000).i64(70).i64(-1).i64(0).u32(7);
+    fn a_seal_is_valid_only_for_its_segment() {
         let tp = TopicIdPartition::default();
-        let seal = Seal::decode(&finish(writer, SEAL_1_CRC_AT), &tp, 60).unwrap();
-        assert_eq!((seal.end_position, seal.next_offset, seal.headers_crc), (9_000, 70, 7));
-        assert_eq!(seal.newest_or(5_000), Some(5_000));
-        assert_eq!(
-            Seal { max_timestamp: MaxTimestamp::from_stored(800), ..seal }.newest_or(5_000),
-            Some(800)
-        );
-        let seal = Seal { newest_ms: Some(4_000), ..seal };
+        let seal = Seal { end_position: 9_000, newest_ms: Some(4_000), ..Seal::empty(70) };
         assert_eq!(Seal::decode(&seal.encode(&tp, 60), &tp, 60), Some(seal));
-        assert_eq!(seal.newest_or(5_000), Some(4_000));
+        assert_eq!(Seal::decode(&seal.encode(&tp, 60), &tp, 50), None);
+    }
+
+    #[test]
+    fn the_age_of_a_segment_falls_back_to_its_timestamps_and_then_to_the_append() {
+        let seal = Seal { end_position: 9_000, ..Seal::empty(70) };
+        assert_eq!(seal.newest_or(5_000), Some(5_000));
+        let seal = Seal { max_timestamp: MaxTimestamp::from_stored(800), ..seal };
+        assert_eq!(seal.newest_or(5_000), Some(800));
+        assert_eq!(Seal { newest_ms: Some(4_000), ..seal }.newest_or(5_000), Some(4_000));
     }
 }

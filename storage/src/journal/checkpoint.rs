@@ -21,16 +21,10 @@ use crate::format::fields::{
 };
 use crate::format::layout::{checkpoint_files, shard_dir};
 use crate::format::max_timestamp::MaxTimestamp;
-use crate::producers::{ProducerStates, ProducersFormat};
+use crate::producers::ProducerStates;
 
 const MAGIC: [u8; 8] = *b"VRVCHKPT";
 const VERSION: u32 = 5;
-/// This version has no [`Lineage`], no doubt, no confirmed epoch and no saved epoch.
-const VERSION_WITHOUT_DOUBT: u32 = 4;
-/// See [`ProducersFormat::WithoutMarkers`].
-const VERSION_WITHOUT_MARKERS: u32 = 3;
-/// Records of this version also have no [`LogRecord::newest_ms`].
-const VERSION_WITHOUT_NEWEST: u32 = 2;
 /// The value in the file if a log has no high watermark.
 const NO_HIGH_WATERMARK: i64 = -1;
 /// The maximum size of a checkpoint file.
@@ -58,8 +52,7 @@ pub(crate) struct LogRecord {
     pub(crate) position: u64,
     /// The offset at `position`. `None` if the log was truncated below it since.
     pub(crate) end_offset: Option<i64>,
-    /// Everything below this offset is known to be durable. This is the end offset, or a higher one
-    /// if the log is corrupt after it.
+    /// Everything below this offset is known to be durable. In the file, it is the end offset.
     pub(crate) durable_end: i64,
     /// The last high watermark that the log received, if any. It may have advanced since.
     pub(crate) high_watermark: Option<i64>,
@@ -96,14 +89,13 @@ pub(crate) struct Checkpoint {
 }
 
 /// Tells a checkpoint from older ones, and from those of other shards.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Lineage {
-    /// `None` in files of earlier versions.
-    pub(crate) shard: Option<ShardId>,
+    pub(crate) shard: ShardId,
     /// Higher than in every earlier checkpoint of the shard.
     pub(crate) number: u64,
-    /// The epoch of the broker that wrote it. `None` in files of earlier versions.
-    pub(crate) broker_epoch: Option<i64>,
+    /// The epoch of the broker that wrote it; −1 if it had none.
+    pub(crate) broker_epoch: i64,
 }
 
 /// What the two files of a shard contain.
@@ -127,10 +119,9 @@ impl CheckpointEncoder {
     /// Encodes all fields of `head` except for its logs.
     pub(crate) fn new(head: &Checkpoint) -> Self {
         let Lineage { shard, number, broker_epoch } = head.lineage;
-        let shard = shard.expect("only earlier versions have no shard");
         let mut body = FieldWriter::default();
         body.u64(head.sequence).u32(head.next_generation).u32(head.shard_count);
-        body.u32(shard.0).u64(number).optional_i64(broker_epoch).u8(Doubt::encode(head.doubt));
+        body.u32(shard.0).u64(number).i64(broker_epoch).u8(Doubt::encode(head.doubt));
         let count_at = body.bytes.len();
         body.u32(0);
         Self { body, count_at, count: 0 }
@@ -197,7 +188,7 @@ impl Checkpoint {
         for path in checkpoint_files(shard) {
             let copy = match read_file(disk, &path, FILE_BYTES_MAX) {
                 Ok(file) => Self::decode(&file).and_then(|copy| match copy.lineage.shard {
-                    Some(other) if other != shard => Err(CheckpointError::OtherShard(other)),
+                    other if other != shard => Err(CheckpointError::OtherShard(other)),
                     _ => Ok(copy),
                 }),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -225,45 +216,35 @@ impl Checkpoint {
     }
 
     pub(crate) fn decode(file: &[u8]) -> Result<Self, CheckpointError> {
-        let (version, body) = match open_envelope(MAGIC, VERSION, file) {
-            Err(EnvelopeError::Version { found, .. }) if found >= VERSION_WITHOUT_NEWEST => {
-                (found, open_envelope(MAGIC, found, file)?)
+        let body = match open_envelope(MAGIC, VERSION, file) {
+            Err(EnvelopeError::Version { found, .. }) if found > VERSION => {
+                // A flipped bit in the version is corruption.
+                open_envelope(MAGIC, found, file)?;
+                return Err(CheckpointError::Newer(found));
             }
-            body => (VERSION, body?),
+            body => body?,
         };
-        if version > VERSION {
-            return Err(CheckpointError::Newer(version));
-        }
         let mut reader = FieldReader::new(body);
         let sequence = reader.counter()?;
         let next_generation = reader.generation()?;
         let shard_count = reader.u32()?;
-        let (mut lineage, mut doubt) = (Lineage::default(), None);
-        if version > VERSION_WITHOUT_DOUBT {
-            lineage = Lineage {
-                shard: Some(ShardId(reader.u32()?)),
-                number: reader.counter()?,
-                broker_epoch: reader.optional_i64()?,
-            };
-            doubt = Doubt::decode(&mut reader)?;
-        }
+        let lineage = Lineage {
+            shard: ShardId(reader.u32()?),
+            number: reader.counter()?,
+            broker_epoch: reader.i64()?,
+        };
+        let doubt = Doubt::decode(&mut reader)?;
         let count = reader.count(20 + 4 + 8 + 8 + 8 + 8 + 8 + 8 + 4 + 8 + 8 + 4 + 1)?;
         let mut logs = Vec::with_capacity(count);
         for _ in 0..count {
-            logs.push(decode_log(&mut reader, version)?);
+            logs.push(decode_log(&mut reader)?);
         }
         reader.end()?;
         Ok(Self { sequence, next_generation, shard_count, lineage, doubt, logs })
     }
 }
 
-fn decode_log(reader: &mut FieldReader<'_>, version: u32) -> Result<LogRecord, FieldError> {
-    let has_newest = version != VERSION_WITHOUT_NEWEST;
-    let has_doubt = version > VERSION_WITHOUT_DOUBT;
-    let format = match version {
-        ..=VERSION_WITHOUT_MARKERS => ProducersFormat::WithoutMarkers,
-        _ => ProducersFormat::WithoutTimestamps,
-    };
+fn decode_log(reader: &mut FieldReader<'_>) -> Result<LogRecord, FieldError> {
     Ok(LogRecord {
         tp: reader.partition()?,
         generation: reader.generation()?,
@@ -276,22 +257,14 @@ fn decode_log(reader: &mut FieldReader<'_>, version: u32) -> Result<LogRecord, F
         headers_crc: reader.u32()?,
         max_timestamp: MaxTimestamp::from_stored(reader.i64()?),
         first_append_ms: reader.optional_i64()?,
-        newest_ms: if has_newest { reader.optional_i64()? } else { None },
-        doubt: if has_doubt { Doubt::decode(reader)? } else { None },
-        confirmed_epoch: if has_doubt {
-            Some(LeaderEpoch(reader.i32()?)).filter(|it| it.0 >= 0)
-        } else {
-            None
-        },
-        saved_epoch: if has_doubt { EpochCache::decode(reader)?.pop() } else { None },
+        newest_ms: reader.optional_i64()?,
+        doubt: Doubt::decode(reader)?,
+        confirmed_epoch: Some(LeaderEpoch(reader.i32()?)).filter(|it| it.0 >= 0),
+        saved_epoch: EpochCache::decode(reader)?.pop(),
         epochs: EpochCache::decode(reader)?,
         producers: match reader.u8()? {
-            1 => RecordedProducers::Inline(ProducerStates::decode_body(reader, format)?),
             2 => RecordedProducers::Snapshot,
-            3 => RecordedProducers::Inline(ProducerStates::decode_body(
-                reader,
-                ProducersFormat::Latest,
-            )?),
+            3 => RecordedProducers::Inline(ProducerStates::decode_body(reader)?),
             _ => return Err(reader.error()),
         },
     })
@@ -303,9 +276,8 @@ mod tests {
 
     use super::*;
 
-    /// After an upgrade, the first start reads a checkpoint of an earlier version.
     #[test]
-    fn versions_2_and_4_are_read() {
+    fn a_checkpoint_is_read_unless_its_version_is_newer() {
         let tp = TopicIdPartition { topic_id: TopicId(5), partition: PartitionIndex(2) };
         let record = LogRecord {
             tp,
@@ -330,24 +302,14 @@ mod tests {
             sequence: 9,
             next_generation: 4,
             shard_count: 1,
-            lineage: Lineage { shard: Some(ShardId(0)), number: 1, broker_epoch: Some(3) },
+            lineage: Lineage { shard: ShardId(0), number: 1, broker_epoch: 3 },
             doubt: None,
             logs: Vec::new(),
         });
         encoder.push(&record);
         let file = encoder.finish();
-        assert_eq!(Checkpoint::decode(&file).unwrap().logs, std::slice::from_ref(&record));
-        let mut body = open_envelope(MAGIC, VERSION, &file).unwrap().to_vec();
-        // The number of epochs and the kind of producers are the last fields.
-        let doubt_end = body.len() - 1 - 4;
-        body.drain(doubt_end - 1 - 4 - 4..doubt_end);
-        body.drain(16..16 + 4 + 8 + 8 + 1);
-        let old = Checkpoint::decode(&seal_envelope(MAGIC, VERSION_WITHOUT_DOUBT, &body)).unwrap();
-        assert_eq!((old.lineage.broker_epoch, old.logs), (None, vec![record.clone()]));
-        let newest_at = body.len() - 1 - 4 - 8;
-        body.drain(newest_at..newest_at + 8);
-        let file = seal_envelope(MAGIC, VERSION_WITHOUT_NEWEST, &body);
-        let record = LogRecord { newest_ms: None, ..record };
         assert_eq!(Checkpoint::decode(&file).unwrap().logs, [record]);
+        let newer = seal_envelope(MAGIC, VERSION + 1, &[]);
+        assert!(matches!(Checkpoint::decode(&newer), Err(CheckpointError::Newer(_))));
     }
 }

@@ -6,8 +6,7 @@ use bytes::Bytes;
 
 use super::{
     ALIGNMENT, ENTRY_HEADER_BYTES, ENTRY_MAGIC, EntryKind, EntryTarget, JOURNAL_START, JournalEnd,
-    KIND_APPEND, KIND_END, KIND_EPOCHS, KIND_MARKS, LAP_AT, Renewal, ReplayEntry, VERSION,
-    VERSION_WITHOUT_END, file_header,
+    KIND_APPEND, KIND_END, KIND_EPOCHS, KIND_MARKS, LAP_AT, Renewal, ReplayEntry, file_header,
 };
 use crate::config::ShardId;
 use crate::disk::{Disk, DiskFile, OpenMode, is_unreadable, read_lossy};
@@ -110,8 +109,6 @@ enum FileState {
     Unreadable,
     /// The header is corrupt, or the file does not have the size that the header records.
     WrongHeader,
-    /// An earlier version of varve created the file, and wrote no end entries.
-    WithoutEnd,
     Intact,
 }
 
@@ -168,7 +165,7 @@ impl Chain {
             FileState::Missing => return Some(of_file("the file is missing")),
             FileState::Unreadable => return Some(of_file("the file cannot be read")),
             FileState::WrongHeader => return Some(of_file("corrupt header, or wrong size")),
-            FileState::WithoutEnd | FileState::Intact => {}
+            FileState::Intact => {}
         }
         let shows_sync = |found: &FoundEntry| {
             let valid_end = if Some(found.lap) == self.lap { self.end } else { JOURNAL_START };
@@ -181,7 +178,7 @@ impl Chain {
         let ends = self.last_sequence().zip(other.entries.first().map(|first| first.sequence));
         let is_continued =
             ends.is_some_and(|(last, next)| last < next && next <= last.max(covered) + 1);
-        let is_ended = self.state == FileState::WithoutEnd || is_continued || self.has_end();
+        let is_ended = is_continued || self.has_end();
         (!later.is_empty() || !is_ended).then(|| self.fault("incomplete write", Doubt::TornEnd))
     }
 
@@ -193,10 +190,9 @@ impl Chain {
 fn read_chain<D: Disk>(disk: &D, shard: ShardId, number: usize) -> io::Result<Chain> {
     let mut chain = read_chain_at(disk, journal_file(shard, number))?;
     let len = chain.content.len() as u64;
-    let is_version = |version| chain.content.starts_with(&file_header(version, shard, number, len));
-    if chain.state == FileState::Intact && !is_version(VERSION) {
-        let is_old = is_version(VERSION_WITHOUT_END);
-        chain.state = if is_old { FileState::WithoutEnd } else { FileState::WrongHeader };
+    let header = file_header(shard, number, len);
+    if chain.state == FileState::Intact && !chain.content.starts_with(&header) {
+        chain.state = FileState::WrongHeader;
     }
     Ok(chain)
 }

@@ -116,7 +116,7 @@ impl<D: Disk> Log<D> {
             torn_end: 0,
             headers_crc: parts.headers_crc,
             jumps: Jumps::default(),
-            // Older versions did not store this value.
+            // Recovery may have taken it from a record's timestamp, which can have any value.
             first_append_ms: parts
                 .first_append_ms
                 .map(|first| if first > 0 { first.min(now_ms) } else { now_ms }),

@@ -12,22 +12,8 @@ use crate::producers::transactions::{AbortedTransaction, UnstableTransactions};
 
 const MAGIC: [u8; 8] = *b"VRVPRODS";
 const VERSION: u32 = 4;
-/// See [`ProducersFormat::WithoutTimestamps`].
-const VERSION_WITHOUT_TIMESTAMPS: u32 = 3;
-/// See [`ProducersFormat::WithoutMarkers`].
-const VERSION_WITHOUT_MARKERS: u32 = 2;
 /// The marker offset of a producer without a marker.
 const NO_MARKER: i64 = -1;
-
-/// The format of producer states.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ProducersFormat {
-    /// Versions of varve without transactions wrote neither markers nor aborted transactions.
-    WithoutMarkers,
-    /// It has no last timestamps, and does not show whether the log has forgotten a producer.
-    WithoutTimestamps,
-    Latest,
-}
 
 impl ProducerStates {
     pub(crate) fn encode_body(&self, writer: &mut FieldWriter) {
@@ -54,22 +40,16 @@ impl ProducerStates {
         writer.i64(self.complete_end);
     }
 
-    pub(crate) fn decode_body(
-        reader: &mut FieldReader<'_>,
-        format: ProducersFormat,
-    ) -> Result<Self, FieldError> {
+    pub(crate) fn decode_body(reader: &mut FieldReader<'_>) -> Result<Self, FieldError> {
         let count = reader.count(8 + 2 + 8 + 8 + 1)?;
         let mut producers = BTreeMap::new();
         for _ in 0..count {
             let producer = reader.i64()?;
-            producers.insert(producer, decode_entry(reader, format)?);
+            producers.insert(producer, decode_entry(reader)?);
         }
         let unstable = unstable_transactions(&producers);
-        let (aborted_from, aborted) = match format {
-            ProducersFormat::WithoutMarkers => (0, Vec::new()),
-            _ => (reader.i64()?, decode_aborted(reader)?),
-        };
-        let complete_end = if format == ProducersFormat::Latest { reader.i64()? } else { 0 };
+        let (aborted_from, aborted) = (reader.i64()?, decode_aborted(reader)?);
+        let complete_end = reader.i64()?;
         Ok(Self { producers, complete_end, unstable, aborted_from, aborted, unknown: None })
     }
 
@@ -95,35 +75,19 @@ impl ProducerStates {
         owner: Option<TopicIdPartition>,
         offset: i64,
     ) -> Result<(Self, u32), EnvelopeError> {
-        let (format, body) = match open_envelope(MAGIC, VERSION, file) {
-            Err(EnvelopeError::Version { found: VERSION_WITHOUT_MARKERS, .. }) => {
-                let body = open_envelope(MAGIC, VERSION_WITHOUT_MARKERS, file)?;
-                (ProducersFormat::WithoutMarkers, body)
-            }
-            Err(EnvelopeError::Version { found: VERSION_WITHOUT_TIMESTAMPS, .. }) => {
-                let body = open_envelope(MAGIC, VERSION_WITHOUT_TIMESTAMPS, file)?;
-                (ProducersFormat::WithoutTimestamps, body)
-            }
-            body => (ProducersFormat::Latest, body?),
-        };
-        let mut reader = FieldReader::new(body);
+        let mut reader = FieldReader::new(open_envelope(MAGIC, VERSION, file)?);
         if reader.i64()? != offset {
             return Err(reader.error().into());
         }
         let generation = reader.generation()?;
-        let states = Self::decode_body(&mut reader, format)?;
-        if format == ProducersFormat::Latest {
-            reader.owner(owner)?;
-        }
+        let states = Self::decode_body(&mut reader)?;
+        reader.owner(owner)?;
         reader.end()?;
         Ok((states, generation))
     }
 }
 
-fn decode_entry(
-    reader: &mut FieldReader<'_>,
-    format: ProducersFormat,
-) -> Result<ProducerEntry, FieldError> {
+fn decode_entry(reader: &mut FieldReader<'_>) -> Result<ProducerEntry, FieldError> {
     let mut entry = ProducerEntry {
         epoch: reader.i16()?,
         batches: [BatchMetadata::default(); BATCHES_RETAINED],
@@ -133,14 +97,13 @@ fn decode_entry(
         open_transaction: reader.i64()?,
         last_marker: None,
     };
-    if format != ProducersFormat::WithoutMarkers {
-        let last_marker = LastMarker {
-            offset: reader.i64()?,
-            coordinator_epoch: reader.i32()?,
-            first_offset: reader.i64()?,
-        };
-        entry.last_marker = Some(last_marker).filter(|last| last.offset != NO_MARKER);
-    }
+
+    let last_marker = LastMarker {
+        offset: reader.i64()?,
+        coordinator_epoch: reader.i32()?,
+        first_offset: reader.i64()?,
+    };
+    entry.last_marker = Some(last_marker).filter(|last| last.offset != NO_MARKER);
     let batches = reader.u8()?;
     if usize::from(batches) > BATCHES_RETAINED {
         return Err(reader.error());
@@ -154,10 +117,7 @@ fn decode_entry(
             timestamp: reader.i64()?,
         });
     }
-    entry.last_timestamp = match format {
-        ProducersFormat::Latest => reader.i64()?,
-        _ => entry.last_write_ms,
-    };
+    entry.last_timestamp = reader.i64()?;
     Ok(entry)
 }
 

@@ -2,7 +2,6 @@ use varve_protocol::records::{Attributes, MAGIC as BATCH_MAGIC};
 use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
 
 use super::*;
-use crate::format::fields::{FieldWriter, seal_envelope};
 
 fn header(producer: i64, epoch: i16, sequence: i32, count: i32, offset: i64) -> BatchHeader {
     BatchHeader {
@@ -310,32 +309,4 @@ fn a_snapshot_contains_transactions() {
     assert_eq!(decoded.first_unstable_offset(Offset(20)), Some(Offset(10)));
     assert_eq!(decoded.first_unstable_offset(Offset(21)), Some(Offset(30)));
     assert_eq!(decoded.summaries()[0].coordinator_epoch, Some(5));
-}
-
-/// After an upgrade, the first start reads a snapshot of version 2.
-#[test]
-fn a_snapshot_without_markers_is_read() {
-    let mut body = FieldWriter::default();
-    body.i64(31).u32(1).count(1);
-    body.i64(1).i16(3).i64(7).i64(-1).u8(1);
-    body.i32(0).i32(4).i64(10).i64(14).i64(7);
-    let file = seal_envelope(*b"VRVPRODS", 2, &body.bytes);
-    let mut expected = ProducerStates::default();
-    expected.apply(&header(1, 3, 0, 5, 10), None, 7);
-    assert_eq!(ProducerStates::decode_snapshot(&file, None, 31).unwrap(), (expected, 1));
-}
-
-/// It does not show whether the log has forgotten a producer.
-#[test]
-fn a_snapshot_without_timestamps_is_read() {
-    let mut body = FieldWriter::default();
-    body.i64(5).u32(1).count(1);
-    body.i64(1).i16(3).i64(7).i64(-1).i64(-1).i32(-1).i64(-1).u8(1);
-    body.i32(0).i32(4).i64(0).i64(4).i64(7);
-    body.i64(0).count(0);
-    let file = seal_envelope(*b"VRVPRODS", 3, &body.bytes);
-    let mut expected = ProducerStates::default();
-    expected.apply(&header(1, 3, 0, 5, 0), None, 7);
-    let expected = ProducerStates { complete_end: 0, ..expected };
-    assert_eq!(ProducerStates::decode_snapshot(&file, None, 5).unwrap(), (expected, 1));
 }

@@ -57,15 +57,12 @@ pub(super) struct CheckedRange {
     pub(super) next_offset: i64,
     /// The corruption at which the range ends, if any.
     pub(super) corruption: Option<Corruption>,
-    /// Batches of the range that clients cannot decode as they are; see
-    /// [`BatchHeader::lacks_payload`].
-    pub(super) without_payload: Vec<ScannedBatch>,
 }
 
 impl CheckedRange {
     /// A range that does not need a check.
     pub(super) fn trusted(end: u64, next_offset: i64) -> Self {
-        Self { end, next_offset, corruption: None, without_payload: Vec::new() }
+        Self { end, next_offset, corruption: None }
     }
 }
 
@@ -162,9 +159,6 @@ impl<D: Disk> Walk<'_, D> {
             }
             self.range.end = end;
             self.range.next_offset = header.next_offset().0;
-            if header.lacks_payload() {
-                self.range.without_payload.push(ScannedBatch { position, header });
-            }
             if !self.headers.take(&ScannedBatch { position, header }) {
                 return Ok(false);
             }
@@ -193,10 +187,7 @@ impl<D: Disk> Walk<'_, D> {
         let kind = CorruptionKind::Headers { end: next.unwrap_or(mark).position };
         let corruption = self.corruption_at((mark.position, from), kind, next_offset);
         let (end, next_offset) = self.verified;
-        let mut without_payload = std::mem::take(&mut self.range.without_payload);
-        without_payload.retain(|batch| batch.position < end);
-        self.range =
-            CheckedRange { end, next_offset, corruption: Some(corruption), without_payload };
+        self.range = CheckedRange { end, next_offset, corruption: Some(corruption) };
     }
 
     fn corruption_at(

@@ -24,18 +24,11 @@ pub struct FileSlice<D: Disk> {
     position: u64,
     len: usize,
     is_hot: bool,
-    /// Returned instead of the file's content.
-    content: Option<Bytes>,
 }
 
 impl<D: Disk> Clone for FileSlice<D> {
     fn clone(&self) -> Self {
-        Self {
-            segment: Arc::clone(&self.segment),
-            held: self.held.clone(),
-            content: self.content.clone(),
-            ..*self
-        }
+        Self { segment: Arc::clone(&self.segment), held: self.held.clone(), ..*self }
     }
 }
 
@@ -48,19 +41,13 @@ impl<D: Disk> FileSlice<D> {
         is_hot: bool,
     ) -> Self {
         let held = segment.hold_file(file);
-        Self { segment, held, position, len, is_hot, content: None }
+        Self { segment, held, position, len, is_hot }
     }
 
-    /// Replaces the content of the range. The length must be the same.
-    pub(crate) fn with_content(self, content: Bytes) -> Self {
-        assert!(content.len() == self.len);
-        Self { content: Some(content), ..self }
-    }
-
-    /// The position of the range in [`Self::file`]. `None` if the content is in memory.
+    /// The position of the range in [`Self::file`].
     #[must_use]
-    pub fn file_position(&self) -> Option<u64> {
-        self.content.is_none().then_some(self.position)
+    pub fn file_position(&self) -> u64 {
+        self.position
     }
 
     /// The file, for `sendfile`. Do not keep it while you wait for a socket: it does not count
@@ -81,11 +68,10 @@ impl<D: Disk> FileSlice<D> {
         self.len
     }
 
-    /// Whether the range is in memory: it was written recently and is in the page cache, or its
-    /// content was replaced.
+    /// Whether the range is in memory: it was written recently and is in the page cache.
     #[must_use]
     pub fn is_hot(&self) -> bool {
-        self.content.is_some() || (self.is_hot && !self.is_released())
+        self.is_hot && !self.is_released()
     }
 
     /// Whether the shard has released the page cache at the start of the range.
@@ -101,8 +87,7 @@ impl<D: Disk> FileSlice<D> {
     #[must_use]
     pub fn part(&self, from: usize, count: usize) -> Self {
         assert!(from <= self.len && count <= self.len - from, "a part within the range");
-        let content = self.content.as_ref().map(|content| content.slice(from..from + count));
-        Self { position: self.position + from as u64, len: count, content, ..self.clone() }
+        Self { position: self.position + from as u64, len: count, ..self.clone() }
     }
 
     /// Drops the page cache of the range, if its segment is closed. With `includes_old`, also of an
@@ -127,9 +112,6 @@ impl<D: Disk> FileSlice<D> {
     /// # Errors
     /// An error of the operating system, or of [`Self::file`].
     pub fn bytes(&self) -> io::Result<Bytes> {
-        if let Some(content) = &self.content {
-            return Ok(content.clone());
-        }
         if !self.is_hot() {
             let mut copy = vec![0; self.len];
             self.file()?.read_at(self.position, &mut copy)?;

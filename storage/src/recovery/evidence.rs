@@ -25,8 +25,6 @@ pub(crate) struct LogEvidence {
     /// The shard has no checkpoint, so it is unknown which records were confirmed, and which
     /// journal entries are obsolete.
     pub(crate) is_checkpoint_lost: bool,
-    /// The version that wrote the records after the checkpoint has also written their jumps.
-    pub(crate) has_jumps: bool,
     /// The doubt that is durable already.
     pub(crate) doubt: Option<Doubt>,
 }

@@ -103,8 +103,6 @@ struct Recovery<'a, D: Disk> {
     record: Option<LogRecord>,
     /// See [`LogEvidence::is_checkpoint_lost`].
     is_checkpoint_lost: bool,
-    /// See [`LogEvidence::has_jumps`].
-    has_jumps: bool,
     /// The doubt that is durable.
     doubt: Option<Doubt>,
     /// Everything below was known to be durable. `None` if nothing was.
@@ -146,7 +144,6 @@ pub(super) fn recover_log<D: Disk>(
         is_state_lost: false,
         record: None,
         is_checkpoint_lost: evidence.is_checkpoint_lost,
-        has_jumps: evidence.has_jumps,
         doubt: evidence.doubt,
         durable_end: None,
         synced_end: None,

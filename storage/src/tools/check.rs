@@ -264,11 +264,10 @@ impl CheckReport {
             self.note(path, None, remedy, fault);
         }
         let sequence = copies.newest.as_ref().map(|checkpoint| checkpoint.sequence);
-        let has_jumps = copies.newest.as_ref().is_some_and(|it| it.lineage.shard.is_some());
         let logs = copies.newest.map(|checkpoint| checkpoint.logs).unwrap_or_default();
         for log in logs.into_iter().filter(|log| shard_of(&log.tp, shard_count) == shard) {
             let evidence = evidence.entry(log.tp).or_default();
-            (evidence.record, evidence.has_jumps) = (Some(log), has_jumps);
+            evidence.record = Some(log);
         }
         let journal = JournalContent::read(disk, shard, sequence)?;
         self.journal_entries += journal.entries.len() as u64;

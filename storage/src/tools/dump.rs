@@ -241,7 +241,7 @@ fn dump_checkpoint<D: Disk>(disk: &D, path: &str, visit: &mut dyn FnMut(Line)) -
             .with("next_generation", checkpoint.next_generation)
             .with("shards", checkpoint.shard_count)
             .with("number", checkpoint.lineage.number)
-            .with("broker_epoch", checkpoint.lineage.broker_epoch.unwrap_or(-1))
+            .with("broker_epoch", checkpoint.lineage.broker_epoch)
             .with("doubt", doubt_name(checkpoint.doubt))
             .with("logs", checkpoint.logs.len()),
     );

@@ -99,7 +99,7 @@ impl<D: Disk> Recovery<'_, D> {
         let (file, appended_ms) = (self.open(number)?, self.appended_ms(number));
         let live = &self.live[number];
         // Compaction and repairs write whole files, without jumps.
-        let is_unchecked = (!self.has_jumps && live.jumps.is_empty())
+        let is_unchecked = (self.is_checkpoint_lost && live.jumps.is_empty())
             || live.identity.rewrite > 0
             || sabotage::is_on(Sabotage::TrustJumps);
         let (mut scanned_bytes, mut unnoted) = (0, None);

@@ -75,8 +75,7 @@ impl<D: Disk> Recovery<'_, D> {
         let is_active = |live: &LiveFile| live.identity.base_offset == active_base;
         let active = self.live.iter().position(is_active);
         if let Some(number) = active.filter(|number| self.live[*number].len >= seal.end_position) {
-            let newest_ms = seal.newest_or(self.appended_ms(number));
-            return Some(ScanStart { number, seal: Seal { newest_ms, ..seal } });
+            return Some(ScanStart { number, seal });
         }
         let next =
             self.live.iter().position(|live| live.identity.base_offset >= seal.next_offset)?;

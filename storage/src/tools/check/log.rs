@@ -461,7 +461,7 @@ fn known(
     let replay_from = record.map(|record| record.active_base);
     let written = record.filter(|record| record.position > FIRST);
     let written_base = written.map(|record| record.active_base);
-    let jumps_from = record.and_then(|record| record.end_offset).filter(|_| evidence.has_jumps);
+    let jumps_from = record.and_then(|record| record.end_offset);
     let mut epochs = EpochCache::default();
     let state_epochs = state.iter().map(|state| (&state.epochs, state.generation));
     let record_epochs = of_record.map(|record| (&record.epochs, record.generation));
