@@ -17,7 +17,7 @@
 
 mod evidence;
 mod generations;
-mod scan_log;
+mod log;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -42,8 +42,8 @@ use crate::spawn::in_parallel;
 
 pub(crate) use evidence::LogEvidence;
 pub(crate) use generations::{SegmentIdentity, VoidRange, is_void, void_range};
-use scan_log::{RecoverError, RecoveredLog, recover_log};
-pub(crate) use scan_log::{payload_below, payload_end};
+use log::{RecoverError, RecoveredLog, recover_log};
+pub(crate) use log::{payload_below, payload_end};
 
 /// Why a shard did not open. No data was removed.
 #[derive(Debug, thiserror::Error)]
