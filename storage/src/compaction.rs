@@ -153,7 +153,7 @@ impl<D: Disk> CompactionJob<D> {
         // There are at most as many keys as offsets.
         let offsets = segments.last()?.next_offset() - segments[first_dirty].base_offset;
         let keys = u64::try_from(offsets).unwrap_or(0);
-        let memory = &context.compaction_memory;
+        let memory = &context.options().compaction_memory;
         let (keys_bytes, reservation) = memory.reserve(|free| table_bytes(keys, free))?;
         Some(Self {
             tp: log.partition(),
@@ -203,7 +203,7 @@ impl<D: Disk> CompactionJob<D> {
         pacing: &mut Pacing<'_>,
     ) -> Result<bool, CompactionError> {
         let mut done_bytes = 0;
-        while done_bytes < self.context.compaction_slice_bytes_max {
+        while done_bytes < self.context.options().compaction_slice_bytes_max {
             match &mut self.stage {
                 Stage::Mapping { next } => {
                     let number = *next;

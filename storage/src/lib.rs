@@ -28,8 +28,8 @@
 //! | `reader` | reads a log on any thread |
 //! | `log` | appends to one log, truncates and repairs it |
 //! | `compaction` | rewrites the segments of one log |
+//! | `recovery` | recovers the logs of a shard after any crash |
 //! | `shard` | the logs of one thread: group commit, checkpoints, retention |
-//! | `recovery` | opens a shard after any crash |
 //! | `data_dir`, `tools` | locks a data directory, checks it, prints its files |
 #![deny(unsafe_code)]
 

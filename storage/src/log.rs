@@ -350,7 +350,7 @@ impl<D: Disk> Log<D> {
 
     /// Closes the latch after a failed write, so that nothing more is written to this directory.
     fn failed(&self, what: &str, error: &io::Error) -> DirectoryFailed {
-        self.context.disk.latch().fail(&format!("{what} of {}", self.dir), error)
+        self.context.disk().latch().fail(&format!("{what} of {}", self.dir), error)
     }
 
     fn set_segments(&self, segments: Vec<Arc<Segment<D>>>) {
@@ -378,7 +378,7 @@ impl<D: Disk> Log<D> {
     }
 
     pub(crate) fn disk(&self) -> &D {
-        &self.context.disk
+        self.context.disk()
     }
 
     pub(crate) fn dir(&self) -> &str {

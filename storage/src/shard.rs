@@ -47,8 +47,7 @@ use self::write_backs::WriteBacks;
 use crate::config::{LogConfig, ShardId, ShardOptions};
 use crate::disk::{AppendOrigin, DirectoryFailed, Disk, is_full};
 use crate::format::doubt::{Doubt, DoubtMarker};
-use crate::format::layout::{DELETED_SUFFIX, PARTITIONS_DIR, partition_dir, shard_of};
-use crate::format::segment_header::SegmentHeader;
+use crate::format::layout::{DELETED_SUFFIX, PARTITIONS_DIR, partition_dir, shard_dir, shard_of};
 use crate::journal::checkpoint::Lineage;
 use crate::journal::{
     DurableMark, ENTRY_HEADER_BYTES, EntryKind, Journal, MARK_BYTES, OutgoingEntry,
@@ -59,6 +58,7 @@ use crate::log::{
     TruncateError,
 };
 use crate::producers::TransactionCheck;
+use crate::recovery::{OpenError, RecoveredShard, RecoveryReport, recover_shard};
 use crate::set_aside::SetAsideReason;
 
 /// Why a log was not created, deleted or put in doubt.
@@ -130,16 +130,32 @@ pub struct LogShard<D: Disk> {
 }
 
 impl<D: Disk> LogShard<D> {
-    pub(crate) fn from_parts(
+    /// Opens the shard and recovers all of its logs.
+    ///
+    /// Everything that was durable is there. `durable_end` equals `log_end` for every log.
+    /// The logs have no settings yet: see [`Log::set_config`].
+    ///
+    /// # Errors
+    /// [`OpenError`]. A corrupt log is no error: see [`RecoveryReport::corrupt`].
+    pub fn open(
+        disk: D,
+        id: ShardId,
         options: ShardOptions,
-        context: Arc<ShardContext<D>>,
-        logs: BTreeMap<TopicIdPartition, Log<D>>,
-        journal: Journal<D>,
-        (lineage, doubt): (Lineage, Option<Doubt>),
         now: TimestampMs,
-    ) -> Self {
-        Self {
-            id: context.shard,
+    ) -> Result<(Self, RecoveryReport), OpenError> {
+        let mut report = RecoveryReport::default();
+        let RecoveredShard {
+            context,
+            logs,
+            journal,
+            lineage,
+            doubt,
+            markers,
+            deleted_dirs,
+            needs_checkpoint,
+        } = recover_shard(&disk, id, &options, now, &mut report)?;
+        let mut shard = Self {
+            id,
             cache_window: CacheWindow::new(options.page_cache_bytes_max),
             options,
             context,
@@ -165,7 +181,23 @@ impl<D: Disk> LogShard<D> {
             is_sync_in_flight: false,
             removals: Removals::new(),
             unretained: Vec::new(),
+        };
+        shard.apply_markers(&markers);
+        report.logs_in_doubt = shard.logs().filter(|log| log.doubt().is_some()).count();
+        if needs_checkpoint {
+            // The names of the logs' directories must be durable before a checkpoint lists them.
+            let synced = disk.sync_dir(PARTITIONS_DIR);
+            synced
+                .map_err(|source| OpenError::of_disk(&disk, PARTITIONS_DIR.to_owned(), source))?;
+            shard.close()?;
         }
+        // Not earlier: until this checkpoint, some records exist only in the journal.
+        let renewed = shard.journal.renew_files(id, shard.options.journal_file_bytes);
+        renewed.map_err(|source| OpenError::of_disk(&disk, shard_dir(id), source))?;
+        // Until the new checkpoint, only the renamed directories show that their journal entries
+        // are obsolete. Now maintenance can remove them, so that the start does not wait for that.
+        shard.delete_dirs(deleted_dirs);
+        Ok((shard, report))
     }
 
     /// Which shard this is.
@@ -198,7 +230,7 @@ impl<D: Disk> LogShard<D> {
     /// The failed write or sync after which nothing can be written, if there was one.
     #[must_use]
     pub fn failure(&self) -> Option<DirectoryFailed> {
-        self.context.disk.latch().failure()
+        self.context.disk().latch().failure()
     }
 
     /// Creates the log of a partition. It is durable with its first commit. A power cut before that
@@ -211,7 +243,7 @@ impl<D: Disk> LogShard<D> {
         tp: TopicIdPartition,
         config: impl Into<Arc<LogConfig>>,
     ) -> Result<&mut Log<D>, LogSetError> {
-        self.context.disk.latch().check()?;
+        self.context.disk().latch().check()?;
         let owner = shard_of(&tp, self.options.shard_count);
         if owner != self.id {
             return Err(LogSetError::OtherShard { owner });
@@ -219,26 +251,14 @@ impl<D: Disk> LogShard<D> {
         if self.logs.contains_key(&tp) {
             return Err(LogSetError::Exists);
         }
-        let disk = &self.context.disk;
+        let disk = self.context.disk();
         let dir = partition_dir(&tp);
         // The remaining space is reserved for operations that free space.
         if disk.space_guard().refuses(AppendOrigin::Follower) || self.removals.is_name_taken(&dir) {
             return Err(LogSetError::DiskFull);
         }
         let generation = self.context.take_generation();
-        let header = SegmentHeader {
-            cluster_id: self.context.cluster_id,
-            tp,
-            base_offset: 0,
-            generation,
-            rewrite: 0,
-            covers_end: 0,
-            created_ms: self.clock.now_ms(),
-            resets: true,
-            is_partly_compacted: false,
-            cleaned_end: 0,
-            is_rolled: false,
-        };
+        let header = self.context.first_header(tp, 0, generation, self.clock.now_ms());
         let parts = match LogParts::create(&self.context, &header) {
             Ok(parts) => parts,
             Err(error) if is_full(&error) => {
@@ -272,7 +292,7 @@ impl<D: Disk> LogShard<D> {
     pub fn delete_logs(&mut self, tps: &[TopicIdPartition]) -> Vec<Result<(), LogSetError>> {
         let mut results: Vec<_> = tps.iter().map(|tp| self.remove_log(tp)).collect();
         if results.iter().any(Result::is_ok)
-            && let Err(error) = self.context.disk.sync_dir(PARTITIONS_DIR)
+            && let Err(error) = self.context.disk().sync_dir(PARTITIONS_DIR)
         {
             let failed = self.failed("deletion", &error);
             for result in results.iter_mut().filter(|result| result.is_ok()) {
@@ -327,7 +347,7 @@ impl<D: Disk> LogShard<D> {
             is_emptied: false,
             after_checkpoint: self.checkpoints.taken() + 1,
         };
-        let renamed = deleted.rename(&self.context.disk);
+        let renamed = deleted.rename(self.context.disk());
         self.removals.add_log(deleted);
         self.checkpoints.note_changed();
         match renamed {
@@ -337,13 +357,8 @@ impl<D: Disk> LogShard<D> {
         }
     }
 
-    /// See [`Journal::renew_files`].
-    pub(crate) fn renew_journal(&mut self) -> std::io::Result<()> {
-        self.journal.renew_files(self.id, self.options.journal_file_bytes)
-    }
-
     fn failed(&self, what: &str, error: &std::io::Error) -> DirectoryFailed {
-        self.context.disk.latch().fail(&format!("{what} in shard {}", self.id), error)
+        self.context.disk().latch().fail(&format!("{what} in shard {}", self.id), error)
     }
 
     /// Appends a batch. It can be read at once, and is durable when a commit reports it.
@@ -434,7 +449,7 @@ impl<D: Disk> LogShard<D> {
         let budget = self.journal.room().min(self.options.journal_commit_bytes_max as u64);
         let mut budget = budget.saturating_sub(used);
         let mut job = CommitJob {
-            disk: self.context.disk.clone(),
+            disk: self.context.disk().clone(),
             journal: None,
             segments: Vec::new(),
             logs: Vec::new(),

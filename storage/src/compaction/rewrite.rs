@@ -28,7 +28,7 @@ const WRITE_BYTES: usize = 256 << 10;
 
 pub(super) fn discard_scratch<D: Disk>(rewritten: &Rewritten<D>) {
     // If this fails, the next start removes the file.
-    let _ = rewritten.context.disk.remove(&rewritten.scratch);
+    let _ = rewritten.context.disk().remove(&rewritten.scratch);
 }
 
 /// The rules that decide whether a record stays, besides the newer records of its key.
@@ -103,7 +103,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         };
         // A truncation to this offset would use another scratch name.
         let scratch = format!("{}.compacted.new", first.path);
-        let file = create_segment_file(&context.disk, &scratch, &header)?;
+        let file = create_segment_file(context.disk(), &scratch, &header)?;
         let seal = Seal::empty(last.next_offset());
         Ok(Self {
             context,
@@ -133,7 +133,7 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         let written = self.write(sources, reader, pacing);
         let is_same = written.is_ok() && !self.has_changed;
         if written.is_err() || is_same {
-            let _ = self.context.disk.remove(&self.scratch);
+            let _ = self.context.disk().remove(&self.scratch);
         }
         written?;
         if is_same {

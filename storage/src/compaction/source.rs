@@ -2,7 +2,6 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use varve_protocol::records::{BatchError, RecordBatch};
@@ -51,7 +50,7 @@ pub(super) fn each_batch<D: Disk>(
     let mut expected = segment.base_offset;
     let mut headers_crc = 0;
     while let Some(scanned) = scan.next_batch()? {
-        if context.is_compaction_stopped.load(Ordering::Relaxed) {
+        if context.is_compaction_stopped() {
             return Err(CompactionError::Stopped);
         }
         if scanned.header.base_offset.0 < expected {

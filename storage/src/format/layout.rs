@@ -3,7 +3,7 @@
 use varve_protocol::vocabulary::{PartitionIndex, TopicIdPartition};
 
 use crate::config::ShardId;
-use crate::format::fields::{topic_bytes, topic_from};
+use crate::format::fields::{GENERATION_MAX, topic_bytes, topic_from};
 
 /// The directory with the partitions of all shards.
 pub(crate) const PARTITIONS_DIR: &str = "p";
@@ -68,6 +68,15 @@ pub(crate) fn parse_partition_dir(name: &str) -> Option<TopicIdPartition> {
         partition: PartitionIndex(partition),
     };
     (partition_dir(&tp).strip_prefix("p/") == Some(name)).then_some(tp)
+}
+
+/// The log and the generation in the name of a deleted log's directory.
+pub(crate) fn parse_deleted_dir(name: &str) -> Option<(TopicIdPartition, u32)> {
+    let (log, rest) = name.split_at(name.find('.')?);
+    let generation = rest.strip_prefix(DELETED_SUFFIX)?;
+    let generation = generation.trim_start_matches('-').parse().unwrap_or(0);
+    let generation = if generation > GENERATION_MAX { 0 } else { generation };
+    Some((parse_partition_dir(log)?, generation))
 }
 
 /// The partition whose log is in `dir`. `None` for other directories.

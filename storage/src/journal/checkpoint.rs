@@ -50,8 +50,8 @@ pub(crate) struct LogRecord {
     /// The active segment is synced up to this position, and all older segments are synced
     /// completely.
     pub(crate) position: u64,
-    /// The offset at `position`. `None` if the log was truncated below it since.
-    pub(crate) end_offset: Option<i64>,
+    /// The offset at `position`.
+    pub(crate) end_offset: i64,
     /// Everything below this offset is known to be durable. In the file, it is the end offset.
     pub(crate) durable_end: i64,
     /// The last high watermark that the log received, if any. It may have advanced since.
@@ -131,7 +131,7 @@ impl CheckpointEncoder {
         self.count += 1;
         let body = &mut self.body;
         body.partition(&log.tp).u32(log.generation).i64(log.log_start);
-        body.i64(log.active_base).u64(log.position).optional_i64(log.end_offset);
+        body.i64(log.active_base).u64(log.position).i64(log.end_offset);
         body.i64(log.durable_end).i64(log.high_watermark.unwrap_or(NO_HIGH_WATERMARK));
         body.u32(log.headers_crc).i64(log.max_timestamp.stored());
         body.optional_i64(log.first_append_ms).optional_i64(log.newest_ms);
@@ -251,7 +251,7 @@ fn decode_log(reader: &mut FieldReader<'_>) -> Result<LogRecord, FieldError> {
         log_start: reader.i64()?,
         active_base: reader.i64()?,
         position: reader.u64()?,
-        end_offset: reader.optional_i64()?,
+        end_offset: reader.i64()?,
         durable_end: reader.i64()?,
         high_watermark: Some(reader.i64()?).filter(|offset| *offset != NO_HIGH_WATERMARK),
         headers_crc: reader.u32()?,
@@ -285,7 +285,7 @@ mod tests {
             log_start: 10,
             active_base: 20,
             position: 5_000,
-            end_offset: Some(30),
+            end_offset: 30,
             durable_end: 30,
             high_watermark: Some(25),
             headers_crc: 77,

@@ -56,10 +56,10 @@ impl<D: Disk> Log<D> {
         (origin, transaction): (AppendOrigin, Option<TransactionCheck>),
         now: TimestampMs,
     ) -> Result<Appended, AppendError> {
-        self.context.disk.latch().check()?;
+        self.context.disk().latch().check()?;
         let config = Arc::clone(self.config().ok_or(AppendError::NotConfigured)?);
         let log_start = self.log_start();
-        let is_space_low = self.context.disk.space_guard().refuses(origin);
+        let is_space_low = self.context.disk().space_guard().refuses(origin);
         let marker = marker_in(&batch.header, &batch.bytes);
         if origin != AppendOrigin::Follower {
             let outcome = self.producers.validate(&batch.header, transaction);
@@ -278,7 +278,7 @@ impl<D: Disk> Log<D> {
             }
         };
         let bytes = bytes + written.len();
-        self.next_commit = if must_sync || bytes > self.context.journal_append_bytes_max {
+        self.next_commit = if must_sync || bytes > self.context.options().journal_append_bytes_max {
             NextCommit::Segments
         } else {
             batches.push(written);
@@ -328,13 +328,13 @@ impl<D: Disk> Log<D> {
         if end <= self.active.allocated {
             return Ok(());
         }
-        let step_max = u64::from(self.context.allocation_step_bytes_max);
+        let step_max = u64::from(self.context.allocation_step_bytes_max());
         let used = self.active.segment.size_bytes();
         let limit = u64::from(config.segment_bytes_max()) + u64::from(HEADER_PAGE_BYTES);
         let limit = limit.next_multiple_of(BLOCK_BYTES);
         let exact = end.next_multiple_of(BLOCK_BYTES);
         let ahead = (end + used.min(step_max)).next_multiple_of(BLOCK_BYTES).min(limit).max(exact);
-        let guard = self.context.disk.space_guard();
+        let guard = self.context.disk().space_guard();
         let has_room = guard.has_room_for(ahead.saturating_sub(self.active.allocated));
         let requested = if has_room { ahead } else { exact };
         let file = self.active.segment.file().map_err(|error| self.failed("open", &error))?;
@@ -344,7 +344,7 @@ impl<D: Disk> Log<D> {
         }
         match allocated {
             Ok(allocated) => {
-                let disk = &self.context.disk;
+                let disk = self.context.disk();
                 disk.space_guard()
                     .on_allocated(disk, allocated.saturating_sub(self.active.allocated));
                 self.active.allocated = allocated;
@@ -418,9 +418,9 @@ impl<D: Disk> Log<D> {
     /// the new segment uses the reserve.
     pub(crate) fn roll_to_delete(&mut self, now_ms: i64) -> Result<(), AppendError> {
         loop {
-            let held_before = self.context.disk.space_guard().reserve_bytes();
+            let held_before = self.context.disk().space_guard().reserve_bytes();
             let rolled = self.roll(now_ms);
-            let disk = &self.context.disk;
+            let disk = self.context.disk();
             let is_full = rolled == Err(AppendError::DiskFull);
             if !is_full || !disk.space_guard().release_part(disk, held_before) {
                 return rolled;

@@ -32,9 +32,9 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// [`TruncateError::DiskFull`]; nothing has changed then. [`TruncateError::DirectoryFailed`].
     pub fn set_cleaned_end(&mut self, offset: Offset) -> Result<(), TruncateError> {
-        self.context.disk.latch().check()?;
+        self.context.disk().latch().check()?;
         let write = self.prepare_state_write(self.log_start()).with_cleaned_end(offset.0);
-        match write.run(&self.context.disk) {
+        match write.run(self.context.disk()) {
             Ok(()) => self.shared.cleaned_end.store(offset.0, Ordering::Release),
             Err(error) if is_full(&error) => return Err(TruncateError::DiskFull),
             Err(error) => return Err(self.failed("partition.state", &error).into()),

@@ -157,7 +157,7 @@ impl<D: Disk> Log<D> {
 
     /// The next piece of a repair. One runs at a time.
     pub(crate) fn take_repair_job(&mut self) -> Option<RepairJob<D>> {
-        let space = self.context.disk.space_guard();
+        let space = self.context.disk().space_guard();
         let is_due = |it: &&DamagedSegment<D>| {
             let has_room = it.rewrite.is_some() || space.has_room_for(it.segment.size_bytes());
             it.wanted.is_none() && has_room && self.may_replace(&it.segment)
@@ -210,7 +210,7 @@ impl<D: Disk> Log<D> {
         // The other replica may have compacted more or less, so the later states may not fit.
         if self.config().is_some_and(|config| config.cleanup.compact) {
             self.remove_snapshots(|offset| offset > base_offset)?;
-            self.context.disk.sync_dir(&self.dir)?;
+            self.context.disk().sync_dir(&self.dir)?;
             self.producers.note_gap(base_offset..self.log_end().0, None, self.log_start().0);
             self.active.segment.set_transactions(self.producers.segment_transactions());
             self.segments()[number..].iter().for_each(|it| it.forget_transactions(true));
@@ -220,7 +220,7 @@ impl<D: Disk> Log<D> {
             self.save_producers(self.log_start().0, now)?;
         }
         let installed = self.install_rewritten(number, rewritten)?;
-        self.context.disk.sync_dir(&self.dir)?;
+        self.context.disk().sync_dir(&self.dir)?;
         // After an error, the states stay unknown, and the repair is repeated.
         let _ = self.rebuild_producers(now);
         self.update_damaged();
@@ -230,7 +230,7 @@ impl<D: Disk> Log<D> {
     /// The states at an offset, from the snapshots and the batches.
     fn replay_producers(&self, end: i64, now: TimestampMs) -> io::Result<ProducerStates> {
         let offsets = self.log_start().0..end;
-        producers_at(&self.context.disk, (&self.dir, &self.segments()), offsets, now.0)
+        producers_at(self.context.disk(), (&self.dir, &self.segments()), offsets, now.0)
     }
 
     /// Writes the snapshot at an offset. Returns false if the states are incomplete, or if the disk
@@ -240,7 +240,7 @@ impl<D: Disk> Log<D> {
             self.replay_producers(end, now)?.snapshot(&self.shared.tp, end, self.generation);
         let Some(snapshot) = snapshot else { return Ok(false) };
         let (_guarded, path) = (self.guard.lock(), format!("{}/{}", self.dir, snapshot_name(end)));
-        match replace_file(&self.context.disk, &path, &[&snapshot]) {
+        match replace_file(self.context.disk(), &path, &[&snapshot]) {
             Err(error) if is_full(&error) => Ok(false),
             written => written.map(|()| true),
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
 use parking_lot::RwLock;
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset};
 
 use super::prepared::Preparation;
 use super::{ActiveSegment, Log, LogId, NextCommit, RolledSegment, TruncationGuard};
@@ -23,18 +23,11 @@ use crate::segment::{Segment, SegmentStart, create_segment_file};
 
 /// The parts of a log that was recovered or created.
 pub(crate) struct LogParts<D: Disk> {
-    pub(crate) tp: TopicIdPartition,
-    pub(crate) dir: String,
-    pub(crate) generation: u32,
     pub(crate) is_reset: bool,
     /// The segments, ordered by base offset. The last one is active.
     pub(crate) segments: Vec<Arc<Segment<D>>>,
     pub(crate) allocated: u64,
-    pub(crate) headers_crc: u32,
-    /// See [`Seal::first_append_ms`](crate::format::segment_header::Seal::first_append_ms).
-    pub(crate) first_append_ms: Option<i64>,
     pub(crate) log_start: i64,
-    pub(crate) log_end: i64,
     /// See [`Log::cleaned_end`].
     pub(crate) cleaned_end: i64,
     /// See [`Log::skip_lost_offsets`].
@@ -42,7 +35,8 @@ pub(crate) struct LogParts<D: Disk> {
     pub(crate) epochs: EpochCache,
     pub(crate) epochs_saved: LeaderEpoch,
     pub(crate) producers: ProducerStates,
-    pub(crate) checkpointed: Option<(u32, i64)>,
+    /// The checkpoint has the generation and the active segment.
+    pub(crate) is_checkpointed: bool,
     pub(crate) rolled: Vec<RolledSegment<D>>,
     /// The high watermark in the checkpoint.
     pub(crate) high_watermark: Option<i64>,
@@ -55,28 +49,22 @@ impl<D: Disk> LogParts<D> {
         let SegmentHeader { tp, base_offset, generation, .. } = *header;
         let dir = partition_dir(&tp);
         let path = format!("{dir}/{}", segment_name(base_offset));
-        context.disk.create_dir(&dir)?;
-        let file = create_segment_file(&context.disk, &path, header)?;
+        context.disk().create_dir(&dir)?;
+        let file = create_segment_file(context.disk(), &path, header)?;
         let start = SegmentStart::empty(tp, base_offset, generation);
-        let segment = Segment::active(&context.files, path, start);
+        let segment = Segment::active(context.open_files(), path, start);
         segment.adopt_file(file);
         Ok(Self {
-            tp,
-            dir,
-            generation,
             is_reset: header.resets,
             segments: vec![segment],
             allocated: u64::from(HEADER_PAGE_BYTES),
-            headers_crc: 0,
-            first_append_ms: None,
             log_start: base_offset,
-            log_end: base_offset,
             cleaned_end: 0,
             lost_end: None,
             epochs: EpochCache::default(),
             epochs_saved: LeaderEpoch(-1),
             producers: ProducerStates::default(),
-            checkpointed: None,
+            is_checkpointed: false,
             rolled: Vec::new(),
             high_watermark: None,
         })
@@ -90,17 +78,20 @@ impl<D: Disk> Log<D> {
         parts: LogParts<D>,
         now_ms: i64,
     ) -> Self {
-        assert!(parts.log_start <= parts.log_end);
         let segment = Arc::clone(parts.segments.last().expect("a log has a segment"));
+        let (tp, generation, log_end) = (segment.tp, segment.generation, segment.next_offset());
+        let checkpointed = parts.is_checkpointed.then_some((generation, segment.base_offset));
+        let cache_bytes = context.options().page_cache_bytes_max;
+        assert!(parts.log_start <= log_end);
         let unsynced = if segment.is_synced() { Vec::new() } else { vec![Arc::clone(&segment)] };
         let shared = Arc::new(LogShared {
-            tp: parts.tp,
-            hot_bytes: context.hot_bytes,
-            cached_log_bytes_max: context.cached_log_bytes_max,
+            tp,
+            hot_bytes: context.options().hot_bytes,
+            cached_log_bytes_max: (cache_bytes > 0).then_some(cache_bytes / 4),
             unread_bytes: AtomicU64::new(u64::MAX),
             log_start: AtomicI64::new(parts.log_start),
-            durable_end: AtomicI64::new(parts.log_end),
-            log_end: AtomicI64::new(parts.log_end),
+            durable_end: AtomicI64::new(log_end),
+            log_end: AtomicI64::new(log_end),
             cleaned_end: AtomicI64::new(parts.cleaned_end),
             segments: RwLock::new(parts.segments.into()),
             epochs: RwLock::new(parts.epochs),
@@ -111,24 +102,24 @@ impl<D: Disk> Log<D> {
         let recovered = parts.high_watermark.map(Offset);
         let active = ActiveSegment {
             unreported_from: segment.end_position(),
-            segment,
             allocated: parts.allocated,
             torn_end: 0,
-            headers_crc: parts.headers_crc,
+            headers_crc: segment.headers_crc(),
             jumps: Jumps::default(),
             // Recovery may have taken it from a record's timestamp, which can have any value.
-            first_append_ms: parts
-                .first_append_ms
+            first_append_ms: segment
+                .first_append_ms()
                 .map(|first| if first > 0 { first.min(now_ms) } else { now_ms }),
+            segment,
         };
         let mut log = Self {
-            id: LogId { tp: parts.tp, first_generation: parts.generation },
+            id: LogId { tp, first_generation: generation },
             shared,
             context: Arc::clone(context),
             config,
-            dir: parts.dir.into(),
-            generation: parts.generation,
-            guard: TruncationGuard::new(parts.generation),
+            dir: partition_dir(&tp).into(),
+            generation,
+            guard: TruncationGuard::new(generation),
             is_reset: parts.is_reset,
             active,
             producers: parts.producers,
@@ -140,7 +131,7 @@ impl<D: Disk> Log<D> {
             appended_ranges: Vec::new(),
             discarded: Vec::new(),
             state_writer: StateWriter::new(parts.epochs_saved),
-            is_changed: parts.checkpointed.is_none(),
+            is_changed: checkpointed.is_none(),
             doubt: None,
             confirmed_epoch: None,
             confirming_epoch: None,
@@ -148,11 +139,11 @@ impl<D: Disk> Log<D> {
             is_leader: true,
             high_watermark: parts.high_watermark,
             recovered_high_watermark: recovered
-                .map_or(log_start, |offset| offset.clamp(log_start, Offset(parts.log_end))),
+                .map_or(log_start, |offset| offset.clamp(log_start, Offset(log_end))),
             damaged: BTreeMap::new(),
             is_repair_running: false,
             lost_end: parts.lost_end,
-            checkpointed: parts.checkpointed,
+            checkpointed,
             compaction_not_before: None,
             retention_not_before: None,
             appended_bytes: 0,

@@ -16,7 +16,7 @@ impl<D: Disk> Log<D> {
             log_start: self.log_start().0,
             active_base: self.active.segment.base_offset,
             position: self.active.segment.end_position(),
-            end_offset: Some(self.log_end().0),
+            end_offset: self.log_end().0,
             durable_end: self.log_end().0,
             high_watermark: self.high_watermark.map(|offset| offset.min(self.log_end().0)),
             headers_crc: self.active.headers_crc,

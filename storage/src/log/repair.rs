@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use varve_protocol::records::BatchHeader;
@@ -119,7 +118,7 @@ impl<D: Disk> RepairJob<D> {
         let from = segment.base_offset.max(self.reader.log_start().0);
         let seal = Seal::empty(from);
         Ok(Rewrite {
-            file: self.context.disk.open(&scratch, OpenMode::Replace)?,
+            file: self.context.disk().open(&scratch, OpenMode::Replace)?,
             context: Arc::clone(&self.context),
             scratch,
             base_offset: if segment.is_missing { from } else { segment.base_offset },
@@ -136,7 +135,7 @@ impl<D: Disk> RepairJob<D> {
         // The copies replace everything below this offset.
         let mut unreadable_end = 0;
         while new.next_offset() < end {
-            if self.context.is_compaction_stopped.load(Ordering::Relaxed) {
+            if self.context.is_compaction_stopped() {
                 return Err(io::ErrorKind::Interrupted.into());
             }
             let next = new.next_offset();
@@ -184,7 +183,7 @@ impl<D: Disk> RepairJob<D> {
         let (created_ms, resets, is_rolled) =
             old.unwrap_or((segment.newest_ms().unwrap_or(0), self.resets, true));
         SegmentHeader {
-            cluster_id: self.context.cluster_id,
+            cluster_id: self.context.options().cluster_id,
             tp: segment.tp,
             base_offset,
             generation: segment.generation,
@@ -305,6 +304,6 @@ impl<D: Disk> Rewrite<D> {
 impl<D: Disk> Drop for Rewrite<D> {
     fn drop(&mut self) {
         // If this fails, the next start removes the file.
-        let _ = self.context.disk.remove(&self.scratch);
+        let _ = self.context.disk().remove(&self.scratch);
     }
 }

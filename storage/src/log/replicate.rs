@@ -88,9 +88,9 @@ impl<D: Disk> Log<D> {
         records: &Bytes,
         now: TimestampMs,
     ) -> Result<AppendedBatches, AppendBatchesError> {
-        self.context.disk.latch().check()?;
+        self.context.disk().latch().check()?;
         let config = Arc::clone(self.config().ok_or(AppendBatchesError::NotConfigured)?);
-        if self.context.disk.space_guard().refuses(AppendOrigin::Follower) {
+        if self.context.disk().space_guard().refuses(AppendOrigin::Follower) {
             return Err(AppendBatchesError::SpaceLow);
         }
         let batches = self.check_fetched(records)?;

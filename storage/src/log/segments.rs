@@ -105,9 +105,9 @@ impl<D: Disk> Log<D> {
         for source in &rewritten.sources {
             source.retire();
         }
-        let _ = self.context.disk.remove(&rewritten.sources[0].index_path());
-        self.context.disk.rename(&rewritten.scratch, &path)?;
-        let segment = Segment::sealed(&self.context.files, path, rewritten.start);
+        let _ = self.context.disk().remove(&rewritten.sources[0].index_path());
+        self.context.disk().rename(&rewritten.scratch, &path)?;
+        let segment = Segment::sealed(self.context.open_files(), path, rewritten.start);
         if let Some(transactions) = rewritten.transactions {
             segment.set_transactions(transactions);
         }
@@ -136,7 +136,7 @@ impl<D: Disk> Log<D> {
         resets: bool,
     ) -> io::Result<(D::File, u64)> {
         let header = SegmentHeader {
-            cluster_id: self.context.cluster_id,
+            cluster_id: self.context.options().cluster_id,
             tp: self.shared.tp,
             base_offset,
             generation: self.generation,
@@ -148,7 +148,7 @@ impl<D: Disk> Log<D> {
             cleaned_end: 0,
             is_rolled: true,
         };
-        let disk = &self.context.disk;
+        let disk = self.context.disk();
         if let Some(PreparedSegment { file, allocated }) = self.preparation.take() {
             let path_now = self.prepared_path();
             file.write_at(0, &[&header.encode()])?;
@@ -198,7 +198,7 @@ impl<D: Disk> Log<D> {
         self.report_active();
         let path = self.segment_path(base_offset);
         let start = SegmentStart::empty(self.shared.tp, base_offset, self.generation);
-        let segment = Segment::active(&self.context.files, path, start);
+        let segment = Segment::active(self.context.open_files(), path, start);
         segment.adopt_file(file);
         segment.set_transactions(SegmentTransactions::default());
         let mut segments = self.segments().to_vec();

@@ -26,7 +26,7 @@ impl<D: Disk> Log<D> {
         reason: SetAsideReason,
         now: TimestampMs,
     ) -> Result<(), TruncateError> {
-        self.context.disk.latch().check()?;
+        self.context.disk().latch().check()?;
         let segments = self.segments();
         let from = offset.max(self.log_start()).0;
         let is_cut = |it: &&Arc<Segment<D>>| it.next_offset() > from && it.size_bytes() > 0;
@@ -35,7 +35,7 @@ impl<D: Disk> Log<D> {
             return Ok(());
         }
         let set_aside = || {
-            let mut item = SetAside::create(&self.context.disk, reason, &self.dir, now)?;
+            let mut item = SetAside::create(self.context.disk(), reason, &self.dir, now)?;
             for segment in &cut {
                 // A segment that stays in the log gets a new seal, so the item cannot share it.
                 let is_kept = segment.base_offset < from && offset > self.log_start();

@@ -3,8 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use crate::config::{CompactionMemory, ShardId, ShardOptions};
+use varve_protocol::vocabulary::TopicIdPartition;
+
+use crate::config::{ShardId, ShardOptions};
 use crate::disk::Disk;
+use crate::format::segment_header::SegmentHeader;
 use crate::segment::open_files::OpenFiles;
 
 /// The largest step in which an append extends a segment, if [`Disk::allocates_memory`].
@@ -13,21 +16,14 @@ const MEMORY_STEP_BYTES_MAX: u32 = 1 << 20;
 /// What all logs of a shard share.
 #[derive(Debug)]
 pub(crate) struct ShardContext<D: Disk> {
-    pub(crate) disk: D,
-    pub(crate) shard: ShardId,
-    pub(crate) files: Arc<OpenFiles<D>>,
-    pub(crate) cluster_id: [u8; 16],
-    pub(crate) journal_append_bytes_max: usize,
-    pub(crate) allocation_step_bytes_max: u32,
-    pub(crate) hot_bytes: u32,
-    /// If a log is larger, readers release its old data from the page cache. `None`: never.
-    pub(crate) cached_log_bytes_max: Option<u64>,
-    pub(crate) compaction_slice_bytes_max: u64,
-    pub(crate) compaction_memory: CompactionMemory,
+    disk: D,
+    shard: ShardId,
+    files: Arc<OpenFiles<D>>,
+    options: ShardOptions,
     /// No round of compaction continues.
-    pub(crate) is_compaction_stopped: AtomicBool,
+    is_compaction_stopped: AtomicBool,
     /// The generation that the next new log or truncation gets.
-    pub(crate) next_generation: AtomicU32,
+    next_generation: AtomicU32,
 }
 
 impl<D: Disk> ShardContext<D> {
@@ -37,25 +33,80 @@ impl<D: Disk> ShardContext<D> {
         options: &ShardOptions,
         next_generation: u32,
     ) -> Arc<Self> {
-        let step_bytes_max = if disk.allocates_memory() { MEMORY_STEP_BYTES_MAX } else { u32::MAX };
-        let cache_bytes = options.page_cache_bytes_max;
         Arc::new(Self {
             disk: disk.clone(),
             shard,
             files: OpenFiles::new(disk.clone(), options.open_files_max, options.slice_files_max),
-            cluster_id: options.cluster_id,
-            journal_append_bytes_max: options.journal_append_bytes_max,
-            allocation_step_bytes_max: options.allocation_step_bytes_max.min(step_bytes_max),
-            hot_bytes: options.hot_bytes,
-            cached_log_bytes_max: (cache_bytes > 0).then_some(cache_bytes / 4),
-            compaction_slice_bytes_max: options.compaction_slice_bytes_max,
-            compaction_memory: options.compaction_memory.clone(),
+            options: options.clone(),
             is_compaction_stopped: AtomicBool::new(false),
             next_generation: AtomicU32::new(next_generation),
         })
     }
 
+    pub(crate) fn disk(&self) -> &D {
+        &self.disk
+    }
+
+    pub(crate) fn shard(&self) -> ShardId {
+        self.shard
+    }
+
+    pub(crate) fn open_files(&self) -> &Arc<OpenFiles<D>> {
+        &self.files
+    }
+
+    pub(crate) fn options(&self) -> &ShardOptions {
+        &self.options
+    }
+
+    /// The largest step in which an append extends a segment.
+    pub(super) fn allocation_step_bytes_max(&self) -> u32 {
+        let step_max = if self.disk.allocates_memory() { MEMORY_STEP_BYTES_MAX } else { u32::MAX };
+        self.options.allocation_step_bytes_max.min(step_max)
+    }
+
+    pub(crate) fn is_compaction_stopped(&self) -> bool {
+        self.is_compaction_stopped.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn stop_compaction(&self) {
+        self.is_compaction_stopped.store(true, Ordering::Relaxed);
+    }
+
+    /// Higher than every generation that is in use.
+    pub(crate) fn next_generation(&self) -> u32 {
+        self.next_generation.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn take_generation(&self) -> u32 {
         self.next_generation.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Recovery has found this generation in a file.
+    pub(crate) fn note_generation(&self, generation: u32) {
+        self.next_generation.fetch_max(generation + 1, Ordering::Relaxed);
+    }
+
+    /// The header of the first segment of a generation that resets the log.
+    pub(crate) fn first_header(
+        &self,
+        tp: TopicIdPartition,
+        base_offset: i64,
+        generation: u32,
+        now_ms: i64,
+    ) -> SegmentHeader {
+        SegmentHeader {
+            cluster_id: self.options.cluster_id,
+            tp,
+            base_offset,
+            generation,
+            rewrite: 0,
+            covers_end: base_offset,
+            created_ms: now_ms,
+            resets: true,
+            is_partly_compacted: false,
+            cleaned_end: 0,
+            is_rolled: false,
+        }
     }
 }

@@ -17,7 +17,7 @@ impl<D: Disk> Log<D> {
     /// reserve is used up; nothing has changed then. [`TruncateError::DirectoryFailed`].
     pub fn advance_log_start(&mut self, offset: Offset) -> Result<Offset, TruncateError> {
         // After a failed write, the current start may exist only in memory.
-        self.context.disk.latch().check()?;
+        self.context.disk().latch().check()?;
         let log_end = self.log_end();
         if offset > log_end {
             return Err(TruncateError::OutOfRange { offset, log_start: self.log_start(), log_end });
@@ -26,7 +26,7 @@ impl<D: Disk> Log<D> {
         if offset > self.log_start() || !self.state_writer.is_saved() {
             let log_start = offset.max(self.log_start());
             // Written first, so that a full disk leaves the log unchanged.
-            match self.prepare_state_write(log_start).run(&self.context.disk) {
+            match self.prepare_state_write(log_start).run(self.context.disk()) {
                 Ok(()) => self.apply_log_start(log_start),
                 Err(error) if is_full(&error) => return Err(TruncateError::DiskFull),
                 Err(error) => return Err(self.failed("partition.state", &error).into()),

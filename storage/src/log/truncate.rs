@@ -77,7 +77,7 @@ impl<D: Disk> Log<D> {
         offset: Offset,
         now: TimestampMs,
     ) -> Result<Offset, TruncateError> {
-        self.context.disk.latch().check()?;
+        self.context.disk().latch().check()?;
         let (log_start, log_end) = (self.log_start(), self.log_end());
         let is_past = offset >= log_end;
         let latest = self.shared.epochs.read().latest();
@@ -111,7 +111,7 @@ impl<D: Disk> Log<D> {
         let (number, seal) = (self.segments().len() - 1, self.seal_of_active());
         self.cut(&Truncation { number, seal, end_offset }, now)?;
         // Without the epochs of the range, the next start would cut it and all later records.
-        let saved = self.prepare_state_write(self.log_start()).run(&self.context.disk);
+        let saved = self.prepare_state_write(self.log_start()).run(self.context.disk());
         saved.map_err(|error| self.failed("partition.state", &error))?;
         Ok(true)
     }
@@ -120,7 +120,7 @@ impl<D: Disk> Log<D> {
         let log_start = self.log_start();
         let kept = log_start.0..cut.seal.next_offset.max(log_start.0);
         let log = (&*self.dir, &*self.segments());
-        let mut producers = producers_at(&self.context.disk, log, kept.clone(), now.0)
+        let mut producers = producers_at(self.context.disk(), log, kept.clone(), now.0)
             .map_err(|error| self.failed("read", &error))?;
         if kept.end < cut.end_offset {
             producers.note_gap(kept.end..cut.end_offset, producers.first_open(), log_start.0);
@@ -135,7 +135,7 @@ impl<D: Disk> Log<D> {
         let mut guarded = guard.lock();
         let path = format!("{}/{}", self.dir, snapshot_name(cut.end_offset));
         if let Some(snapshot) = &snapshot {
-            let written = replace_file(&self.context.disk, &path, &[snapshot]);
+            let written = replace_file(self.context.disk(), &path, &[snapshot]);
             written.map_err(|error| self.refused("truncation", &error))?;
         }
         let file = self.replace_from(generation, cut.end_offset, is_emptied, now.0)?;
@@ -160,7 +160,7 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// [`TruncateError::DiskFull`], [`TruncateError::DirectoryFailed`].
     pub fn reset_to(&mut self, offset: Offset, now: TimestampMs) -> Result<(), TruncateError> {
-        self.context.disk.latch().check()?;
+        self.context.disk().latch().check()?;
         let generation = self.context.take_generation();
         let guard = self.guard.clone();
         let mut guarded = guard.lock();
@@ -214,7 +214,7 @@ impl<D: Disk> Log<D> {
 
     /// Makes the batches below an offset durable in their segments.
     fn sync_below(&self, end_offset: i64) -> io::Result<()> {
-        let disk = &self.context.disk;
+        let disk = self.context.disk();
         for segment in self.unsynced.iter().filter(|segment| segment.base_offset < end_offset) {
             let written = segment.end_position();
             segment.file()?.sync()?;
@@ -236,11 +236,11 @@ impl<D: Disk> Log<D> {
         resets: bool,
         now_ms: i64,
     ) -> Result<D::File, TruncateError> {
-        let disk = &self.context.disk;
+        let disk = self.context.disk();
         let path = self.segment_path(base_offset);
         let scratch = format!("{path}.new");
         let header = crate::format::segment_header::SegmentHeader {
-            cluster_id: self.context.cluster_id,
+            cluster_id: self.context.options().cluster_id,
             tp: self.shared.tp,
             base_offset,
             generation,
@@ -271,7 +271,7 @@ impl<D: Disk> Log<D> {
     }
 
     pub(super) fn remove_snapshots(&self, is_stale: impl Fn(i64) -> bool) -> io::Result<()> {
-        let disk = &self.context.disk;
+        let disk = self.context.disk();
         for entry in disk.list(&self.dir)? {
             if parse_offset_name(&entry.name, "snapshot").is_some_and(&is_stale) {
                 disk.remove(&format!("{}/{}", self.dir, entry.name))?;
@@ -313,7 +313,7 @@ impl<D: Disk> Log<D> {
             let (lost, now_ms) = (cut.seal.next_offset..end_offset, Some(now.0));
             let start = SegmentStart::missing(self.shared.tp, lost, holder.generation, now_ms);
             let mut segments = self.segments().to_vec();
-            segments.push(Segment::missing(&self.context.files, &self.dir, start));
+            segments.push(Segment::missing(self.context.open_files(), &self.dir, start));
             self.set_segments(segments);
         }
         let mut epochs = self.shared.epochs.write();
@@ -337,7 +337,7 @@ impl<D: Disk> Log<D> {
             }
             let path = format!("{}.{}.void", segment.path, segment.generation);
             // If the rename fails, recovery still detects the obsolete segment by its generation.
-            let disk = &self.context.disk;
+            let disk = self.context.disk();
             let _ = disk.remove(&segment.index_path());
             if disk.rename(&segment.path, &path).is_ok() {
                 self.discarded.push(Discarded { path, segment });

@@ -5,6 +5,9 @@
 //! void. If it resets the log, it makes all data of lower generations void. A rewritten segment
 //! makes its original segments void.
 
+use crate::format::segment_header::SegmentHeader;
+use crate::journal::EntryTarget;
+
 /// The identity of a segment, from its header or a journal entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SegmentIdentity {
@@ -12,8 +15,20 @@ pub(crate) struct SegmentIdentity {
     pub(crate) generation: u32,
     pub(crate) rewrite: u32,
     /// This segment replaces those with lower base offsets than this (exclusive).
-    pub(crate) covers_end: i64,
-    pub(crate) resets: bool,
+    covers_end: i64,
+    resets: bool,
+}
+
+impl SegmentIdentity {
+    pub(crate) fn of_header(header: &SegmentHeader) -> Self {
+        let SegmentHeader { base_offset, generation, rewrite, covers_end, resets, .. } = *header;
+        Self { base_offset, generation, rewrite, covers_end, resets }
+    }
+
+    pub(crate) fn of_entry(target: &EntryTarget) -> Self {
+        let EntryTarget { base_offset, generation, resets, .. } = *target;
+        Self { base_offset, generation, rewrite: 0, covers_end: base_offset, resets }
+    }
 }
 
 /// The part of a generation's data that is void. The variants are ordered from most to least.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use varve_protocol::vocabulary::TopicIdPartition;
 
@@ -61,7 +60,7 @@ impl<D: Disk> Compactions<D> {
         context: &Arc<ShardContext<D>>,
         (elapsed_ms, now_ms): (i64, Option<i64>),
     ) -> Option<CompactionJob<D>> {
-        let is_stopped = context.is_compaction_stopped.load(Ordering::Relaxed);
+        let is_stopped = context.is_compaction_stopped();
         if self.is_in_flight || self.installing.is_some() || is_stopped {
             return None;
         }

@@ -63,7 +63,7 @@ impl<D: Disk> LogShard<D> {
         if markers.is_empty() {
             return Ok(());
         }
-        let stored = DoubtMarker::store(&self.context.disk, self.id, markers);
+        let stored = DoubtMarker::store(self.context.disk(), self.id, markers);
         self.apply_markers(markers);
         stored.map_err(|error| match is_full(&error) {
             true => LogSetError::DiskFull,
@@ -72,7 +72,7 @@ impl<D: Disk> LogShard<D> {
     }
 
     /// Raises the doubt that markers stand for.
-    pub(crate) fn apply_markers(&mut self, markers: &[DoubtMarker]) {
+    pub(super) fn apply_markers(&mut self, markers: &[DoubtMarker]) {
         for marker in markers {
             let doubt = Some(marker.doubt);
             match marker.log.map(|tp| self.logs.get_mut(&tp)) {
@@ -91,7 +91,7 @@ impl<D: Disk> LogShard<D> {
 
     /// Removes the markers that the durable checkpoint `number` contains.
     pub(super) fn remove_markers(&mut self, number: u64) {
-        let (disk, id) = (&self.context.disk, self.id);
+        let (disk, id) = (self.context.disk(), self.id);
         // If a removal fails, the next checkpoint tries again.
         let remove =
             |marker: &DoubtMarker| marker.paths(id).iter().try_for_each(|it| disk.remove(it));

@@ -9,7 +9,6 @@
 mod log_work;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering;
 
 use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 
@@ -53,7 +52,7 @@ impl<D: Disk> LogShard<D> {
     /// [`Self::is_maintenance_due`] returns true.
     pub fn maintain(&mut self, now: TimestampMs) -> Vec<MaintenanceJob<D>> {
         self.clock.advance(now);
-        if self.context.disk.latch().is_closed() {
+        if self.context.disk().latch().is_closed() {
             return Vec::new();
         }
         let mut work = self.maintain_logs(now.0);
@@ -69,7 +68,7 @@ impl<D: Disk> LogShard<D> {
             Some(job) => work.push(Work::Checkpoint(job)),
             None => work.extend(self.sync_cached()),
         }
-        let disk = &self.context.disk;
+        let disk = self.context.disk();
         work.extend(self.removals.take_unused(disk, self.checkpoints.done()));
         work.into_iter().map(|work| MaintenanceJob::new(disk, work)).collect()
     }
@@ -77,7 +76,7 @@ impl<D: Disk> LogShard<D> {
     fn maintain_logs(&mut self, now_ms: i64) -> Vec<Work<D>> {
         let mut work = Vec::new();
         let elapsed_ms = self.clock.elapsed_ms();
-        let is_space_low = self.context.disk.space_guard().refuses(AppendOrigin::Leader);
+        let is_space_low = self.context.disk().space_guard().refuses(AppendOrigin::Leader);
         self.advanced.clear();
         // Without a mark, recovery takes a corrupt last batch for a torn write, and removes it.
         self.are_marks_due = !self.marks.is_empty();
@@ -143,7 +142,7 @@ impl<D: Disk> LogShard<D> {
     /// Ends a running round of compaction, and starts no other. A shutdown would otherwise wait for
     /// the rest of a segment. No data is lost.
     pub fn stop_compaction(&self) {
-        self.context.is_compaction_stopped.store(true, Ordering::Relaxed);
+        self.context.stop_compaction();
     }
 
     /// Returns a job that should not wait for the next turn of [`Self::maintain`]. Call it after every
@@ -158,7 +157,7 @@ impl<D: Disk> LogShard<D> {
                 work.or_else(|| self.repairs.take_prompt(&mut self.logs))?
             }
         };
-        Some(MaintenanceJob::new(&self.context.disk, work))
+        Some(MaintenanceJob::new(self.context.disk(), work))
     }
 
     /// `write.caching` acknowledges records before they are synced. Every turn syncs them, so that a
@@ -199,7 +198,7 @@ impl<D: Disk> LogShard<D> {
         self.lineage.number += 1;
         let mut encoder = CheckpointEncoder::new(&Checkpoint {
             sequence,
-            next_generation: self.context.next_generation.load(Ordering::Relaxed),
+            next_generation: self.context.next_generation(),
             shard_count: self.options.shard_count,
             lineage: self.lineage,
             doubt: self.doubt,
@@ -317,7 +316,7 @@ impl<D: Disk> LogShard<D> {
 
     /// Adds directories of deleted logs. Maintenance removes them once the last checkpoint that was
     /// taken is durable. A full disk may have postponed it.
-    pub(crate) fn delete_dirs(&mut self, paths: Vec<String>) {
+    pub(super) fn delete_dirs(&mut self, paths: Vec<String>) {
         self.removals.add_dirs(paths, self.checkpoints.taken());
     }
 
@@ -338,7 +337,7 @@ impl<D: Disk> LogShard<D> {
         }
         let number = self.checkpoints.begin_last();
         let work = Work::Checkpoint(self.snapshot(number));
-        let done = MaintenanceJob::new(&self.context.disk, work).run();
+        let done = MaintenanceJob::new(self.context.disk(), work).run();
         self.finish_maintenance(done)
     }
 }

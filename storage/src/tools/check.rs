@@ -20,11 +20,12 @@ use crate::disk::{DirEntry, Disk};
 use crate::entry_log::{EntryLogError, SYNCED_SUFFIX, inspect_entries, is_entry_log_file};
 use crate::format::doubt::{Doubt, DoubtMarker};
 use crate::format::layout::{
-    CHECKPOINT_FILES, PARTITIONS_DIR, parse_partition_dir, partition_dir, shard_dir, shard_of,
+    CHECKPOINT_FILES, PARTITIONS_DIR, parse_deleted_dir, parse_partition_dir, partition_dir,
+    shard_dir, shard_of,
 };
 use crate::journal::JournalContent;
 use crate::journal::checkpoint::{Checkpoint, CheckpointError};
-use crate::recovery::{LogEvidence, parse_deleted_dir};
+use crate::recovery::LogEvidence;
 
 /// A problem in the data directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -200,9 +201,7 @@ pub fn check<D: Disk>(
             }
             _ => match parse_deleted_dir(&entry.name) {
                 Some((tp, generation)) => {
-                    let evidence = evidence.entry(tp).or_default();
-                    let deleted = &mut evidence.deleted_generation;
-                    *deleted = (*deleted).max(Some(generation));
+                    evidence.entry(tp).or_default().note_deleted(generation);
                     let what = "deleted partition whose files are not all removed yet";
                     report.note(&path, None, Remedy::NextStart, what);
                 }
@@ -266,8 +265,7 @@ impl CheckReport {
         let sequence = copies.newest.as_ref().map(|checkpoint| checkpoint.sequence);
         let logs = copies.newest.map(|checkpoint| checkpoint.logs).unwrap_or_default();
         for log in logs.into_iter().filter(|log| shard_of(&log.tp, shard_count) == shard) {
-            let evidence = evidence.entry(log.tp).or_default();
-            evidence.record = Some(log);
+            LogEvidence::add_record(evidence, log);
         }
         let journal = JournalContent::read(disk, shard, sequence)?;
         self.journal_entries += journal.entries.len() as u64;

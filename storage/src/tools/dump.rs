@@ -253,7 +253,7 @@ fn dump_checkpoint<D: Disk>(disk: &D, path: &str, visit: &mut dyn FnMut(Line)) -
                 .with("log_start", log.log_start)
                 .with("active_base", log.active_base)
                 .with("position", log.position)
-                .with("end_offset", encode_optional(log.end_offset))
+                .with("end_offset", log.end_offset)
                 .with("durable_end", log.durable_end)
                 .with("generation", log.generation)
                 .with("doubt", doubt_name(log.doubt)),

@@ -4,96 +4,129 @@
 //! become an unreadable range, whose copies are verified by their epochs. The cut is an ordinary
 //! truncation, which also makes the journal's entries for the rest void.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::sync::atomic::Ordering;
 
 use varve_protocol::vocabulary::TimestampMs;
 
-use super::{DamagedEnd, FIRST, RecoveredLog, Recovery, recover_log};
+use super::expected::Expected;
+use super::files::{SegmentFile, SegmentFiles};
 use crate::disk::{Disk, is_full, replace_file};
 use crate::format::doubt::Doubt;
-use crate::format::layout::{index_path, segment_name};
+use crate::format::layout::index_path;
 use crate::format::scan::is_damage;
-use crate::format::segment_header::SegmentHeader;
-use crate::recovery::LogEvidence;
+use crate::format::segment_header::{FIRST_POSITION, HEADER_PAGE_BYTES, Seal, SegmentHeader};
 use crate::set_aside::{SetAside, SetAsideReason};
 
-impl<D: Disk> Recovery<'_, D> {
-    pub(super) fn damaged_end(&self, offset: i64, reason: String) -> DamagedEnd {
-        DamagedEnd {
-            offset,
-            position: None,
-            durable_end: self.durable_end_at_least(offset),
-            reason,
-        }
+/// Why a phase of recovery did not finish.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RecoverError {
+    #[error(transparent)]
+    DamagedEnd(#[from] DamagedEnd),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+/// Where a log cannot be continued.
+#[derive(Debug, thiserror::Error)]
+#[error("{reason}")]
+pub(super) struct DamagedEnd {
+    /// The new log end.
+    offset: i64,
+    /// The position of that offset, if it is within a segment that has more bytes.
+    position: Option<u64>,
+    durable_end: i64,
+    reason: String,
+}
+
+impl DamagedEnd {
+    pub(super) fn at(offset: i64, reason: String) -> Self {
+        Self { offset, position: None, durable_end: offset, reason }
     }
 
-    /// Truncates the log, and recovers it again.
-    pub(super) fn cut_end(
+    /// The segment has no valid batch after `end`.
+    pub(super) fn after(segment: &SegmentFile, end: &Seal) -> Self {
+        let (path, position, offset) = (segment.path(), end.end_position, end.next_offset);
+        let reason = format!("{path}: no valid batch at position {position} for offset {offset}");
+        Self { position: Some(position), ..Self::at(offset, reason) }
+    }
+
+    pub(super) fn with_durable_end(self, durable_end: i64) -> Self {
+        Self { durable_end, ..self }
+    }
+
+    /// The end of what was known to be durable before [`Self::cut`].
+    pub(super) fn durable_end(&self) -> i64 {
+        self.durable_end
+    }
+
+    /// The first lost offset, and why it is lost.
+    pub(super) fn corruption(&self) -> (i64, String) {
+        (self.offset, self.reason.clone())
+    }
+
+    /// Truncates the log, which must then be recovered again. `earlier` is the previous result of
+    /// this function. Each cut must be lower, so that recovery ends.
+    pub(super) fn cut<D: Disk>(
         mut self,
-        mut end: DamagedEnd,
-        mut evidence: LogEvidence,
-    ) -> io::Result<Option<RecoveredLog<D>>> {
-        self.raise_doubt(Doubt::Damaged)?;
-        self.sync()?;
-        self.set_aside_end(&end)?;
-        let log_start = if self.live.is_empty() { self.lowest_start() } else { self.log_start() };
-        end.offset = end.offset.max(log_start);
-        if let Some(earlier) = evidence.damaged_end.take() {
-            if earlier.offset <= end.offset {
-                return Err(io::Error::other(format!("new files are unreadable: {}", end.reason)));
+        files: &mut SegmentFiles<'_, D>,
+        expected: &Expected,
+        earlier: Option<Self>,
+    ) -> io::Result<Self> {
+        let dir = files.dir();
+        dir.raise_doubt(Doubt::Damaged)?;
+        files.sync(expected.record().is_none())?;
+        self.set_aside_rest(files)?;
+        let log_start = expected.log_start(files.segments());
+        self.offset = self.offset.max(log_start);
+        self.durable_end = expected.durable_end_at_least(self.durable_end);
+        if let Some(earlier) = earlier {
+            if earlier.offset <= self.offset {
+                return Err(io::Error::other(format!("new files are unreadable: {self}")));
             }
-            end.durable_end = end.durable_end.max(earlier.durable_end);
+            self.durable_end = self.durable_end.max(earlier.durable_end);
         }
-        let saved = self.state.iter().map(|state| state.generation);
-        let highest =
-            self.identities.iter().map(|it| it.generation).chain(saved).max().unwrap_or(0);
-        self.context.next_generation.fetch_max(highest + 1, Ordering::Relaxed);
-        let header =
-            SegmentHeader { resets: end.offset == log_start, ..self.new_header(end.offset) };
-        let path = format!("{}/{}", self.dir, segment_name(end.offset));
-        self.disk().remove(&index_path(&path))?;
-        let sector = header.encode();
-        let padding = vec![0; usize::try_from(FIRST).expect("a page") - sector.len()];
-        replace_file(self.disk(), &path, &[&sector, &padding])?;
-        (evidence.has_dir, evidence.doubt, evidence.damaged_end) = (true, self.doubt, Some(end));
-        let mut recovered = recover_log(self.context, self.tp, evidence, self.now_ms)
-            .map_err(|error| error.source)?;
-        if let Some(log) = &mut recovered {
-            log.rebuilt.append(&mut self.rebuilt);
-            log.is_changed = true;
-        }
-        Ok(recovered)
+        let saved = expected.state().map(|state| state.generation);
+        let generations = expected.identities().iter().map(|it| it.generation).chain(saved);
+        dir.context().note_generation(generations.max().unwrap_or(0));
+        let header = dir.header(self.offset, dir.context().take_generation());
+        let sector = SegmentHeader { resets: self.offset == log_start, ..header }.encode();
+        let padding = vec![0; HEADER_PAGE_BYTES as usize - sector.len()];
+        let path = dir.segment_path(self.offset);
+        dir.disk().remove(&index_path(&path))?;
+        replace_file(dir.disk(), &path, &[&sector, &padding])?;
+        Ok(self)
     }
 
-    pub(super) fn set_aside_end(&self, end: &DamagedEnd) -> io::Result<()> {
-        match self.try_set_aside_end(end) {
+    /// Sets everything after the end aside, if that is possible.
+    pub(super) fn set_aside_rest<D: Disk>(&self, files: &SegmentFiles<'_, D>) -> io::Result<()> {
+        match self.try_set_aside_rest(files) {
             // The disk needs the space, or the directory for such data is damaged too.
             Err(error) if is_full(&error) || is_damage(&error) => Ok(()),
             set_aside => set_aside,
         }
     }
 
-    fn try_set_aside_end(&self, end: &DamagedEnd) -> io::Result<()> {
-        let holder = self.live.iter().rfind(|live| live.identity.base_offset < end.offset);
-        let rest = holder.zip(end.position.filter(|position| *position > FIRST));
-        let later = self.file_bases.iter().copied();
-        let later = later.chain(self.live.iter().map(|live| live.identity.base_offset));
-        let later: std::collections::BTreeSet<_> = later.filter(|it| *it >= end.offset).collect();
+    fn try_set_aside_rest<D: Disk>(&self, files: &SegmentFiles<'_, D>) -> io::Result<()> {
+        let (dir, segments) = (files.dir(), files.segments());
+        let holder = segments.iter().rfind(|segment| segment.base_offset() < self.offset);
+        let rest = holder.zip(self.position.filter(|position| *position > FIRST_POSITION));
+        let bases = files.found_bases().chain(segments.iter().map(SegmentFile::base_offset));
+        let later: BTreeSet<_> = bases.filter(|base| *base >= self.offset).collect();
         if rest.is_none() && later.is_empty() {
             return Ok(());
         }
-        let now = TimestampMs(self.now_ms);
-        let mut item = SetAside::create(self.disk(), SetAsideReason::Corrupt, &self.dir, now)?;
+        let now = TimestampMs(dir.now_ms());
+        let mut item = SetAside::create(dir.disk(), SetAsideReason::Corrupt, dir.path(), now)?;
         let if_readable = |added: io::Result<()>| match added {
             Err(error) if is_damage(&error) => Ok(()),
             added => added,
         };
         if let Some((holder, position)) = rest {
-            if_readable(item.copy_batches(&holder.path, position..u64::MAX))?;
+            if_readable(item.copy_batches(holder.path(), position..u64::MAX))?;
         }
         for base_offset in later {
-            if_readable(item.link(&format!("{}/{}", self.dir, segment_name(base_offset))))?;
+            if_readable(item.link(&dir.segment_path(base_offset)))?;
         }
         item.finish().map(drop)
     }

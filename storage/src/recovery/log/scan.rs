@@ -1,111 +1,151 @@
-//! Reading and checking the batches after the checkpoint.
+//! Reads and checks the batches after the checkpoint.
 
 use std::io;
+use std::sync::Arc;
 
 use varve_protocol::vocabulary::Offset;
 
+use super::damaged_end::{DamagedEnd, RecoverError};
+use super::expected::Expected;
+use super::files::{SegmentFile, SegmentFiles};
 use super::start::ScanStart;
-use super::{DamagedEnd, LiveFile, Recovery};
 use crate::disk::{Disk, DiskFile};
 use crate::format::doubt::Doubt;
 use crate::format::epochs::EpochCache;
 use crate::format::scan::{CheckedScan, ScanError, ScannedBatch, is_damage};
 use crate::format::segment_header::{JUMP_POSITION, Jumps, SECTOR, Seal};
+use crate::log::RolledSegment;
 use crate::producers::ProducerStates;
 use crate::sabotage::{self, Sabotage};
+use crate::segment::Segment;
 
-/// The state of the log at the end of the scan.
+/// The state of the log up to the last valid batch.
 pub(super) struct ScannedLog {
-    /// The seal of the segment that becomes the active one.
-    pub(super) seal: Seal,
-    pub(super) log_end: i64,
-    pub(super) producers: ProducerStates,
-    pub(super) epochs: EpochCache,
-    pub(super) closed: Vec<ClosedSegment>,
+    /// The segment that contains the end.
+    number: usize,
+    seal: Seal,
+    producers: ProducerStates,
+    epochs: EpochCache,
+    closed: Vec<ClosedSegment>,
     /// The end before the last batch, if that is a jump which nothing confirms.
     before_jump: Option<Seal>,
+    bytes: u64,
 }
 
 /// A segment that the scan found complete.
-pub(super) struct ClosedSegment {
-    pub(super) number: usize,
-    pub(super) seal: Seal,
+struct ClosedSegment {
+    number: usize,
+    seal: Seal,
     /// The producers at its end, as a snapshot file.
-    pub(super) snapshot: Option<Vec<u8>>,
+    snapshot: Option<Vec<u8>>,
 }
 
-impl<D: Disk> Recovery<'_, D> {
+impl ScannedLog {
     /// Reads and checks everything from `start` on.
-    pub(super) fn scan(&mut self, start: &ScanStart) -> io::Result<Result<ScannedLog, DamagedEnd>> {
-        let mut scanned = ScannedLog {
-            seal: start.seal,
-            log_end: start.seal.next_offset,
-            producers: self.producers_before(start)?,
-            epochs: self.known_epochs(),
+    pub(super) fn scan<D: Disk>(
+        files: &mut SegmentFiles<'_, D>,
+        expected: &Expected,
+        start: &ScanStart,
+    ) -> Result<Self, RecoverError> {
+        let mut scanned = Self {
+            number: start.number(),
+            seal: start.seal(),
+            producers: start.read_producers(files, expected)?,
+            epochs: expected.epochs(),
             closed: Vec::new(),
             before_jump: None,
+            bytes: 0,
         };
-        let mut number = start.number;
         loop {
-            let next_base = self.live.get(number + 1).map(|next| next.identity.base_offset);
-            let limit = next_base.unwrap_or(i64::MAX);
-            if let Some(before) = self.scan_segment(number, limit, &mut scanned)? {
-                return Ok(Err(self.damaged_after(number, &before)));
+            let next_base = files.segments().get(scanned.number + 1).map(SegmentFile::base_offset);
+            if let Some(before) =
+                scanned.scan_segment(files, expected, next_base.unwrap_or(i64::MAX))?
+            {
+                return Err(DamagedEnd::after(&files.segments()[scanned.number], &before).into());
             }
             if next_base != Some(scanned.seal.next_offset) {
-                break;
+                return Ok(scanned);
             }
-            self.close_segment(number, &mut scanned);
-            number += 1;
+            scanned.close_segment(files);
         }
-        let (offset, start) = (scanned.seal.next_offset, self.log_start());
-        if self.gap_before(0).is_some() && scanned.epochs.epoch_at(Offset(start)).is_none() {
-            let reason = format!("{}: the first segments and their epochs are missing", self.dir);
-            let durable_end = self.durable_end_at_least(offset);
-            return Ok(Err(DamagedEnd { durable_end, ..self.damaged_end(start, reason) }));
+    }
+
+    /// Checks that the log has all durable records, and removes whatever follows the end. Returns
+    /// whether there was such a torn tail.
+    pub(super) fn check_end<D: Disk>(
+        &mut self,
+        files: &mut SegmentFiles<'_, D>,
+        expected: &Expected,
+    ) -> Result<bool, RecoverError> {
+        let (start, end) = (expected.log_start(files.segments()), self.seal.next_offset);
+        if expected.gap_before(files.segments(), 0).is_some()
+            && self.epochs.epoch_at(Offset(start)).is_none()
+        {
+            let dir = files.dir().path();
+            let reason = format!("{dir}: the first segments and their epochs are missing");
+            return Err(DamagedEnd::at(start, reason).with_durable_end(end).into());
         }
-        let has_rest = match self.open(number)?.has_data_from(scanned.seal.end_position) {
+        let has_rest = match files.open(self.number)?.has_data_from(self.seal.end_position) {
             Err(error) if is_damage(&error) => true,
             has_rest => has_rest?,
         };
-        let is_torn = has_rest || number + 1 < self.live.len();
-        if self.was_durable(offset) {
-            return Ok(Err(self.damaged_after(number, &scanned.seal)));
+        if expected.was_durable(end) {
+            return Err(DamagedEnd::after(&files.segments()[self.number], &self.seal).into());
         }
+        let is_torn = has_rest || self.number + 1 < files.segments().len();
         if is_torn {
-            self.cut(number, &scanned.seal)?;
+            self.remove_tail(files)?;
         }
-        scanned.log_end = offset;
-        scanned.epochs.truncate_from_end(Offset(offset.saturating_add(1)));
-        Ok(Ok(scanned))
+        self.epochs.truncate_from_end(Offset(end.saturating_add(1)));
+        Ok(is_torn)
     }
 
-    fn damaged_after(&self, number: usize, end: &Seal) -> DamagedEnd {
-        let (path, position, offset) = (&self.live[number].path, end.end_position, end.next_offset);
-        let reason = format!("{path}: no valid batch at position {position} for offset {offset}");
-        DamagedEnd { position: Some(position), ..self.damaged_end(offset, reason) }
+    /// The end of the segment that becomes the active one.
+    pub(super) fn end(&self) -> Seal {
+        self.seal
     }
 
-    /// Reads the batches of a segment, up to the first one that is invalid or not below `limit`.
-    /// If an earlier batch may have a corrupt offset or epoch, returns the end before that batch.
-    fn scan_segment(
+    /// The size of the batches that were checked.
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns the producers and the epochs at the end, and the segments that need a seal. `segments`
+    /// has one segment for each file.
+    pub(super) fn finish<D: Disk>(
+        self,
+        segments: &[Arc<Segment<D>>],
+    ) -> (ProducerStates, EpochCache, Vec<RolledSegment<D>>) {
+        let rolled = self.closed.into_iter().map(|ClosedSegment { number, seal, snapshot }| {
+            let segment = Arc::clone(&segments[number]);
+            RolledSegment { segment, seal, snapshot, is_truncated: false }
+        });
+        (self.producers, self.epochs, rolled.collect())
+    }
+
+    /// Reads the batches of the last segment, up to the first one that is invalid or not below
+    /// `limit`. If an earlier batch may have a corrupt offset or epoch, returns the end before
+    /// that batch.
+    fn scan_segment<D: Disk>(
         &mut self,
-        number: usize,
+        files: &mut SegmentFiles<'_, D>,
+        expected: &Expected,
         limit: i64,
-        scanned: &mut ScannedLog,
     ) -> io::Result<Option<Seal>> {
-        let ScannedLog { seal, producers, epochs, before_jump, .. } = scanned;
-        self.uncache(number, seal.end_position)?;
-        let (file, appended_ms) = (self.open(number)?, self.appended_ms(number));
-        let live = &self.live[number];
+        let Self { number, seal, producers, epochs, before_jump, .. } = self;
+        let (number, log_start) = (*number, expected.log_start(files.segments()));
+        let file = files.open_uncached(number, seal.end_position)?;
+        let (now_ms, appended_ms) = (files.dir().now_ms(), files.appended_ms(number));
+        let segment = &files.segments()[number];
+        let jumps = segment.jumps();
         // Compaction and repairs write whole files, without jumps.
-        let is_unchecked = (self.is_checkpoint_lost && live.jumps.is_empty())
-            || live.identity.rewrite > 0
+        let is_unchecked = (expected.is_checkpoint_lost() && jumps.is_empty())
+            || segment.header().rewrite > 0
             || sabotage::is_on(Sabotage::TrustJumps);
         let (mut scanned_bytes, mut unnoted) = (0, None);
         // The end before the batches that wait for the checksum in the first jump.
         let mut before_unconfirmed = None;
-        let mut scan = CheckedScan::new(&*file, seal.end_position, live.len);
+        let mut scan = CheckedScan::new(&*file, seal.end_position, segment.len());
         while let Some(batch) = scan.next_batch()? {
             let header = &batch.header;
             let epoch = header.partition_leader_epoch;
@@ -124,16 +164,16 @@ impl<D: Disk> Recovery<'_, D> {
             }
             let is_next = header.base_offset.0 == seal.next_offset;
             let is_jump = !is_next || least.map_or(epochs.latest().is_none(), |it| epoch > it);
-            let confirms = live.jumps.confirms(&batch, seal.next_offset);
-            let is_journalled = live.is_journalled(&batch);
+            let confirms = jumps.confirms(&batch, seal.next_offset);
+            let is_journalled = segment.is_journalled(&batch);
             match confirms {
                 Some(true) => {}
                 _ if is_journalled => {
-                    let is_missing = confirms.is_some() || live.jumps.is_empty();
+                    let is_missing = confirms.is_some() || jumps.is_empty();
                     unnoted = is_missing.then_some((*header, *seal)).or(unnoted);
                 }
                 _ if is_unchecked => {}
-                None if !live.jumps.is_empty() => {
+                None if !jumps.is_empty() => {
                     before_unconfirmed.get_or_insert(*seal);
                 }
                 None if !is_jump || (is_next && least.is_none()) => {}
@@ -142,18 +182,17 @@ impl<D: Disk> Recovery<'_, D> {
             *before_jump = (is_jump && !is_journalled && confirms != Some(true)).then_some(*seal);
             // The scan has just checked the CRC, so the batch is not corrupt.
             if let Err(ScanError::Io(error)) =
-                producers.apply_stored((&*file, live.identity.base_offset), &batch, self.now_ms)
+                producers.apply_stored((&*file, segment.base_offset()), &batch, now_ms)
             {
                 return Err(error);
             }
             // Below the log start, a batch may have no known epoch to compare its own with.
-            if least.is_some() || is_jump || header.next_offset().0 > self.log_start() {
+            if least.is_some() || is_jump || header.next_offset().0 > log_start {
                 epochs.assign(epoch, header.base_offset);
             }
             scanned_bytes += header.size() as u64;
             seal.extend(&batch, appended_ms);
-            if let Some(is_intact) =
-                live.jumps.confirms_headers(seal.end_position, seal.headers_crc)
+            if let Some(is_intact) = jumps.confirms_headers(seal.end_position, seal.headers_crc)
                 && let Some(before) = before_unconfirmed.take()
                 && !is_intact
             {
@@ -171,48 +210,40 @@ impl<D: Disk> Recovery<'_, D> {
             jumps.push(&header, before.end_position, before.headers_crc);
             file.write_at(JUMP_POSITION, &[&jumps.encode()])?;
         }
-        self.scanned_bytes += scanned_bytes;
-        let is_unsynced = self.synced_end.is_none_or(|end| seal.next_offset > end);
-        self.live[number].needs_sync |= scanned_bytes > 0 && is_unsynced;
+        if scanned_bytes > 0 && !expected.is_synced_to(seal.next_offset) {
+            files.require_sync(number);
+        }
+        self.bytes += scanned_bytes;
         Ok(None)
     }
 
-    /// The segment is complete: the next one begins where it ends.
-    fn close_segment(&mut self, number: usize, scanned: &mut ScannedLog) {
-        let live = &mut self.live[number];
-        let end_offset = scanned.seal.next_offset;
-        let seal = std::mem::replace(&mut scanned.seal, Seal::empty(end_offset));
-        live.needs_sync |= live.seal.is_none();
-        live.seal = Some(seal);
-        let snapshot = scanned.producers.snapshot(&self.tp, end_offset, live.identity.generation);
-        scanned.closed.push(ClosedSegment { number, seal, snapshot });
+    /// Continues with the next segment, which begins where this one ends.
+    fn close_segment<D: Disk>(&mut self, files: &mut SegmentFiles<'_, D>) {
+        let (number, end_offset) = (self.number, self.seal.next_offset);
+        let seal = std::mem::replace(&mut self.seal, Seal::empty(end_offset));
+        if files.segments()[number].seal().is_none() {
+            files.require_sync(number);
+        }
+        files.set_seal(number, seal);
+        let header = files.segments()[number].header();
+        let snapshot = self.producers.snapshot(&header.tp, end_offset, header.generation);
+        self.closed.push(ClosedSegment { number, seal, snapshot });
+        self.number += 1;
     }
 
-    /// Ends the log where the scan ended, in segment `number`. Removes later segments, and erases
-    /// the rest of this one, so that no later scan can take it for data.
-    fn cut(&mut self, number: usize, seal: &Seal) -> io::Result<()> {
-        let file = self.open(number)?;
-        self.raise_doubt(Doubt::TornEnd)?;
-        self.is_torn = true;
-        if self.doubt == Some(Doubt::Damaged) {
+    /// Removes later segments, and erases the rest of the last one, so that no later scan can take
+    /// it for data.
+    fn remove_tail<D: Disk>(&self, files: &mut SegmentFiles<'_, D>) -> io::Result<()> {
+        let file = files.open(self.number)?;
+        files.dir().raise_doubt(Doubt::TornEnd)?;
+        if files.dir().doubt() == Some(Doubt::Damaged) {
             // The rest may have been confirmed.
-            self.set_aside_end(&self.damaged_after(number, seal))?;
+            DamagedEnd::after(&files.segments()[self.number], &self.seal).set_aside_rest(files)?;
         }
-        for live in self.live.drain(number + 1..).collect::<Vec<_>>() {
-            self.disk().remove(&live.path)?;
-            self.names_changed = true;
-        }
-        let live = &mut self.live[number];
-        file.erase(seal.end_position, live.len, false)?;
-        live.needs_sync = true;
+        files.remove_from(self.number + 1)?;
+        file.erase(self.seal.end_position, files.segments()[self.number].len(), false)?;
+        files.require_sync(self.number);
         Ok(())
-    }
-}
-
-impl LiveFile {
-    fn is_journalled(&self, batch: &ScannedBatch) -> bool {
-        let index = self.journalled.partition_point(|positions| positions.end <= batch.position);
-        self.journalled.get(index).is_some_and(|positions| positions.contains(&batch.position))
     }
 }
 

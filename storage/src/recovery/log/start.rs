@@ -2,134 +2,195 @@
 
 use std::io;
 
-use super::{DamagedEnd, LiveFile, Recovery};
-use crate::disk::Disk;
+use varve_protocol::vocabulary::Offset;
+
+use super::damaged_end::{DamagedEnd, RecoverError};
+use super::expected::Expected;
+use super::files::{SegmentFile, SegmentFiles};
+use super::rebuild::find_seal;
+use crate::disk::{Disk, is_unreadable};
 use crate::format::epochs::EpochCache;
-use crate::format::layout::segment_name;
-use crate::format::segment_header::Seal;
+use crate::format::scan::{HeaderScan, ScanError, ScannedBatch};
+use crate::format::segment_header::{FIRST_POSITION, Seal};
 use crate::journal::checkpoint::{LogRecord, RecordedProducers};
 use crate::producers::ProducerStates;
-use crate::recovery::generations::void_range;
 use crate::segment::{Replay, newest_snapshot};
 
-/// Where the scan begins.
+/// The end of the part of a log that needs no check.
 pub(super) struct ScanStart {
-    /// The segment.
-    pub(super) number: usize,
-    /// Describes the batches of the segment that come before the scan.
-    pub(super) seal: Seal,
+    number: usize,
+    seal: Seal,
 }
 
-impl<D: Disk> Recovery<'_, D> {
+impl ScanStart {
     /// Chooses the start of the scan, and finds the seals of the segments before it.
-    pub(super) fn choose_start(&mut self) -> io::Result<Result<ScanStart, DamagedEnd>> {
-        let recorded = self.recorded_end();
-        let start = match recorded {
-            Some((active_base, seal)) => match self.start_at_checkpoint(active_base, seal) {
-                Some(start) => start,
-                None => {
-                    let path = format!("{}/{}", self.dir, segment_name(active_base));
-                    let reason = format!("{path} is missing or too short");
-                    return Ok(Err(self.damaged_end(seal.next_offset, reason)));
-                }
-            },
-            None => self.start_after_truncation(),
+    pub(super) fn choose<D: Disk>(
+        files: &mut SegmentFiles<'_, D>,
+        expected: &Expected,
+    ) -> Result<Self, RecoverError> {
+        let record = usable_record(files.segments(), expected);
+        let start = match record {
+            Some(record) => Self::at_checkpoint(files, expected, record).ok_or_else(|| {
+                let path = files.dir().segment_path(record.active_base);
+                DamagedEnd::at(record.end_offset, format!("{path} is missing or too short"))
+            })?,
+            None => Self::after_truncation(files.segments(), expected),
         };
         for number in 0..start.number {
-            let limit = self.live[number + 1].identity.base_offset;
-            self.live[number].seal = Some(self.find_seal(number, limit)?);
+            let limit = files.segments()[number + 1].base_offset();
+            let seal = find_seal(files, number, limit)?;
+            files.set_seal(number, seal);
         }
         // The checkpoint covers its active segment and those before it. Of the others, not even the
         // header is known to be on the disk.
-        let start_base = self.live[start.number].identity.base_offset;
-        let is_recorded = recorded.is_some_and(|(active_base, _)| active_base == start_base);
-        for live in self.live.iter_mut().skip(start.number + usize::from(is_recorded)) {
-            live.needs_sync = true;
-            self.names_changed = true;
+        let start_base = files.segments()[start.number].base_offset();
+        let is_recorded = record.is_some_and(|record| record.active_base == start_base);
+        for number in start.number + usize::from(is_recorded)..files.segments().len() {
+            files.require_sync(number);
+            files.require_dir_sync();
         }
-        Ok(Ok(start))
-    }
-
-    /// The base offset of the segment that was active at the checkpoint, and its end there. None if
-    /// the log was truncated before that end, or if the state file has the epochs up to a later
-    /// truncation.
-    fn recorded_end(&self) -> Option<(i64, Seal)> {
-        let record = self.record.as_ref()?;
-        let saved = record.generation + 1..=self.state.as_ref().map_or(0, |state| state.generation);
-        if self.live.iter().any(|live| saved.contains(&live.identity.generation)) {
-            return None;
-        }
-        let seal = Seal {
-            end_position: record.position,
-            next_offset: record.end_offset?,
-            max_timestamp: record.max_timestamp,
-            first_append_ms: record.first_append_ms,
-            headers_crc: record.headers_crc,
-            newest_ms: record.newest_ms,
-        };
-        Some((record.active_base, seal))
+        Ok(start)
     }
 
     /// `None` if records that were appended after the checkpoint may be lost with the segment's end.
-    fn start_at_checkpoint(&self, active_base: i64, seal: Seal) -> Option<ScanStart> {
-        let is_active = |live: &LiveFile| live.identity.base_offset == active_base;
-        let active = self.live.iter().position(is_active);
-        if let Some(number) = active.filter(|number| self.live[*number].len >= seal.end_position) {
-            return Some(ScanStart { number, seal });
+    fn at_checkpoint<D: Disk>(
+        files: &SegmentFiles<'_, D>,
+        expected: &Expected,
+        record: &LogRecord,
+    ) -> Option<Self> {
+        let (segments, active) = (files.segments(), files.find(record.active_base));
+        if let Some(number) = active.filter(|number| segments[*number].len() >= record.position) {
+            let seal = Seal {
+                end_position: record.position,
+                next_offset: record.end_offset,
+                max_timestamp: record.max_timestamp,
+                first_append_ms: record.first_append_ms,
+                headers_crc: record.headers_crc,
+                newest_ms: record.newest_ms,
+            };
+            return Some(Self { number, seal });
         }
-        let next =
-            self.live.iter().position(|live| live.identity.base_offset >= seal.next_offset)?;
-        let needed = self.lowest_start().max(seal.next_offset);
-        (self.live[next].identity.base_offset <= needed).then(|| self.start_of(next))
+        let next = files.count_before(record.end_offset);
+        let needed = expected.lowest_start().max(record.end_offset);
+        (segments.get(next)?.base_offset() <= needed).then(|| Self::of_segment(segments, next))
     }
 
     /// After a truncation, everything from the cut on is unknown.
-    fn start_after_truncation(&self) -> ScanStart {
-        let number = self.record.as_ref().and_then(|record| {
-            let void = void_range(&self.identities, record.generation);
-            self.live.iter().position(|live| void.contains(live.identity.base_offset))
+    fn after_truncation(segments: &[SegmentFile], expected: &Expected) -> Self {
+        let number = expected.record().and_then(|record| {
+            let void = expected.void(record.generation);
+            segments.iter().position(|segment| void.contains(segment.base_offset()))
         });
         // A power failure can bring back some of the segments that retention has removed.
-        let is_deleted = |next: &&LiveFile| {
-            self.is_checkpoint_lost && next.identity.base_offset <= self.lowest_start()
+        let is_deleted = |next: &&SegmentFile| {
+            expected.is_checkpoint_lost() && next.base_offset() <= expected.lowest_start()
         };
-        let deleted = self.live.iter().skip(1).take_while(is_deleted).count();
-        self.start_of(number.unwrap_or(deleted))
+        let deleted = segments.iter().skip(1).take_while(is_deleted).count();
+        Self::of_segment(segments, number.unwrap_or(deleted))
     }
 
-    fn start_of(&self, number: usize) -> ScanStart {
-        ScanStart { number, seal: Seal::empty(self.live[number].identity.base_offset) }
+    fn of_segment(segments: &[SegmentFile], number: usize) -> Self {
+        Self { number, seal: Seal::empty(segments[number].base_offset()) }
     }
 
-    pub(super) fn producers_before(&mut self, start: &ScanStart) -> io::Result<ProducerStates> {
-        let record =
-            self.record.as_ref().filter(|record| record.end_offset == Some(start.seal.next_offset));
+    /// The segment in which the scan begins.
+    pub(super) fn number(&self) -> usize {
+        self.number
+    }
+
+    /// Describes the batches of that segment that come before the scan.
+    pub(super) fn seal(&self) -> Seal {
+        self.seal
+    }
+
+    /// The producer states at the start.
+    pub(super) fn read_producers<D: Disk>(
+        &self,
+        files: &mut SegmentFiles<'_, D>,
+        expected: &Expected,
+    ) -> io::Result<ProducerStates> {
+        let (dir, end) = (files.dir(), self.seal.next_offset);
+        let record = expected.intact_record().filter(|record| record.end_offset == end);
         if let Some(LogRecord { producers: RecordedProducers::Inline(producers), .. }) = record {
             return Ok(producers.clone());
         }
-        let is_valid =
-            |generation, offset| void_range(&self.identities, generation).keeps_all_below(offset);
-        let snapshot = newest_snapshot(self.disk(), &self.dir, start.seal.next_offset, is_valid);
-        let segments = self.live.iter().map(|live| (live.identity.base_offset, live.dirty_from));
-        let offsets = self.log_start()..start.seal.next_offset;
-        let mut replay = Replay::new(snapshot, segments, offsets, self.now_ms);
-        for number in 0..=start.number {
-            let LiveFile { identity, seal, .. } = self.live[number];
-            let seal = seal.filter(|_| number < start.number).unwrap_or(start.seal);
-            if replay.needs(identity.base_offset..seal.next_offset) {
-                replay.add(self.open(number), identity.base_offset, &seal)?;
+        let is_valid = |generation, offset| expected.void(generation).keeps_all_below(offset);
+        let snapshot = newest_snapshot(dir.disk(), dir.path(), end, is_valid);
+        let dirty = files.segments().iter().map(|it| (it.base_offset(), it.header().dirty_from()));
+        let offsets = expected.log_start(files.segments())..end;
+        let mut replay = Replay::new(snapshot, dirty, offsets, dir.now_ms());
+        for (number, base_offset, seal) in self.earlier_parts(files.segments()) {
+            if replay.needs(base_offset..seal.next_offset) {
+                replay.add(files.open(number), base_offset, &seal)?;
             }
         }
         Ok(replay.finish())
     }
 
-    pub(super) fn known_epochs(&self) -> EpochCache {
-        let mut epochs = EpochCache::default();
-        let state = self.state.iter().flat_map(|state| &state.epochs);
-        let record = self.record.iter().flat_map(|record| &record.epochs);
-        for start in state.chain(record) {
-            epochs.assign(start.epoch, start.start_offset);
+    /// Reads the epochs before the start from the batches. If an epoch may start in an unreadable
+    /// range, no copy could be verified, so the log ends before that range.
+    pub(super) fn read_epochs<D: Disk>(
+        &self,
+        files: &mut SegmentFiles<'_, D>,
+        expected: &Expected,
+    ) -> Result<EpochCache, RecoverError> {
+        let (dir, log_start) = (files.dir().path(), expected.log_start(files.segments()));
+        let lost_from = |offset| {
+            let reason =
+                format!("{dir}: records from offset {offset} on and their epochs are lost");
+            Err(DamagedEnd::at(offset, reason).into())
+        };
+        let mut found = EpochCache::default();
+        // The end of the last batch, and the offset to cut at if unreadable offsets follow it.
+        let (mut end, mut cut) = (log_start, None);
+        for (number, base_offset, seal) in self.earlier_parts(files.segments()) {
+            cut = cut.or((end < base_offset).then_some(end));
+            let file = files.open(number)?;
+            let mut scan = HeaderScan::new(&*file, FIRST_POSITION, seal.end_position);
+            loop {
+                match scan.next_batch() {
+                    Ok(Some(ScannedBatch { header, .. })) => {
+                        let is_new =
+                            found.assign(header.partition_leader_epoch, header.base_offset);
+                        if let Some(offset) = cut.take().filter(|_| is_new) {
+                            return lost_from(offset);
+                        }
+                    }
+                    Err(ScanError::Io(error)) if !is_unreadable(&error) => return Err(error.into()),
+                    Err(_) => break cut = cut.or(Some(base_offset)),
+                    Ok(None) => break,
+                }
+            }
+            end = seal.next_offset;
         }
-        epochs
+        let mut starts = expected.epochs().starts().to_vec();
+        let is_known = |offset: &i64| starts.first().is_some_and(|it| it.start_offset.0 <= *offset);
+        if let Some(offset) = cut.filter(|offset| !is_known(offset)) {
+            return lost_from(offset);
+        }
+        starts.extend_from_slice(found.starts());
+        starts.sort();
+        let mut epochs = EpochCache::default();
+        for known in starts {
+            epochs.assign(known.epoch, known.start_offset);
+        }
+        epochs.truncate_from_start(Offset(log_start));
+        Ok(epochs)
     }
+
+    /// The number, the base offset and the end of each segment, up to the start.
+    fn earlier_parts(&self, segments: &[SegmentFile]) -> Vec<(usize, i64, Seal)> {
+        let closed =
+            segments[..self.number].iter().map(|it| it.seal().expect("`choose` has set it"));
+        let seals = closed.chain([self.seal]).enumerate();
+        seals.map(|(number, seal)| (number, segments[number].base_offset(), seal)).collect()
+    }
+}
+
+/// The log's record in the checkpoint. `None` if the log was truncated before its end, or if the
+/// state file has the epochs up to a later truncation.
+fn usable_record<'a>(segments: &[SegmentFile], expected: &'a Expected) -> Option<&'a LogRecord> {
+    let record = expected.intact_record()?;
+    let saved = record.generation + 1..=expected.state().map_or(0, |state| state.generation);
+    segments.iter().all(|segment| !saved.contains(&segment.generation())).then_some(record)
 }

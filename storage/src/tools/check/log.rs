@@ -15,16 +15,16 @@ use crate::format::layout::{
 };
 use crate::format::partition_state::PartitionState;
 use crate::format::scan::{CheckedScan, ScannedBatch, headers_crc_append, is_damage};
-use crate::format::segment_header::{HEADER_PAGE_BYTES, Jumps, Seal, SegmentHeader};
+use crate::format::segment_header::{
+    FIRST_POSITION, HEADER_PAGE_BYTES, Jumps, Seal, SegmentHeader,
+};
 use crate::producers::ProducerStates;
 use crate::recovery::{
-    LogEvidence, SegmentIdentity, VoidRange, is_void, payload_below, payload_end, void_range,
+    LogEvidence, SegmentIdentity, VoidRange, is_void, payload_below, void_range,
 };
 
 /// The maximum size of a derived file.
 const FILE_BYTES_MAX: u64 = 1 << 30;
-/// The position of a segment's first batch.
-const FIRST: u64 = HEADER_PAGE_BYTES as u64;
 /// The size of the header and the seal in the header page. The rest of the page is zeros.
 const SECTORS_BYTES: usize = 1024;
 
@@ -124,13 +124,7 @@ impl CheckReport {
             }
         }
         let mut identities: Vec<_> = segments.iter().map(|segment| segment.identity).collect();
-        identities.extend(evidence.entries.iter().map(|entry| SegmentIdentity {
-            base_offset: entry.target.base_offset,
-            generation: entry.target.generation,
-            rewrite: 0,
-            covers_end: entry.target.base_offset,
-            resets: entry.target.resets,
-        }));
+        identities.extend(evidence.identities());
         let (void, mut live): (Vec<_>, Vec<_>) =
             segments.into_iter().partition(|segment| is_void(&identities, &segment.identity));
         for segment in void {
@@ -174,7 +168,7 @@ impl CheckReport {
         live: &mut Vec<SegmentFile>,
         headerless: &mut Vec<(i64, String)>,
     ) -> io::Result<()> {
-        for entry in &evidence.entries {
+        for entry in evidence.entries() {
             let target = &entry.target;
             let (len, _) = payload_below(&entry.payload, void_range(identities, target.generation));
             if len == 0 {
@@ -200,13 +194,7 @@ impl CheckReport {
                         }
                         None => Replayed::made(),
                     };
-                    let identity = SegmentIdentity {
-                        base_offset,
-                        generation: target.generation,
-                        rewrite: 0,
-                        covers_end: base_offset,
-                        resets: target.resets,
-                    };
+                    let identity = SegmentIdentity::of_entry(target);
                     let what = "missing file or header, which the journal restores";
                     self.note(&path, Some(0), Remedy::NextStart, what);
                     live.push(SegmentFile {
@@ -319,13 +307,7 @@ impl CheckReport {
             let what = "unknown data in the header page";
             self.note(&path, Some(SECTORS_BYTES as u64), Remedy::None, what);
         }
-        let identity = SegmentIdentity {
-            base_offset,
-            generation: header.generation,
-            rewrite: header.rewrite,
-            covers_end: header.covers_end,
-            resets: header.resets,
-        };
+        let identity = SegmentIdentity::of_header(&header);
         let file = Replayed::over(&path, len);
         Ok(Ok(SegmentFile { path, identity, file, seal, jumps, cleaned_end: header.cleaned_end }))
     }
@@ -345,7 +327,7 @@ impl CheckReport {
         let (len, file) = (file.len(), file.open(disk)?);
         let end = seal.map_or(len, |seal| seal.end_position.min(len));
         let mut index = IndexCheck::load(self, disk, path, seal)?;
-        let mut position = FIRST;
+        let mut position = FIRST_POSITION;
         let mut next_offset = identity.base_offset;
         let mut headers_crc = 0;
         let mut epoch = walk.epoch;
@@ -433,35 +415,25 @@ fn known(
     live: &[SegmentFile],
 ) -> DurableBounds {
     let void = |generation| void_range(identities, generation);
-    let record = evidence.record.iter().map(|record| (record.durable_end, record.generation));
-    let marks = evidence.marks.iter().map(|mark| (mark.value, mark.generation));
-    let entries = evidence.entries.iter();
-    let entries =
-        entries.filter_map(|entry| Some((payload_end(&entry.payload)?, entry.target.generation)));
-    let ends = record
-        .chain(marks)
-        .chain(entries)
-        .filter_map(|(end, generation)| void(generation).clamp_end(end));
     // A truncation makes the remaining records durable.
     let cuts =
         live.windows(2).filter(|pair| pair[1].identity.generation > pair[0].identity.generation);
     let cuts = cuts.map(|pair| pair[1].identity.base_offset);
-    let durable_end = ends.chain(cuts).max();
+    let durable_end = evidence.durable_end(identities).max(cuts.max());
     // Data that a reset has made void does not contain the log start.
     let counts = |generation| void(generation) != VoidRange::All;
     let state = state.filter(|state| counts(state.generation));
     let of_state = state.as_ref().map(|state| state.log_start);
-    let of_record = evidence.record.as_ref().filter(|record| counts(record.generation));
+    let of_record = evidence.record().filter(|record| counts(record.generation));
     let starts = [of_state, of_record.map(|record| record.log_start)];
     let log_start = starts.into_iter().flatten().max();
     // A checkpoint record from before a truncation or reset does not show what is synced.
-    let record = evidence.record.as_ref().filter(|record| {
-        record.end_offset.is_some_and(|end_offset| !void(record.generation).contains(end_offset))
-    });
+    let record =
+        evidence.record().filter(|record| !void(record.generation).contains(record.end_offset));
     let replay_from = record.map(|record| record.active_base);
-    let written = record.filter(|record| record.position > FIRST);
+    let written = record.filter(|record| record.position > FIRST_POSITION);
     let written_base = written.map(|record| record.active_base);
-    let jumps_from = record.and_then(|record| record.end_offset);
+    let jumps_from = record.map(|record| record.end_offset);
     let mut epochs = EpochCache::default();
     let state_epochs = state.iter().map(|state| (&state.epochs, state.generation));
     let record_epochs = of_record.map(|record| (&record.epochs, record.generation));
