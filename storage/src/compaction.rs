@@ -51,11 +51,11 @@ use crate::segment::Segment;
 use aborted::AbortedBatches;
 use key_map::{KeyMap, table_bytes};
 pub(crate) use pacing::Pacing;
-use rewrite::{Rewriter, Rules, discard_scratch};
+use rewrite::{Rewriter, Rules};
 use source::{CompactionError, each_batch, load};
 
-/// The pause after a failed round of a log.
-pub(crate) const RETRY_MS: i64 = 60_000;
+/// The backoff after a failed round of a log.
+const BACKOFF_MS: i64 = 60_000;
 
 /// A round of compaction of one log. It runs on another thread than the shard's.
 #[derive(Debug)]
@@ -125,8 +125,8 @@ pub(crate) fn priority<D: Disk>(log: &Log<D>, config: &LogConfig, now_ms: i64) -
 
 /// The oldest segments, up to the first one that must not be rewritten.
 fn eligible<D: Disk>(log: &Log<D>, config: &LogConfig, now_ms: i64) -> Vec<Arc<Segment<D>>> {
-    let Some((generation, active_base)) = log.checkpointed else { return Vec::new() };
-    if generation != log.generation() || log.has_unreadable_range() {
+    let Some(active_base) = log.checkpointed_base() else { return Vec::new() };
+    if log.has_unreadable_range() {
         return Vec::new();
     }
     let limit = log.compaction_limit();
@@ -305,7 +305,7 @@ impl<D: Disk> CompactedLog<D> {
         elapsed_ms: i64,
     ) -> io::Result<InstallStep<D>> {
         if self.failure.take().is_some() {
-            log.compaction_not_before = Some(elapsed_ms.saturating_add(RETRY_MS));
+            log.cleanup_mut().delay_compaction(elapsed_ms.saturating_add(BACKOFF_MS));
         }
         let Some(rewritten) = self.rewritten.pop_front() else { return Ok(InstallStep::Done) };
         let segments = log.segments();
@@ -318,8 +318,10 @@ impl<D: Disk> CompactedLog<D> {
                     && first + rewritten.sources.len() < segments.len()
             });
         let Some(first) = first.filter(|_| is_unchanged) else {
-            discard_scratch(&rewritten);
-            self.rewritten.drain(..).for_each(|rewritten| discard_scratch(&rewritten));
+            for rewritten in std::iter::once(rewritten).chain(self.rewritten.drain(..)) {
+                // If this fails, the next start removes the file.
+                let _ = log.files().disk().remove(&rewritten.scratch);
+            }
             return Ok(InstallStep::Void);
         };
         log.install_rewritten(first, rewritten).map(InstallStep::Installed)

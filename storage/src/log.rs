@@ -1,199 +1,127 @@
-//! One partition's log, owned by its shard: positions, the active segment, producers, and the data
-//! for the next commit.
+//! One partition's log, owned by its shard.
 //!
 //! The log is a plain value that one thread calls. It writes to the page cache and never syncs when
 //! it appends. `take_pending` returns what has to reach the disk, and `on_durable` reports that it
 //! did.
+//!
+//! Each submodule has one part of the state, or the rules of one operation. This file has the order
+//! in which the operations change the parts.
 
+mod active;
 mod append;
-mod append_error;
-mod appended_range;
-mod cleaned_end;
-mod commit;
+mod checkpoint;
+mod cleanup;
 mod damage;
-mod id;
+mod files;
+mod guarded_dir;
 mod parts;
 mod prepared;
-mod record;
 mod repair;
 mod replicate;
-mod segments;
-mod set_aside;
 mod shard_context;
-mod start;
 mod truncate;
-mod truncation_guard;
+mod unsynced;
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use varve_protocol::records::BatchHeader;
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
+use varve_protocol::records::{BatchHeader, EndTransactionMarker, HEADER_BYTES};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartition};
 
-pub use append::Appended;
-pub use append_error::AppendError;
-pub(crate) use appended_range::AppendedRange;
-pub(crate) use id::LogId;
-pub(crate) use parts::LogParts;
-pub(crate) use prepared::{PreparationStep, PreparedSegment};
-pub(crate) use repair::RepairJob;
-pub use replicate::{AppendBatchesError, AppendedBatches};
-pub(crate) use segments::{InstalledSegment, Rewritten};
-pub(crate) use shard_context::ShardContext;
-pub use truncate::TruncateError;
-pub(crate) use truncation_guard::TruncationGuard;
-
+use self::active::ActiveSegment;
+use self::checkpoint::CheckpointState;
+use self::cleanup::Cleanup;
+use self::damage::Damage;
+use self::files::{LogFiles, WriteError};
+use self::replicate::check_fetched;
+use self::truncate::Truncation;
+use self::unsynced::{PendingBatches, Unsynced};
 use crate::config::LogConfig;
-use crate::disk::{DirectoryFailed, Disk};
+use crate::disk::{AppendOrigin, Disk};
 use crate::format::doubt::Doubt;
-use crate::format::epochs::EpochStart;
-use crate::format::partition_state::StateWriter;
-use crate::format::segment_header::{Jumps, Seal};
-use crate::producers::{ProducerStates, ProducerSummary};
-use crate::reader::{LogReader, LogShared};
-use crate::segment::Segment;
+use crate::format::epochs::{EpochCache, EpochStart};
+use crate::format::partition_state::StateWrite;
+use crate::format::segment_header::{FIRST_POSITION, SegmentHeader};
+use crate::journal::checkpoint::{LogRecord, RecordedProducers};
+use crate::producers::{ProducerStates, ProducerSummary, marker_in};
+use crate::reader::{LogReader, LogShared, ReadError};
+use crate::segment::{Corruption, Segment};
+use crate::set_aside::SetAsideReason;
+
+pub(crate) use self::active::AppendedRange;
+pub(crate) use self::append::NewBatch;
+pub use self::append::{AppendError, Appended};
+pub(crate) use self::checkpoint::RolledSegment;
+pub(crate) use self::files::{Discarded, InstalledSegment, LogId, Rewritten};
+pub(crate) use self::guarded_dir::GuardedDir;
+pub(crate) use self::parts::LogParts;
+pub(crate) use self::prepared::{PreparationStep, PreparedSegment};
+pub(crate) use self::repair::RepairJob;
+pub use self::replicate::{AppendBatchesError, AppendedBatches};
+pub(crate) use self::shard_context::ShardContext;
+pub use self::truncate::TruncateError;
+pub(crate) use self::unsynced::LogCommit;
 
 /// A log rewrites its state file once it has more new epochs than this.
-pub(crate) const UNSAVED_EPOCHS_MAX: usize = 16;
+const UNSAVED_EPOCHS_MAX: usize = 16;
+/// A read of this size covers an interval of the index.
+const CONFIRM_BYTES: usize = 8 << 10;
 
-/// The segment that is open for appends.
-#[derive(Debug)]
-struct ActiveSegment<D: Disk> {
-    segment: Arc<Segment<D>>,
-    /// The size of the space that is allocated for it.
-    allocated: u64,
-    /// The end of leftovers of a failed write behind the segment's end.
-    torn_end: u64,
-    headers_crc: u32,
-    /// The jumps that this process has written.
-    jumps: Jumps,
-    /// The data from here on is not in [`Log::appended_ranges`] yet.
-    unreported_from: u64,
-    /// When it got its first batch, by the broker's clock; none if it is empty.
-    first_append_ms: Option<i64>,
-}
-
-/// The appends that the next commit makes durable.
-#[derive(Debug)]
-enum NextCommit<D: Disk> {
-    /// There are none.
-    Empty,
-    /// The commit writes these batches to the journal.
-    Journal { batches: Vec<PendingBatches<D>>, bytes: usize },
-    /// The commit syncs the segments.
-    Segments,
-}
-
-/// Batches that were written to their segment and are not part of a commit yet.
-#[derive(Debug)]
-struct PendingBatches<D: Disk> {
-    segment: Arc<Segment<D>>,
-    position: u64,
-    next_offset: i64,
-    /// The header of a batch that a leader appended; empty for fetched batches.
-    head: Bytes,
-    /// The records of that batch, or whole fetched batches.
-    records: Bytes,
-}
-
-impl<D: Disk> PendingBatches<D> {
-    fn len(&self) -> usize {
-        self.head.len() + self.records.len()
-    }
-}
-
-/// A closed segment that has no seal yet.
-#[derive(Debug)]
-pub(crate) struct RolledSegment<D: Disk> {
-    pub(crate) segment: Arc<Segment<D>>,
-    pub(crate) seal: Seal,
-    /// The producers at its end, as a snapshot file. `None` if they are not completely known.
-    pub(crate) snapshot: Option<Vec<u8>>,
-    /// The segment was truncated. Readers may still use what is behind its end, so it must not be
-    /// erased.
-    pub(crate) is_truncated: bool,
-}
-
-/// A segment that left the log. Its file was renamed, and is removed once no reader uses it.
-#[derive(Debug)]
-pub(crate) struct Discarded<D: Disk> {
-    pub(crate) path: String,
-    pub(crate) segment: Arc<Segment<D>>,
-}
-
-/// A log. See the module's documentation.
+/// The log of one partition. Only the thread of its shard changes it.
 #[derive(Debug)]
 pub struct Log<D: Disk> {
-    id: LogId,
-    shared: Arc<LogShared<D>>,
-    context: Arc<ShardContext<D>>,
     /// None until they are set on a recovered log. There are no defaults: operations that delete,
     /// roll or append need the settings as an argument.
     config: Option<Arc<LogConfig>>,
-    dir: Box<str>,
-    /// Given out by the shard at creation and at every truncation.
-    generation: u32,
-    guard: TruncationGuard,
-    /// Whether the first segment of this generation replaced all earlier ones.
-    is_reset: bool,
+    shared: Arc<LogShared<D>>,
+    files: LogFiles<D>,
     active: ActiveSegment<D>,
     producers: ProducerStates,
-    next_commit: NextCommit<D>,
-    preparation: prepared::Preparation<D>,
-    /// Segments with unsynced bytes, oldest first.
-    unsynced: Vec<Arc<Segment<D>>>,
-    /// The end of what was acknowledged from the page cache (`write.caching`); none if everything
-    /// is synced.
-    cached_end: Option<(Arc<Segment<D>>, u64)>,
-    rolled: Vec<RolledSegment<D>>,
-    /// See [`Self::take_appended_ranges`].
-    appended_ranges: Vec<AppendedRange<D>>,
-    /// Segments that a truncation removed.
-    discarded: Vec<Discarded<D>>,
-    state_writer: StateWriter,
-    /// Something changed since the last checkpoint was taken.
-    pub(crate) is_changed: bool,
-    /// The doubt that the checkpoint stores. The shard raises and clears it.
-    pub(crate) doubt: Option<Doubt>,
-    /// See [`Self::confirmed_epoch`].
-    pub(crate) confirmed_epoch: Option<LeaderEpoch>,
-    /// The confirmed epoch that the next checkpoint stores. Invariant: `>= confirmed_epoch`.
-    pub(crate) confirming_epoch: Option<LeaderEpoch>,
-    /// See [`Self::set_cleanup_limit`].
-    cleanup_limit: Option<Offset>,
-    /// See [`Self::set_leader`].
-    pub(crate) is_leader: bool,
-    /// The high watermark that the caller set last.
-    high_watermark: Option<i64>,
+    unsynced: Unsynced<D>,
+    checkpoint: CheckpointState<D>,
+    cleanup: Cleanup,
+    damage: Damage<D>,
     recovered_high_watermark: Offset,
-    /// The segments with unreadable ranges, by base offset.
-    damaged: BTreeMap<i64, repair::DamagedSegment<D>>,
-    is_repair_running: bool,
-    /// The durable end before the start cut a damaged end. See [`Self::skip_lost_offsets`].
-    lost_end: Option<i64>,
-    /// The generation and the active segment's base in the last durable checkpoint.
-    pub(crate) checkpointed: Option<(u32, i64)>,
-    /// After a failed compaction, the next attempt starts no earlier than this, on the shard's
-    /// clock. `None` if none has failed.
-    pub(crate) compaction_not_before: Option<i64>,
-    /// The next retention check, on the shard's clock. `None` if it is due at once.
-    pub(crate) retention_not_before: Option<i64>,
-    /// Bytes appended since the last maintenance.
-    pub(crate) appended_bytes: u64,
 }
 
+/// Settings, positions and producers.
 impl<D: Disk> Log<D> {
+    pub(crate) fn from_parts(
+        context: &Arc<ShardContext<D>>,
+        config: Option<Arc<LogConfig>>,
+        parts: LogParts<D>,
+        now_ms: i64,
+    ) -> Self {
+        let segment = Arc::clone(parts.segments.last().expect("a log has a segment"));
+        // Readers near the log end must not wait for the disk.
+        segment.set_transactions(parts.producers.segment_transactions());
+        let shared =
+            LogShared::new(parts.segments, parts.log_start, parts.epochs, context.options());
+        shared.set_cleaned_end(Offset(parts.cleaned_end));
+        let mut damage = Damage::new(parts.lost_end);
+        damage.update(&shared, &parts.producers);
+        let high_watermark = Offset(parts.high_watermark.unwrap_or(parts.log_start));
+        let covered = parts.is_checkpointed.then_some(&*segment);
+        Self {
+            config,
+            recovered_high_watermark: high_watermark.clamp(shared.log_start(), shared.log_end()),
+            shared: Arc::new(shared),
+            files: LogFiles::new(context, &segment, parts.is_reset, parts.epochs_saved),
+            producers: parts.producers,
+            unsynced: Unsynced::new(&segment),
+            checkpoint: CheckpointState::new(covered, parts.rolled, parts.high_watermark),
+            cleanup: Cleanup::new(),
+            damage,
+            active: ActiveSegment::new(segment, parts.allocated, now_ms),
+        }
+    }
+
     /// The partition of this log.
     #[must_use]
     pub fn partition(&self) -> TopicIdPartition {
-        self.shared.tp
-    }
-
-    pub(crate) fn id(&self) -> LogId {
-        self.id
+        self.shared.partition()
     }
 
     /// A reader that can be used on any thread.
@@ -212,88 +140,65 @@ impl<D: Disk> Log<D> {
     /// Changes the settings, from the next append on.
     pub fn set_config(&mut self, config: impl Into<Arc<LogConfig>>) {
         self.config = Some(config.into());
-        self.retention_not_before = None;
+        self.cleanup.request_retention();
     }
 
     /// The first offset that may be read.
     #[must_use]
     pub fn log_start(&self) -> Offset {
-        Offset(self.shared.log_start.load(Ordering::Relaxed))
+        self.shared.log_start()
     }
 
     /// Everything below is on the disk.
     #[must_use]
     pub fn durable_end(&self) -> Offset {
-        Offset(self.shared.durable_end.load(Ordering::Relaxed))
+        self.shared.durable_end()
     }
 
     /// The offset of the next record.
     #[must_use]
     pub fn log_end(&self) -> Offset {
-        Offset(self.shared.log_end.load(Ordering::Relaxed))
-    }
-
-    /// Whether the log may lack records that it once confirmed, and why.
-    #[must_use]
-    pub fn doubt(&self) -> Option<Doubt> {
-        self.doubt.max(self.has_unreadable_range().then_some(Doubt::Damaged))
-    }
-
-    /// The highest leader epoch that `LogShard::confirm_epoch` has made durable.
-    #[must_use]
-    pub fn confirmed_epoch(&self) -> Option<LeaderEpoch> {
-        self.confirmed_epoch
+        self.shared.log_end()
     }
 
     /// Bytes of batches in all segments.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
-        self.reader().size_bytes()
+        self.shared.size_bytes()
+    }
+
+    /// Whether the log may lack records that it once confirmed, and why.
+    #[must_use]
+    pub fn doubt(&self) -> Option<Doubt> {
+        self.checkpoint.doubt().max(self.has_unreadable_range().then_some(Doubt::Damaged))
+    }
+
+    /// The highest leader epoch that `LogShard::confirm_epoch` has made durable.
+    #[must_use]
+    pub fn confirmed_epoch(&self) -> Option<LeaderEpoch> {
+        self.checkpoint.confirmed_epoch()
     }
 
     /// The newest epoch and where it begins.
     #[must_use]
     pub fn latest_epoch(&self) -> Option<EpochStart> {
-        self.shared.epochs.read().latest()
+        self.shared.epochs().latest()
     }
 
     /// Records that a leader epoch starts at the log's end, before anything is written in it.
     pub fn assign_epoch(&mut self, epoch: LeaderEpoch) {
         let log_end = self.log_end();
-        if self.shared.epochs.write().assign(epoch, log_end) {
-            self.is_changed = true;
+        if self.shared.epochs_mut().assign(epoch, log_end) {
+            self.checkpoint.note_changed();
         }
-    }
-
-    /// Retention and compaction must not touch `limit` and later offsets: it is the high watermark.
-    /// Until this is called, the limit is the durable end. Compaction also leaves undecided
-    /// transactions alone, which the log knows itself.
-    pub fn set_cleanup_limit(&mut self, limit: Offset) {
-        self.cleanup_limit = Some(limit);
-    }
-
-    /// Only a leader applies `retention.ms` and `retention.bytes`. Other logs delete only what is
-    /// below their start. A log counts as a leader until this is called.
-    pub fn set_leader(&mut self, is_leader: bool) {
-        if std::mem::replace(&mut self.is_leader, is_leader) != is_leader {
-            self.retention_not_before = None;
-        }
-    }
-
-    /// The wall clock was wrong or unchecked, and is right now.
-    pub(crate) fn on_clock_trusted(&mut self, now_ms: i64) {
-        self.retention_not_before = None;
-        // A time in the future would delay the next roll.
-        self.active.first_append_ms = self.active.first_append_ms.map(|first| first.min(now_ms));
     }
 
     /// Stores the partition's high watermark for the next checkpoint. It is never synced by itself,
     /// so after a restart it may be lower than before, but never higher.
     pub fn note_high_watermark(&mut self, high_watermark: Offset) {
-        if self.high_watermark != Some(high_watermark.0) {
-            self.high_watermark = Some(high_watermark.0);
+        if self.checkpoint.high_watermark() != Some(high_watermark.0) {
+            self.checkpoint.set_high_watermark(Some(high_watermark.0));
             self.producers.on_high_watermark(high_watermark);
-            self.is_changed = true;
         }
     }
 
@@ -302,17 +207,6 @@ impl<D: Disk> Log<D> {
     #[must_use]
     pub fn recovered_high_watermark(&self) -> Offset {
         self.recovered_high_watermark
-    }
-
-    pub(crate) fn cleanup_limit(&self) -> i64 {
-        let durable_end = self.durable_end();
-        self.cleanup_limit.map_or(durable_end, |limit| limit.min(durable_end)).0
-    }
-
-    /// The limit of compaction: the last stable offset, as far as the log knows it.
-    pub(crate) fn compaction_limit(&self) -> i64 {
-        let limit = self.cleanup_limit();
-        self.first_unstable_offset(Offset(limit)).map_or(limit, |first| first.0.min(limit))
     }
 
     /// The producers that the log remembers.
@@ -348,63 +242,785 @@ impl<D: Disk> Log<D> {
         Some(oldest_ms.saturating_add(config.producer_expiration_ms))
     }
 
-    /// Closes the latch after a failed write, so that nothing more is written to this directory.
-    fn failed(&self, what: &str, error: &io::Error) -> DirectoryFailed {
-        self.context.disk().latch().fail(&format!("{what} of {}", self.dir), error)
+    pub(crate) fn last_offsets_of_producers(&self) -> BTreeSet<i64> {
+        self.producers.last_offsets()
+    }
+}
+
+/// The parts that the shard uses directly.
+impl<D: Disk> Log<D> {
+    pub(crate) fn id(&self) -> LogId {
+        self.files.id()
     }
 
-    fn set_segments(&self, segments: Vec<Arc<Segment<D>>>) {
-        *self.shared.segments.write() = segments.into();
+    pub(crate) fn generation(&self) -> u32 {
+        self.files.generation()
     }
 
     pub(crate) fn segments(&self) -> Arc<[Arc<Segment<D>>]> {
         self.shared.segments()
     }
 
-    pub(crate) fn active(&self) -> &Arc<Segment<D>> {
-        &self.active.segment
+    /// See [`LogShared::add_unread`].
+    pub(crate) fn add_unread(&self, bytes: u64) -> u64 {
+        self.shared.add_unread(bytes)
     }
 
-    pub(crate) fn allocated(&self) -> u64 {
-        self.active.allocated
+    pub(crate) fn files(&self) -> &LogFiles<D> {
+        &self.files
     }
 
-    /// A maintenance job has allocated more space for the active segment.
-    pub(crate) fn on_allocated(&mut self, base_offset: i64, generation: u32, allocated: u64) {
-        let active = &mut self.active;
-        if (active.segment.base_offset, active.segment.generation) == (base_offset, generation) {
-            active.allocated = active.allocated.max(allocated);
+    pub(crate) fn files_mut(&mut self) -> &mut LogFiles<D> {
+        &mut self.files
+    }
+
+    pub(crate) fn active(&self) -> &ActiveSegment<D> {
+        &self.active
+    }
+
+    pub(crate) fn active_mut(&mut self) -> &mut ActiveSegment<D> {
+        &mut self.active
+    }
+
+    pub(crate) fn unsynced(&self) -> &Unsynced<D> {
+        &self.unsynced
+    }
+
+    pub(crate) fn unsynced_mut(&mut self) -> &mut Unsynced<D> {
+        &mut self.unsynced
+    }
+
+    pub(crate) fn checkpoint(&self) -> &CheckpointState<D> {
+        &self.checkpoint
+    }
+
+    pub(crate) fn checkpoint_mut(&mut self) -> &mut CheckpointState<D> {
+        &mut self.checkpoint
+    }
+
+    pub(crate) fn cleanup(&self) -> &Cleanup {
+        &self.cleanup
+    }
+
+    pub(crate) fn cleanup_mut(&mut self) -> &mut Cleanup {
+        &mut self.cleanup
+    }
+}
+
+/// Appends, group commits and checkpoints.
+impl<D: Disk> Log<D> {
+    /// Appends a batch. Readers see it at once. It is durable after the next commit.
+    pub(crate) fn append(
+        &mut self,
+        new: NewBatch<'_>,
+        now: TimestampMs,
+    ) -> Result<Appended, AppendError> {
+        let NewBatch { batch, origin, .. } = new;
+        self.files.disk().latch().check()?;
+        let config = Arc::clone(self.config().ok_or(AppendError::NotConfigured)?);
+        let marker = marker_in(&batch.header, &batch.bytes);
+        if origin != AppendOrigin::Follower
+            && let Some(duplicate) =
+                new.check(marker, &self.producers, &self.shared, &config, now)?
+        {
+            return Ok(duplicate);
+        }
+        // Checked after the sequences, because a duplicate needs no space.
+        if self.files.disk().space_guard().refuses(origin) {
+            return Err(AppendError::SpaceLow);
+        }
+        if origin != AppendOrigin::Follower && self.cleaned_end() > self.log_end() {
+            // New records must not be below the cleaned end. An unclean election can choose a leader
+            // whose log ends there.
+            self.store_cleaned_end(self.log_end())?;
+        }
+        let (head, log_append_time) = new.stamp(&self.shared, &config, now)?;
+        let header = BatchHeader::parse(&head).expect("a stamped header is a header");
+        assert!(batch.bytes.len() == header.size());
+        if self.must_roll(&header, 0, &config, now) {
+            self.roll(now.0)?;
+        }
+        let (records, latest) = (batch.bytes.slice(HEADER_BYTES..), self.latest_epoch());
+        self.active.write(
+            &self.files,
+            [&header].into_iter(),
+            &[&head, &records],
+            latest,
+            &config,
+        )?;
+        self.publish(&header, &head, marker, &config, now);
+        self.keep_for_commit(Bytes::copy_from_slice(&head), records, &config);
+        Ok(Appended {
+            base_offset: header.base_offset,
+            last_offset: header.last_offset(),
+            log_append_time,
+            log_start: self.log_start(),
+            duplicate: false,
+        })
+    }
+
+    /// Appends all batches that a follower has fetched. Readers see them at once. They are durable
+    /// after the next commit.
+    pub(crate) fn append_batches(
+        &mut self,
+        records: &Bytes,
+        now: TimestampMs,
+    ) -> Result<AppendedBatches, AppendBatchesError> {
+        self.files.disk().latch().check()?;
+        let config = Arc::clone(self.config().ok_or(AppendBatchesError::NotConfigured)?);
+        if self.files.disk().space_guard().refuses(AppendOrigin::Follower) {
+            return Err(AppendBatchesError::SpaceLow);
+        }
+        let headers = check_fetched(records, &self.shared)?;
+        let (mut rest, mut unwritten) = (headers.as_slice(), records.clone());
+        while let Some(first) = rest.first() {
+            if self.must_roll(first, 0, &config, now) {
+                self.roll(now.0)?;
+            }
+            let (run, later) = rest.split_at(self.run_length(rest, &config, now));
+            let bytes = unwritten.split_to(run.iter().map(BatchHeader::size).sum());
+            self.write_run(run, bytes, &config, now)?;
+            rest = later;
+        }
+        Ok(AppendedBatches { batch_count: headers.len(), log_end: self.log_end() })
+    }
+
+    /// The number of batches that fit into the active segment. The first one always does.
+    fn run_length(&self, headers: &[BatchHeader], config: &LogConfig, now: TimestampMs) -> usize {
+        let mut unwritten = headers[0].size() as u64;
+        for (number, header) in headers.iter().enumerate().skip(1) {
+            if self.must_roll(header, unwritten, config, now) {
+                return number;
+            }
+            unwritten += header.size() as u64;
+        }
+        headers.len()
+    }
+
+    /// Appends consecutive fetched batches with one write.
+    fn write_run(
+        &mut self,
+        run: &[BatchHeader],
+        bytes: Bytes,
+        config: &LogConfig,
+        now: TimestampMs,
+    ) -> Result<(), WriteError> {
+        let latest = self.latest_epoch();
+        self.active.write(&self.files, run.iter(), &[&bytes], latest, config)?;
+        let mut at = 0;
+        for header in run {
+            let head = bytes[at..].first_chunk().expect("a checked batch has a header");
+            self.publish(header, head, marker_in(header, &bytes.slice(at..)), config, now);
+            at += header.size();
+        }
+        self.keep_for_commit(Bytes::new(), bytes, config);
+        Ok(())
+    }
+
+    /// Publishes a batch that was written to the active segment, and updates the log's state.
+    fn publish(
+        &mut self,
+        header: &BatchHeader,
+        head: &[u8; HEADER_BYTES],
+        marker: Option<EndTransactionMarker>,
+        config: &LogConfig,
+        now: TimestampMs,
+    ) {
+        let batch = self.active.publish(header, head, config, now.0);
+        self.producers.begin_segment_with(&batch, self.active.segment().base_offset);
+        // Readers need it before the last stable offset passes the transaction.
+        if let Some(aborted) = self.producers.apply(header, marker, now.0) {
+            self.active.segment().note_aborted(aborted);
+        }
+        self.producers.bound(config.producers_max);
+        self.shared.publish(header);
+        self.checkpoint.note_changed();
+    }
+
+    /// Decides how the last published batches become durable. `head` and `records` are their bytes.
+    fn keep_for_commit(&mut self, head: Bytes, records: Bytes, config: &LogConfig) {
+        let segment = self.active.segment();
+        if config.write_caching && !self.unsynced.has_pending() {
+            self.unsynced.add_cached(segment);
+            self.shared.advance_durable_end(self.log_end());
+        } else {
+            let journal_bytes_max = self.files.context().options().journal_append_bytes_max;
+            self.unsynced
+                .add_pending(PendingBatches::at_end(segment, head, records), journal_bytes_max);
         }
     }
 
-    pub(crate) fn disk(&self) -> &D {
-        self.context.disk()
+    /// Whether a batch belongs in a new segment. `unwritten` is the size of earlier batches that
+    /// are about to be written to the active segment.
+    fn must_roll(
+        &self,
+        header: &BatchHeader,
+        unwritten: u64,
+        config: &LogConfig,
+        now: TimestampMs,
+    ) -> bool {
+        let segment = self.active.segment();
+        segment.size_bytes() + unwritten > 0
+            && (self.active.is_full_for(header, unwritten, config, now.0)
+                || segment.may_hide_appends(self.log_start().0)
+                || self.producers.is_aborted_full())
     }
 
-    pub(crate) fn dir(&self) -> &str {
-        &self.dir
+    /// Closes the active segment, and starts the next one at the log end.
+    pub(crate) fn roll(&mut self, now_ms: i64) -> Result<(), WriteError> {
+        let base_offset = self.log_end().0;
+        let created = self.files.create_rolled(base_offset, now_ms);
+        let (file, allocated) =
+            created.map_err(|error| self.files.write_error("new segment", &error))?;
+        let (segment, seal) = (Arc::clone(self.active.segment()), self.active.seal());
+        segment.seal();
+        segment.set_first_append_ms(seal.first_append_ms);
+        // Before there is a next segment: readers use it to decide whether they need that one too.
+        segment.set_transactions(self.producers.segment_transactions());
+        let snapshot = self.producers.snapshot(&segment.tp, base_offset, self.generation());
+        self.checkpoint.add_rolled(RolledSegment { segment, seal, snapshot, is_truncated: false });
+        self.begin_segment(file, allocated, now_ms);
+        Ok(())
     }
 
-    pub(crate) fn generation(&self) -> u32 {
-        self.generation
+    /// Like [`Self::roll`], for a segment that is closed in order to be deleted. On a full disk,
+    /// the new segment uses the reserve.
+    pub(crate) fn roll_to_delete(&mut self, now_ms: i64) -> Result<(), WriteError> {
+        loop {
+            let held_before = self.files.disk().space_guard().reserve_bytes();
+            let rolled = self.roll(now_ms);
+            let disk = self.files.disk();
+            let is_full = rolled == Err(WriteError::DiskFull);
+            if !is_full || !disk.space_guard().release_part(disk, held_before) {
+                return rolled;
+            }
+        }
     }
 
-    pub(crate) fn guard(&self) -> &TruncationGuard {
-        &self.guard
+    /// Makes a new file the active segment, at the log end.
+    fn begin_segment(&mut self, file: D::File, allocated: u64, now_ms: i64) {
+        let segment = self.files.new_segment(file, self.log_end().0);
+        self.shared.push_segment(Arc::clone(&segment));
+        self.unsynced.add_segment(&segment);
+        self.active.replace(segment, allocated, now_ms);
     }
 
-    /// The log is being deleted. Running jobs must not write to its directory any more, since a new
-    /// log may get the same name.
-    pub(crate) fn release_dir(&self) {
-        *self.guard.lock() = None;
-        self.state_writer.close();
+    /// See [`Unsynced::take_pending`]. The log is durable up to its current end once the commit has
+    /// finished.
+    pub(crate) fn take_pending(&mut self, journal_bytes_max: u64) -> Option<LogCommit<D>> {
+        self.unsynced.take_pending(journal_bytes_max, self.files.is_reset())
     }
 
-    pub(crate) fn first_append_ms(&self) -> Option<i64> {
-        self.active.first_append_ms
+    /// A commit with this `end_offset` has finished. Returns the durable end. `None` if the log was
+    /// truncated since the commit was taken: the truncation has already made the remaining records
+    /// durable.
+    pub(crate) fn on_durable(&mut self, generation: u32, end_offset: i64) -> Option<Offset> {
+        self.unsynced.drop_synced();
+        if generation != self.generation() {
+            return None;
+        }
+        self.shared.advance_durable_end(Offset(end_offset));
+        Some(self.durable_end())
     }
 
-    pub(crate) fn last_offsets_of_producers(&self) -> std::collections::BTreeSet<i64> {
-        self.producers.last_offsets()
+    /// See [`Unsynced::is_write_back_due`].
+    pub(crate) fn is_write_back_due(&self) -> bool {
+        self.unsynced.is_write_back_due(self.active.segment())
+    }
+
+    /// The log as it is now, for a checkpoint that is written after its segments are synced.
+    pub(crate) fn record(&self) -> LogRecord {
+        let epochs = self.shared.epochs();
+        let (saved, unsaved) = epochs.starts().split_at(self.saved_epoch_count(&epochs));
+        let (seal, log_end) = (self.active.seal(), self.log_end().0);
+        LogRecord {
+            tp: self.partition(),
+            generation: self.generation(),
+            log_start: self.log_start().0,
+            active_base: self.active.segment().base_offset,
+            position: seal.end_position,
+            end_offset: log_end,
+            durable_end: log_end,
+            high_watermark: self.checkpoint.high_watermark().map(|offset| offset.min(log_end)),
+            headers_crc: seal.headers_crc,
+            max_timestamp: seal.max_timestamp,
+            first_append_ms: seal.first_append_ms,
+            newest_ms: seal.newest_ms,
+            doubt: self.checkpoint.doubt(),
+            confirmed_epoch: self.checkpoint.confirming_epoch(),
+            saved_epoch: saved.last().copied(),
+            epochs: unsaved.to_vec(),
+            producers: if self.producers.needs_snapshot() || self.producers.unknown().is_some() {
+                RecordedProducers::Snapshot
+            } else {
+                RecordedProducers::Inline(self.producers.clone())
+            },
+        }
+    }
+
+    /// The number of epochs that the state file contains.
+    fn saved_epoch_count(&self, epochs: &EpochCache) -> usize {
+        let saved_epoch = self.files.state_writer().saved_epoch();
+        epochs.starts().partition_point(|start| start.epoch <= saved_epoch)
+    }
+
+    /// A write of the state file, if the checkpoint would otherwise contain too many epochs.
+    pub(crate) fn state_for_checkpoint(&mut self) -> Option<StateWrite> {
+        let epochs = self.shared.epochs();
+        let unsaved = epochs.starts().len() - self.saved_epoch_count(&epochs);
+        drop(epochs);
+        (unsaved > UNSAVED_EPOCHS_MAX)
+            .then(|| self.files.prepare_state(&self.shared, self.shared.log_start()))
+    }
+
+    /// The snapshot file at the log end, if the next checkpoint needs a new one.
+    pub(crate) fn snapshot_for_checkpoint(&self) -> Option<Vec<u8>> {
+        let is_needed = self.producers.needs_snapshot() && !self.checkpoint.is_current();
+        is_needed.then(|| {
+            self.producers.snapshot(&self.partition(), self.log_end().0, self.generation())
+        })?
+    }
+
+    /// The base offset of the active segment in the last durable checkpoint. `None` if the log was
+    /// truncated since. The checkpoint and the journal refer to positions in that segment and in
+    /// later ones, so only earlier segments may be removed or replaced.
+    pub(crate) fn checkpointed_base(&self) -> Option<i64> {
+        self.checkpoint.active_base(self.generation())
+    }
+}
+
+/// Retention and compaction.
+impl<D: Disk> Log<D> {
+    /// Retention and compaction must not touch `limit` and later offsets: it is the high watermark.
+    /// Until this is called, the limit is the durable end. Compaction also leaves undecided
+    /// transactions alone, which the log knows itself.
+    pub fn set_cleanup_limit(&mut self, limit: Offset) {
+        self.cleanup.set_limit(limit);
+    }
+
+    /// Only a leader applies `retention.ms` and `retention.bytes`. Other logs delete only what is
+    /// below their start. A log counts as a leader until this is called.
+    pub fn set_leader(&mut self, is_leader: bool) {
+        self.cleanup.set_leader(is_leader);
+    }
+
+    /// The wall clock was wrong or unchecked, and is right now.
+    pub(crate) fn on_clock_trusted(&mut self, now_ms: i64) {
+        self.cleanup.request_retention();
+        self.active.limit_first_append(now_ms);
+    }
+
+    pub(crate) fn cleanup_limit(&self) -> i64 {
+        self.cleanup.limit(self.durable_end()).0
+    }
+
+    /// The limit of compaction: the last stable offset, as far as the log knows it.
+    pub(crate) fn compaction_limit(&self) -> i64 {
+        let limit = self.cleanup_limit();
+        self.first_unstable_offset(Offset(limit)).map_or(limit, |first| first.0.min(limit))
+    }
+
+    /// Moves the log start to `offset` (DeleteRecords). Durable on return. The next retention
+    /// removes segments below it. A lower offset has no effect.
+    ///
+    /// # Errors
+    /// [`TruncateError::OutOfRange`] past the log's end. [`TruncateError::DiskFull`] if even the
+    /// reserve is used up; nothing has changed then. [`TruncateError::DirectoryFailed`].
+    pub fn advance_log_start(&mut self, offset: Offset) -> Result<Offset, TruncateError> {
+        // After a failed write, the current start may exist only in memory.
+        self.files.disk().latch().check()?;
+        let (log_start, log_end) = (self.log_start(), self.log_end());
+        if offset > log_end {
+            return Err(TruncateError::OutOfRange { offset, log_start, log_end });
+        }
+        // Retention may have moved it this far, but only in memory.
+        if offset > log_start || !self.files.state_writer().is_saved() {
+            let log_start = offset.max(log_start);
+            // Written first, so that a full disk leaves the log unchanged.
+            let saved = self.files.prepare_state(&self.shared, log_start).run(self.files.disk());
+            saved.map_err(|error| self.files.write_error("partition.state", &error))?;
+            self.apply_log_start(log_start);
+        }
+        Ok(self.log_start())
+    }
+
+    /// Moves the start in memory, and returns the write that makes it durable.
+    pub(crate) fn move_log_start(&mut self, offset: i64) -> StateWrite {
+        self.apply_log_start(Offset(offset));
+        self.files.prepare_state(&self.shared, self.shared.log_start())
+    }
+
+    fn apply_log_start(&mut self, offset: Offset) {
+        self.shared.advance_log_start(offset);
+        self.checkpoint.note_changed();
+        self.cleanup.request_retention();
+        self.damage.update(&self.shared, &self.producers);
+    }
+
+    /// Removes the oldest segments from the log. New reads do not find them.
+    pub(crate) fn drop_oldest(&mut self, count: usize) -> Vec<Arc<Segment<D>>> {
+        let segments = self.segments();
+        assert!(count < segments.len());
+        self.shared.set_segments(&segments[count..]);
+        let dropped = segments[..count].to_vec();
+        self.forget(&dropped);
+        dropped
+    }
+
+    /// The offset up to which all replicas have compacted their logs.
+    ///
+    /// - This log has no record that a tombstone below it deletes, and no transactional batch below
+    ///   it. So compaction may remove tombstones and markers there.
+    /// - From it on, this log lacks no tombstone or marker that another replica could need.
+    ///
+    /// It is above the log end while a follower copies the cleaned part of its leader's log.
+    #[must_use]
+    pub fn cleaned_end(&self) -> Offset {
+        self.shared.cleaned_end()
+    }
+
+    /// The offset up to which a compacted log is compacted; 0 for other logs.
+    #[must_use]
+    pub fn compacted_end(&self) -> Offset {
+        let is_compacted = self.config().is_some_and(|config| config.cleanup.compact);
+        if is_compacted { self.reader().compacted_end() } else { Offset(0) }
+    }
+
+    /// Sets the cleaned end. Durable on return. The caller ensures what [`Self::cleaned_end`] states.
+    ///
+    /// # Errors
+    /// [`TruncateError::DiskFull`]; nothing has changed then. [`TruncateError::DirectoryFailed`].
+    pub fn set_cleaned_end(&mut self, offset: Offset) -> Result<(), TruncateError> {
+        Ok(self.store_cleaned_end(offset)?)
+    }
+
+    fn store_cleaned_end(&mut self, offset: Offset) -> Result<(), WriteError> {
+        self.files.disk().latch().check()?;
+        let write = self.files.prepare_state(&self.shared, self.shared.log_start());
+        let saved = write.with_cleaned_end(offset.0).run(self.files.disk());
+        saved.map_err(|error| self.files.write_error("partition.state", &error))?;
+        self.shared.set_cleaned_end(offset);
+        Ok(())
+    }
+
+    /// See [`LogFiles::install`].
+    pub(crate) fn install_rewritten(
+        &mut self,
+        first: usize,
+        rewritten: Rewritten<D>,
+    ) -> io::Result<InstalledSegment<D>> {
+        let installed = self.files.install(&self.shared, first, rewritten)?;
+        self.forget(&installed.replaced);
+        self.checkpoint.note_changed();
+        Ok(installed)
+    }
+
+    /// These segments have left the log, and need neither a sync nor a seal.
+    fn forget(&mut self, gone: &[Arc<Segment<D>>]) {
+        self.unsynced.forget(gone);
+        self.checkpoint.forget(gone);
+    }
+}
+
+/// Truncations. `log/truncate.rs` explains the order of their steps.
+impl<D: Disk> Log<D> {
+    /// Removes all records at and after `offset`. A batch that contains `offset` is removed
+    /// completely. Durable on return. An offset past the end changes nothing. Returns the new log
+    /// end, which is the end of the last remaining batch. It is lower than `offset` if that is
+    /// within a batch or a gap.
+    ///
+    /// Leader epochs that start at the new end are removed too, including epochs without records at
+    /// the current log end. Otherwise a leader that lost its leadership before it wrote anything
+    /// would reject records of earlier epochs from its successor.
+    ///
+    /// A commit that is in flight no longer reports a durable end for this log. The remaining
+    /// records count as durable.
+    ///
+    /// Unreadable ranges do not prevent a truncation. Their parts below the offset remain.
+    ///
+    /// Syncs files and directories, which takes about 1 to 2 ms.
+    ///
+    /// # Errors
+    /// [`TruncateError::OutOfRange`] below the log start; use [`Self::reset_to`] for that.
+    /// [`TruncateError::DiskFull`], [`TruncateError::DirectoryFailed`].
+    pub fn truncate_to(
+        &mut self,
+        offset: Offset,
+        now: TimestampMs,
+    ) -> Result<Offset, TruncateError> {
+        self.files.disk().latch().check()?;
+        let (log_start, log_end) = (self.log_start(), self.log_end());
+        let is_past = offset >= log_end;
+        let latest = self.latest_epoch();
+        if is_past && latest.is_none_or(|latest| latest.start_offset < log_end) {
+            return Ok(log_end);
+        }
+        let offset = if is_past { log_end } else { offset };
+        if offset < log_start || offset > log_end {
+            return Err(TruncateError::OutOfRange { offset, log_start, log_end });
+        }
+        let cut = Truncation::find(&self.shared, offset)
+            .map_err(|error| self.files.failed("read", &error))?;
+        self.cut(&cut, now)?;
+        Ok(self.log_end())
+    }
+
+    /// If the start has cut a damaged end, continues the log after the offsets that were durable.
+    /// They become an unreadable range in `epoch`, so that no offset is used twice and consumers
+    /// learn about the loss. For a log without other replicas, before its first append. Returns
+    /// whether the log has changed.
+    ///
+    /// # Errors
+    /// [`TruncateError::DiskFull`], [`TruncateError::DirectoryFailed`].
+    pub fn skip_lost_offsets(
+        &mut self,
+        epoch: LeaderEpoch,
+        now: TimestampMs,
+    ) -> Result<bool, TruncateError> {
+        let Some(end_offset) = self.damage.take_lost_end().filter(|end| *end > self.log_end().0)
+        else {
+            return Ok(false);
+        };
+        self.assign_epoch(epoch);
+        self.cut(&Truncation::after_end(&self.shared, self.active.seal(), end_offset), now)?;
+        // Without the epochs of the range, the next start would cut it and all later records.
+        let write = self.files.prepare_state(&self.shared, self.shared.log_start());
+        write
+            .run(self.files.disk())
+            .map_err(|error| self.files.failed("partition.state", &error))?;
+        Ok(true)
+    }
+
+    fn cut(&mut self, cut: &Truncation, now: TimestampMs) -> Result<(), WriteError> {
+        let (tp, end_offset, segments) = (self.partition(), cut.end_offset(), self.segments());
+        let producers = cut.read_producers(&self.files, &self.shared, now);
+        let producers = producers.map_err(|error| self.files.failed("read", &error))?;
+        let generation = self.files.context().take_generation();
+        let snapshot = producers.snapshot(&tp, end_offset, generation);
+        // No readable record remains.
+        let resets = end_offset <= self.log_start().0;
+        let synced = self.unsynced.sync_below(&self.files, end_offset);
+        synced.map_err(|error| self.files.write_error("truncation", &error))?;
+        let first = self.files.context().first_header(tp, end_offset, generation, now.0);
+        let header = SegmentHeader { resets, ..first };
+        let file = self.files.truncate(&header, snapshot.as_deref(), &segments)?;
+
+        self.shared.set_end(Offset(end_offset));
+        let (kept, gone) = segments.split_at(if resets { 0 } else { cut.kept_count(&segments) });
+        self.shared.set_segments(kept);
+        self.forget(gone);
+        self.files.discard(gone, end_offset);
+        if let Some(rolled) = cut.close_last(kept, snapshot) {
+            self.checkpoint.forget(std::slice::from_ref(&rolled.segment));
+            self.checkpoint.add_rolled(rolled);
+        }
+        if !resets && let Some(missing) = cut.missing_segment(&self.files, &segments, now) {
+            self.shared.push_segment(missing);
+        }
+        self.shared.epochs_mut().truncate_from_end(Offset(end_offset));
+        self.unsynced.drop_pending_from(end_offset);
+        self.producers = producers;
+        self.begin_generation(file, now);
+        if self.producers.unknown().is_some() {
+            self.active.segment().set_transactions(self.producers.segment_transactions());
+        }
+        self.damage.restart_repairs();
+        self.damage.update(&self.shared, &self.producers);
+        Ok(())
+    }
+
+    /// Removes all records and starts an empty log at `offset`. A follower needs this if its log
+    /// ends before the leader's log starts. Durable on return.
+    ///
+    /// # Errors
+    /// [`TruncateError::DiskFull`], [`TruncateError::DirectoryFailed`].
+    pub fn reset_to(&mut self, offset: Offset, now: TimestampMs) -> Result<(), TruncateError> {
+        self.files.disk().latch().check()?;
+        let (context, segments) = (self.files.context(), self.segments());
+        let header =
+            context.first_header(self.partition(), offset.0, context.take_generation(), now.0);
+        let file = self.files.reset(&header, &segments)?;
+
+        self.shared.reset(offset);
+        self.damage.clear();
+        self.checkpoint.set_high_watermark(None);
+        self.producers = ProducerStates::default();
+        self.unsynced.drop_pending_from(0);
+        self.shared.set_segments(&[]);
+        self.forget(&segments);
+        self.files.discard(&segments, offset.0);
+        self.begin_generation(file, now);
+        Ok(())
+    }
+
+    /// Ends a truncation: its durable file becomes the active segment.
+    fn begin_generation(&mut self, file: D::File, now: TimestampMs) {
+        let latest = self.latest_epoch().map_or(LeaderEpoch(-1), |latest| latest.epoch);
+        self.files.state_writer().truncate_epochs(latest);
+        self.begin_segment(file, FIRST_POSITION, now.0);
+        self.active.segment().note_synced(FIRST_POSITION);
+        self.active.segment().note_name_synced();
+        self.unsynced.drop_synced();
+        self.checkpoint.note_changed();
+    }
+
+    /// Sets the batch that contains `offset` aside, and all later ones. Durable on return. The log
+    /// does not change, and the caller removes the records next. Whole segments need no space.
+    ///
+    /// # Errors
+    /// [`TruncateError::DiskFull`] if there is no space for the end of the first segment.
+    /// [`TruncateError::DirectoryFailed`].
+    pub fn set_aside_from(
+        &self,
+        offset: Offset,
+        reason: SetAsideReason,
+        now: TimestampMs,
+    ) -> Result<(), TruncateError> {
+        self.files.disk().latch().check()?;
+        match self.files.set_aside(&self.shared, offset, reason, now) {
+            Ok(()) => Ok(()),
+            // An item expires at once if the disk needs its space.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(TruncateError::DiskFull),
+            Err(error) => Err(self.files.write_error("setting aside", &error).into()),
+        }
+    }
+}
+
+/// Unreadable ranges and their repair.
+impl<D: Disk> Log<D> {
+    /// Whether the log has found records that it cannot read, and that are not repaired or deleted
+    /// yet.
+    #[must_use]
+    pub fn has_unreadable_range(&self) -> bool {
+        !self.damage.is_empty() || self.producers.unknown().is_some()
+    }
+
+    /// The first offset from `from` on that may be unreadable. The log does not know where a range
+    /// ends, so the rest of its segment counts too.
+    #[must_use]
+    pub fn first_unreadable(&self, from: Offset) -> Option<Offset> {
+        self.damage.first_unreadable(from).map(|first| first.max(from).max(self.log_start()))
+    }
+
+    /// The offset from which an unreadable range may hide the start or the end of a transaction.
+    #[must_use]
+    pub fn transactions_unknown_from(&self) -> Option<Offset> {
+        self.producers.unknown().map(|unknown| Offset(unknown.first_offset))
+    }
+
+    /// Repeats a read that has failed at an offset, where no truncation can interfere. If it fails
+    /// again, the repair begins. Returns the corruption if it was not known before.
+    pub fn confirm_corruption(&mut self, offset: Offset) -> Option<Corruption> {
+        let offset = offset.max(self.log_start());
+        if self.first_unreadable(offset) == Some(offset) {
+            return None;
+        }
+        let (reader, end) = (self.reader(), self.log_end());
+        // A read that returns batches ends before the corruption.
+        let read = reader.read(offset, CONFIRM_BYTES, end, true);
+        let read = read.and_then(|read| reader.read(read.next_offset, 1, end, true)).err();
+        let is_unreadable = read.is_some();
+        let error = read.or_else(|| reader.aborted_transactions(offset, offset + 1).err());
+        let Some(ReadError::Corrupt(corruption)) = error else { return None };
+        let first = corruption.offset.0.max(corruption.segment.0);
+        self.damage.add(&self.shared, first, is_unreadable).then_some(*corruption)
+    }
+
+    /// The offsets at which repairs wait for [`Self::add_copies`]. Empty while one is at work.
+    #[must_use]
+    pub fn wanted_copies(&self) -> Vec<Offset> {
+        self.damage.wanted_copies(self.checkpointed_base())
+    }
+
+    /// Takes the batches that another replica has returned for an offset of
+    /// [`Self::wanted_copies`]. Returns whether they are usable: intact, and of the leader epochs
+    /// that this log has there. Maintenance writes them.
+    pub fn add_copies(&mut self, offset: Offset, records: &Bytes) -> bool {
+        let reader = self.reader();
+        self.damage.add_copies(&reader, offset, records)
+    }
+
+    pub(crate) fn has_copies(&self) -> bool {
+        self.damage.has_copies()
+    }
+
+    /// Closes a damaged active segment, and rebuilds the producer states once their gap is deleted.
+    /// Returns whether a repair waits for a checkpoint.
+    pub(crate) fn prepare_repairs(&mut self, now: TimestampMs) -> bool {
+        if self.producers.unknown().is_some_and(|unknown| unknown.gap_end <= self.log_start().0) {
+            // After an error, the next turn tries again.
+            let _ = self.rebuild_producers(now);
+        }
+        self.damage.update(&self.shared, &self.producers);
+        if self.damage.contains(self.active.segment()) {
+            // On a full disk, the next turn tries again.
+            let _ = self.roll(now.0);
+        }
+        self.damage.waits_for_checkpoint(self.checkpointed_base())
+    }
+
+    /// The next piece of a repair. One runs at a time.
+    pub(crate) fn take_repair_job(&mut self) -> Option<RepairJob<D>> {
+        let (reader, base) = (self.reader(), self.checkpointed_base());
+        self.damage.take_job(&self.files, reader, base, self.config.as_ref()?)
+    }
+
+    /// Takes a job that has run. If its file is complete, replaces the damaged segment durably.
+    pub(crate) fn finish_repair_job(
+        &mut self,
+        job: RepairJob<D>,
+        now: TimestampMs,
+    ) -> io::Result<Option<InstalledSegment<D>>> {
+        let (damaged, segments) = (Arc::clone(job.segment()), self.segments());
+        let number = segments.iter().position(|segment| Arc::ptr_eq(segment, &damaged));
+        let is_current = number.is_some() && job.generation() == self.generation();
+        let rewrite = self.damage.finish_job(job, is_current);
+        let (Some(number), Some(rewrite)) = (number, rewrite) else { return Ok(None) };
+        let mut rewritten = rewrite.rewritten(&damaged);
+        let (base_offset, end) = (rewritten.start.base_offset, rewritten.start.next_offset);
+        if end < damaged.next_offset() {
+            // The missing records need more than one file.
+            let halves = damaged.split_missing(end);
+            rewritten.sources = vec![Arc::clone(&halves[0])];
+            self.shared
+                .set_segments(&[&segments[..number], &halves, &segments[number + 1..]].concat());
+        }
+        // The other replica may have compacted more or less, so the later states may not fit.
+        if self.config().is_some_and(|config| config.cleanup.compact) {
+            self.files.remove_snapshots(|offset| offset > base_offset)?;
+            self.files.sync_dir()?;
+            self.producers.note_gap(base_offset..self.log_end().0, None, self.log_start().0);
+            self.active.segment().set_transactions(self.producers.segment_transactions());
+            self.segments()[number..].iter().for_each(|it| it.forget_transactions(true));
+        }
+        if self.log_start().0 > damaged.base_offset {
+            // The new file lacks the batches below the log start, which may have ended transactions.
+            self.files.save_producers(&self.shared, self.log_start().0, now)?;
+        }
+        let installed = self.install_rewritten(number, rewritten)?;
+        self.files.sync_dir()?;
+        // After an error, the states stay unknown, and the repair is repeated.
+        let _ = self.rebuild_producers(now);
+        self.damage.update(&self.shared, &self.producers);
+        Ok(Some(installed))
+    }
+
+    /// Builds everything again that was derived from unreadable batches.
+    fn rebuild_producers(&mut self, now: TimestampMs) -> io::Result<()> {
+        let segments = self.segments();
+        segments.iter().for_each(|segment| segment.forget_transactions(false));
+        let Some(unknown) = self.producers.unknown() else { return Ok(()) };
+        // Each of these snapshots is the start for the next one.
+        let closed = segments.iter().filter(|it| it.is_sealed()).map(|it| it.next_offset());
+        for end in closed.filter(|end| *end > unknown.gap_start) {
+            if !self.files.save_producers(&self.shared, end, now)? {
+                break;
+            }
+        }
+        self.producers = self.files.read_producers(&self.shared, self.log_end().0, now)?;
+        self.producers.on_high_watermark(Offset(self.checkpoint.high_watermark().unwrap_or(0)));
+        self.active.segment().set_transactions(self.producers.segment_transactions());
+        self.checkpoint.note_changed();
+        Ok(())
     }
 }

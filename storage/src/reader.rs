@@ -16,7 +16,6 @@ mod timestamps;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use varve_protocol::records::BatchError;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartition};
@@ -123,25 +122,25 @@ impl<D: Disk> LogReader<D> {
     /// Whose log this is.
     #[must_use]
     pub fn partition(&self) -> TopicIdPartition {
-        self.shared.tp
+        self.shared.partition()
     }
 
     /// The first offset that may be read.
     #[must_use]
     pub fn log_start(&self) -> Offset {
-        Offset(self.shared.log_start.load(Ordering::Acquire))
+        self.shared.log_start()
     }
 
     /// Everything below is on the disk, or was acknowledged from the page cache (`write.caching`).
     #[must_use]
     pub fn durable_end(&self) -> Offset {
-        Offset(self.shared.durable_end.load(Ordering::Acquire))
+        self.shared.durable_end()
     }
 
     /// The offset of the next record.
     #[must_use]
     pub fn log_end(&self) -> Offset {
-        Offset(self.shared.log_end.load(Ordering::Acquire))
+        self.shared.log_end()
     }
 
     /// Bytes of batches in all segments.
@@ -221,7 +220,7 @@ impl<D: Disk> LogReader<D> {
                 Err(ReadAttempt::Retired) if attempt < ATTEMPTS_MAX => attempt += 1,
                 Err(ReadAttempt::Retired) => {
                     let source = io::Error::from(io::ErrorKind::NotFound);
-                    return Err(ReadError::Io { partition: self.shared.tp, source });
+                    return Err(ReadError::Io { partition: self.shared.partition(), source });
                 }
                 Err(ReadAttempt::Failed(error)) => return Err(error),
                 Ok(read) => return Ok(read),
@@ -249,9 +248,9 @@ impl<D: Disk> LogReader<D> {
         let ask =
             ReadRequest { max_bytes, upper: log_end, at_least_one: true, is_for_replica: false };
         let read = self.read_with_retries(from, ask)?;
-        let has_limit = self.shared.cached_log_bytes_max.is_some();
+        let has_limit = self.shared.cached_log_bytes_max().is_some();
         for slice in &read.slices {
-            let partition = self.shared.tp;
+            let partition = self.shared.partition();
             slice
                 .drop_from_cache(has_limit)
                 .map_err(|source| ReadError::Io { partition, source })?;
@@ -350,12 +349,12 @@ impl<D: Disk> LogReader<D> {
         };
         let begin = first.batch.position;
         let limit = begin.saturating_add(room as u64);
-        let is_hot = segment.is_hot(begin, self.shared.hot_bytes);
+        let is_hot = segment.is_hot(begin, self.shared.hot_bytes());
         if !is_hot && limit.min(end_position) >= begin + SEQUENTIAL_READ_BYTES_MIN {
             file.advise_sequential();
         }
         let wanted = RangeLimits { limit, at_least_one, upper, segment_end };
-        let is_trusted = ask.is_for_replica && segment.is_fresh(begin, self.shared.hot_bytes);
+        let is_trusted = ask.is_for_replica && segment.is_fresh(begin, self.shared.hot_bytes());
         // The check reports any corruption there.
         let trusted = is_trusted.then(|| segment.find_end(&file, begin, limit, upper));
         let range = match trusted {
@@ -406,7 +405,9 @@ impl<D: Disk> LogReader<D> {
             ScanError::Io(error) if is_damage(&error) => {
                 segment.corruption(0, first, CorruptionKind::Unreadable)
             }
-            ScanError::Io(source) => return ReadError::Io { partition: self.shared.tp, source },
+            ScanError::Io(source) => {
+                return ReadError::Io { partition: self.shared.partition(), source };
+            }
         };
         ReadError::Corrupt(Box::new(corruption))
     }
@@ -425,32 +426,32 @@ impl<D: Disk> LogReader<D> {
             return false;
         }
         let position = active.estimate_position(from.0);
-        position.is_some_and(|position| active.is_hot(position, self.shared.hot_bytes))
+        position.is_some_and(|position| active.is_hot(position, self.shared.hot_bytes()))
     }
 
     /// The largest epoch that is at most `epoch`, and the offset at which it ends (KIP-101,
     /// KIP-279). `None` if no such epoch is known, or if `epoch` is newer than all.
     #[must_use]
     pub fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
-        self.shared.epochs.read().end_offset_for(epoch, self.log_end())
+        self.shared.epochs().end_offset_for(epoch, self.log_end())
     }
 
     /// The newest epoch and where it begins.
     #[must_use]
     pub fn latest_epoch(&self) -> Option<EpochStart> {
-        self.shared.epochs.read().latest()
+        self.shared.epochs().latest()
     }
 
     /// The epoch that an offset belongs to.
     #[must_use]
     pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
-        self.shared.epochs.read().epoch_at(offset)
+        self.shared.epochs().epoch_at(offset)
     }
 
     /// All epochs, oldest first.
     #[must_use]
     pub fn epochs(&self) -> Vec<EpochStart> {
-        self.shared.epochs.read().starts().to_vec()
+        self.shared.epochs().starts().to_vec()
     }
 }
 

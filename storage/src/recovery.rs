@@ -217,8 +217,8 @@ fn recover_logs<D: Disk>(
         found.report.add_to(report, tp);
         let mut log = Log::from_parts(context, None, found.parts, now.0);
         context.note_generation(log.generation());
-        log.doubt = found_doubt;
-        (log.confirmed_epoch, log.confirming_epoch) = (confirmed_epoch, confirmed_epoch);
+        log.checkpoint_mut().raise_doubt(found_doubt);
+        confirmed_epoch.into_iter().for_each(|epoch| log.checkpoint_mut().on_confirmed(epoch));
         logs.insert(tp, log);
     }
     report.logs = logs.len();

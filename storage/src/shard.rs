@@ -54,8 +54,8 @@ use crate::journal::{
     encode_durable_marks,
 };
 use crate::log::{
-    AppendBatchesError, AppendError, Appended, AppendedBatches, Log, LogId, LogParts, ShardContext,
-    TruncateError,
+    AppendBatchesError, AppendError, Appended, AppendedBatches, Log, LogCommit, LogId, LogParts,
+    NewBatch, ShardContext, TruncateError,
 };
 use crate::producers::TransactionCheck;
 use crate::recovery::{OpenError, RecoveredShard, RecoveryReport, recover_shard};
@@ -271,7 +271,7 @@ impl<D: Disk> LogShard<D> {
         };
         let now_ms = self.clock.now_ms();
         let mut log = Log::from_parts(&self.context, Some(config.into()), parts, now_ms);
-        log.doubt = self.doubt;
+        log.checkpoint_mut().raise_doubt(self.doubt);
         self.checkpoints.note_changed();
         self.logs.insert(tp, log);
         Ok(self.logs.get_mut(&tp).expect("it was just added"))
@@ -333,16 +333,17 @@ impl<D: Disk> LogShard<D> {
     /// Removes one log and renames its directory. The rename is durable after a sync.
     fn remove_log(&mut self, tp: &TopicIdPartition) -> Result<(), LogSetError> {
         let log = self.logs.remove(tp).ok_or(LogSetError::Unknown)?;
-        log.release_dir();
+        log.files().release();
         let segments = log.segments().to_vec();
         for segment in &segments {
             segment.retire();
         }
         // Journal entries up to this generation belong to the deleted log.
-        let path = format!("{}{DELETED_SUFFIX}-{}", log.dir(), self.context.take_generation());
+        let dir = log.files().dir().path();
+        let path = format!("{dir}{DELETED_SUFFIX}-{}", self.context.take_generation());
         let mut deleted = DeletedLog {
             path,
-            former_path: Some(log.dir().to_owned()),
+            former_path: Some(dir.to_owned()),
             segments,
             is_emptied: false,
             after_checkpoint: self.checkpoints.taken() + 1,
@@ -381,12 +382,12 @@ impl<D: Disk> LogShard<D> {
     ) -> Result<Appended, AppendError> {
         self.clock.advance(now);
         let log = self.logs.get_mut(tp).ok_or(AppendError::UnknownPartition)?;
-        let (had_pending, was_due) = (log.has_pending(), log.is_write_back_due());
-        let appended = log.append(batch, leader_epoch, (origin, transaction), now)?;
+        let (had_pending, was_due) = (log.unsynced().has_pending(), log.is_write_back_due());
+        let appended = log.append(NewBatch { batch, leader_epoch, origin, transaction }, now)?;
         if !was_due && log.is_write_back_due() {
             self.write_backs.add(*tp);
         }
-        if !had_pending && log.has_pending() {
+        if !had_pending && log.unsynced().has_pending() {
             self.dirty.push(*tp);
         }
         if !appended.duplicate {
@@ -409,13 +410,13 @@ impl<D: Disk> LogShard<D> {
     ) -> Result<AppendedBatches, AppendBatchesError> {
         self.clock.advance(now);
         let log = self.logs.get_mut(tp).ok_or(AppendBatchesError::UnknownPartition)?;
-        let (had_pending, was_due) = (log.has_pending(), log.is_write_back_due());
+        let (had_pending, was_due) = (log.unsynced().has_pending(), log.is_write_back_due());
         let appended = log.append_batches(records, now);
         if !was_due && log.is_write_back_due() {
             self.write_backs.add(*tp);
         }
         // A full disk may have interrupted it.
-        if !had_pending && log.has_pending() {
+        if !had_pending && log.unsynced().has_pending() {
             self.dirty.push(*tp);
         }
         self.cache_window.add(log);
@@ -458,17 +459,21 @@ impl<D: Disk> LogShard<D> {
         for tp in std::mem::take(&mut self.dirty) {
             let Some(log) = self.logs.get_mut(&tp) else { continue };
             let Some(commit) = log.take_pending(budget) else { continue };
-            let size: u64 = commit.entries.iter().map(OutgoingEntry::size).sum();
-            assert!(size <= budget);
-            budget -= size;
             job.logs.push(CommittedLog {
                 tp,
-                generation: commit.generation,
-                end_offset: commit.end_offset,
-                is_direct: !commit.segments.is_empty(),
+                generation: log.generation(),
+                end_offset: log.log_end().0,
+                is_direct: matches!(&commit, LogCommit::Segments(segments) if !segments.is_empty()),
             });
-            job.segments.extend(commit.segments);
-            entries.extend(commit.entries);
+            match commit {
+                LogCommit::Segments(segments) => job.segments.extend(segments),
+                LogCommit::Journal(appends) => {
+                    let size: u64 = appends.iter().map(OutgoingEntry::size).sum();
+                    assert!(size <= budget);
+                    budget -= size;
+                    entries.extend(appends);
+                }
+            }
         }
         if !entries.is_empty() {
             job.journal = Some(self.journal.place(entries));

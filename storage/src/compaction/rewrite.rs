@@ -26,11 +26,6 @@ use crate::segment::{Segment, SegmentStart, create_segment_file};
 /// The size of the write buffer.
 const WRITE_BYTES: usize = 256 << 10;
 
-pub(super) fn discard_scratch<D: Disk>(rewritten: &Rewritten<D>) {
-    // If this fails, the next start removes the file.
-    let _ = rewritten.context.disk().remove(&rewritten.scratch);
-}
-
 /// The rules that decide whether a record stays, besides the newer records of its key.
 #[derive(Debug)]
 pub(crate) struct Rules {
@@ -141,7 +136,6 @@ impl<'a, D: Disk> Rewriter<'a, D> {
         }
         let first = &sources[0];
         Ok(Some(Rewritten {
-            context: Arc::clone(self.context),
             sources: sources.to_vec(),
             scratch: self.scratch,
             start: SegmentStart {

@@ -18,7 +18,7 @@ const QUIET_TURNS_MAX: u32 = 30;
 
 /// The state of the file.
 #[derive(Debug)]
-pub(super) struct Preparation<D: Disk> {
+pub(crate) struct Preparation<D: Disk> {
     state: PreparationState<D>,
     quiet_turns: u32,
 }
@@ -34,8 +34,8 @@ enum PreparationState<D: Disk> {
 /// A file with allocated space for a segment.
 #[derive(Debug)]
 pub(crate) struct PreparedSegment<D: Disk> {
-    pub(super) file: D::File,
-    pub(super) allocated: u64,
+    file: D::File,
+    allocated: u64,
 }
 
 /// The step that maintenance has to take.
@@ -52,9 +52,10 @@ impl<D: Disk> Preparation<D> {
         Self { state: PreparationState::Absent, quiet_turns: 0 }
     }
 
-    pub(super) fn take(&mut self) -> Option<PreparedSegment<D>> {
+    /// Takes the file and its allocated size.
+    pub(super) fn take(&mut self) -> Option<(D::File, u64)> {
         match std::mem::replace(&mut self.state, PreparationState::Absent) {
-            PreparationState::Ready(prepared) => Some(prepared),
+            PreparationState::Ready(prepared) => Some((prepared.file, prepared.allocated)),
             PreparationState::Requested => {
                 self.state = PreparationState::Requested;
                 None
@@ -64,16 +65,17 @@ impl<D: Disk> Preparation<D> {
     }
 
     /// Whether there is a file, or will be one soon.
-    pub(super) fn is_present(&self) -> bool {
+    pub(crate) fn is_present(&self) -> bool {
         !matches!(self.state, PreparationState::Absent)
     }
 
-    /// Decides after a turn in which `appended` bytes were written to the active segment, whose
-    /// maximum end is `limit`. If disk space is low, no file is kept ahead.
-    pub(super) fn choose(
+    /// Decides after a turn in which `appended` bytes were written to the active segment, which
+    /// ends at `end` and can grow to `limit`. If disk space is low, no file is kept ahead.
+    pub(crate) fn choose(
         &mut self,
         appended: u64,
-        (end, limit): (u64, u64),
+        end: u64,
+        limit: u64,
         has_room: bool,
     ) -> Option<PreparationStep> {
         let left = limit.saturating_sub(end);
@@ -94,7 +96,7 @@ impl<D: Disk> Preparation<D> {
     }
 
     /// The job has finished. `prepared` is `None` if there was no space.
-    pub(super) fn on_prepared(&mut self, prepared: Option<PreparedSegment<D>>) {
+    pub(crate) fn on_prepared(&mut self, prepared: Option<PreparedSegment<D>>) {
         self.state = match prepared {
             Some(prepared) => PreparationState::Ready(prepared),
             None => PreparationState::Absent,

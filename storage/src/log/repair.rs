@@ -13,12 +13,12 @@ use bytes::Bytes;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::Offset;
 
-use super::LogId;
+use super::files::{LogFiles, LogId, Rewritten};
+use super::shard_context::ShardContext;
+use crate::config::LogConfig;
 use crate::disk::{Disk, DiskFile, OpenMode, PacedWriteBack};
 use crate::format::scan::{ScannedBatch, check_batch};
 use crate::format::segment_header::{SECTOR, Seal, SegmentHeader};
-use crate::log::Rewritten;
-use crate::log::shard_context::ShardContext;
 use crate::reader::{LogReader, ReadError};
 use crate::sabotage::{self, Sabotage};
 use crate::segment::{Segment, SegmentStart};
@@ -27,18 +27,6 @@ use crate::segment::{Segment, SegmentStart};
 const PIECE_BYTES: usize = 1 << 20;
 /// The limit for the positions and the relative offsets of a segment.
 const SPAN_MAX: i64 = i32::MAX as i64;
-
-/// A segment with an unreadable range.
-#[derive(Debug)]
-pub(super) struct DamagedSegment<D: Disk> {
-    pub(super) segment: Arc<Segment<D>>,
-    /// The lowest offset that may be unreadable.
-    pub(super) first: i64,
-    /// The offset at which the repair waits for copies. `None` if a job can continue.
-    pub(super) wanted: Option<i64>,
-    pub(super) copies: Copies,
-    pub(super) rewrite: Option<Rewrite<D>>,
-}
 
 /// Verified batches of another replica. It has no others between `from` and the last of them.
 #[derive(Debug, Default)]
@@ -89,23 +77,64 @@ impl Copies {
 /// Continues the new file until it is complete or needs more copies. Runs on any thread.
 #[derive(Debug)]
 pub(crate) struct RepairJob<D: Disk> {
-    pub(crate) log: LogId,
+    log: LogId,
     /// After a truncation the result is void.
-    pub(super) generation: u32,
-    pub(super) context: Arc<ShardContext<D>>,
-    pub(super) reader: LogReader<D>,
-    pub(super) segment: Arc<Segment<D>>,
+    generation: u32,
+    context: Arc<ShardContext<D>>,
+    reader: LogReader<D>,
+    segment: Arc<Segment<D>>,
     /// [`SegmentHeader::resets`], in case that the old header is unreadable.
-    pub(super) resets: bool,
+    resets: bool,
     /// The size at which a file for missing segments ends. It takes the rest of the last response
     /// too, so that no batch is fetched twice.
-    pub(super) bytes_max: u64,
-    pub(super) copies: Copies,
+    bytes_max: u64,
+    copies: Copies,
     /// `None` before the first job, and after one that has failed.
-    pub(super) rewrite: Option<Rewrite<D>>,
+    rewrite: Option<Rewrite<D>>,
 }
 
 impl<D: Disk> RepairJob<D> {
+    pub(super) fn new(
+        files: &LogFiles<D>,
+        reader: LogReader<D>,
+        segment: Arc<Segment<D>>,
+        config: &LogConfig,
+    ) -> Self {
+        Self {
+            log: files.id(),
+            generation: files.generation(),
+            context: Arc::clone(files.context()),
+            reader,
+            resets: files.is_reset() && segment.generation == files.generation(),
+            segment,
+            bytes_max: config.segment_bytes_max().into(),
+            copies: Copies::default(),
+            rewrite: None,
+        }
+    }
+
+    /// Continues the file of an earlier job with new copies.
+    pub(super) fn resume(self, rewrite: Option<Rewrite<D>>, copies: Copies) -> Self {
+        Self { rewrite, copies, ..self }
+    }
+
+    pub(crate) fn log(&self) -> LogId {
+        self.log
+    }
+
+    pub(super) fn segment(&self) -> &Arc<Segment<D>> {
+        &self.segment
+    }
+
+    pub(super) fn generation(&self) -> u32 {
+        self.generation
+    }
+
+    /// The new file. `None` if the job has failed.
+    pub(super) fn into_rewrite(self) -> Option<Rewrite<D>> {
+        self.rewrite
+    }
+
     /// An error discards the new file, and the next job starts again. Only a failed write or sync
     /// fails the directory.
     pub(crate) fn run(&mut self) {
@@ -220,8 +249,14 @@ impl<D: Disk> Rewrite<D> {
         self.seal.next_offset
     }
 
-    /// The replacement for the damaged segment. `None` until the file is complete and durable.
-    pub(super) fn rewritten(&self, old: &Arc<Segment<D>>) -> Option<Rewritten<D>> {
+    /// Whether the file is complete and durable.
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_complete
+    }
+
+    /// The replacement for the damaged segment.
+    pub(super) fn rewritten(&self, old: &Arc<Segment<D>>) -> Rewritten<D> {
+        assert!(self.is_complete);
         let Seal { end_position, next_offset, max_timestamp, headers_crc, newest_ms, .. } =
             self.seal;
         let start = SegmentStart {
@@ -233,13 +268,12 @@ impl<D: Disk> Rewrite<D> {
             newest_ms,
             ..SegmentStart::empty(old.tp, self.base_offset, old.generation)
         };
-        self.is_complete.then(|| Rewritten {
-            context: Arc::clone(&self.context),
+        Rewritten {
             sources: vec![Arc::clone(old)],
             scratch: self.scratch.clone(),
             start,
             transactions: None,
-        })
+        }
     }
 
     fn is_empty(&self) -> bool {

@@ -18,7 +18,6 @@
 use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use varve_protocol::records::{BatchHeader, HEADER_BYTES};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset};
@@ -196,7 +195,7 @@ impl<D: Disk> Walk<'_, D> {
         kind: CorruptionKind,
         next_offset: Option<Offset>,
     ) -> Corruption {
-        let log_start = self.shared.log_start.load(Ordering::Acquire);
+        let log_start = self.shared.log_start().0;
         Corruption { next_offset, ..self.segment.corruption(position, offset.max(log_start), kind) }
     }
 
@@ -204,7 +203,7 @@ impl<D: Disk> Walk<'_, D> {
         let (base, found) = (header.base_offset, header.partition_leader_epoch);
         if self.epoch.is_none_or(|(_, end)| base >= end) {
             // The log has no epochs below its start.
-            self.epoch = self.shared.epochs.read().span_of(header);
+            self.epoch = self.shared.epochs().span_of(header);
         }
         let (expected, _) = self.epoch?;
         (found != expected).then_some(CorruptionKind::LeaderEpoch { expected, found })
@@ -224,7 +223,7 @@ pub(super) fn find_corruption<D: Disk>(
     let mut head = [0; HEADER_BYTES];
     file.fill(start, &mut head)?;
     let Ok(header) = BatchHeader::parse(&head) else {
-        let offset = expected.max(shared.log_start.load(Ordering::Acquire));
+        let offset = expected.max(shared.log_start().0);
         return Ok(Some(segment.corruption(start, offset, CorruptionKind::Header)));
     };
     let batch = ScannedBatch { position: start, header };

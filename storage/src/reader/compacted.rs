@@ -1,7 +1,5 @@
 //! How far a log is compacted, for readers that need several reads to agree.
 
-use std::sync::atomic::Ordering;
-
 use varve_protocol::vocabulary::Offset;
 
 use super::LogReader;
@@ -13,7 +11,7 @@ impl<D: Disk> LogReader<D> {
     pub fn cleaned_end(&self) -> Offset {
         // The log end first: a leader lowers its cleaned end before it appends.
         let log_end = self.log_end();
-        log_end.min(Offset(self.shared.cleaned_end.load(Ordering::Acquire)))
+        log_end.min(self.shared.cleaned_end())
     }
 
     /// The offset up to which this log is compacted. It is at least [`Self::cleaned_end`].

@@ -3,46 +3,167 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use parking_lot::RwLock;
-use varve_protocol::vocabulary::TopicIdPartition;
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use varve_protocol::records::BatchHeader;
+use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 
+use crate::config::ShardOptions;
 use crate::disk::Disk;
 use crate::format::epochs::EpochCache;
 use crate::segment::Segment;
 
-/// The positions, segments and epochs of a log. The log changes them, readers use them.
+/// The positions, segments and epochs of a log. Only the log changes them.
 #[derive(Debug)]
 pub(crate) struct LogShared<D: Disk> {
-    pub(crate) tp: TopicIdPartition,
-    pub(crate) hot_bytes: u32,
-    /// If the log is larger, readers release its old data from the page cache. `None`: never.
-    pub(crate) cached_log_bytes_max: Option<u64>,
+    tp: TopicIdPartition,
+    hot_bytes: u32,
+    page_cache_bytes_max: u64,
     /// How much was appended since the last read of a consumer, or of a follower that is behind.
     /// Saturates, and starts saturated.
-    pub(crate) unread_bytes: AtomicU64,
-    pub(crate) log_start: AtomicI64,
+    unread_bytes: AtomicU64,
+    log_start: AtomicI64,
     /// Invariant: `log_start <= durable_end <= log_end`.
-    pub(crate) durable_end: AtomicI64,
-    pub(crate) log_end: AtomicI64,
+    durable_end: AtomicI64,
+    log_end: AtomicI64,
     /// See [`Log::cleaned_end`](crate::Log::cleaned_end).
-    pub(crate) cleaned_end: AtomicI64,
+    cleaned_end: AtomicI64,
     /// Guards the list of segments, by base offset; replaced as a whole.
-    pub(crate) segments: RwLock<Arc<[Arc<Segment<D>>]>>,
-    /// Guards the epochs.
-    pub(crate) epochs: RwLock<EpochCache>,
+    segments: RwLock<Arc<[Arc<Segment<D>>]>>,
+    epochs: RwLock<EpochCache>,
 }
 
 impl<D: Disk> LogShared<D> {
+    /// A log that is durable up to the end of its last segment.
+    pub(crate) fn new(
+        segments: Vec<Arc<Segment<D>>>,
+        log_start: i64,
+        epochs: EpochCache,
+        options: &ShardOptions,
+    ) -> Self {
+        let last = segments.last().expect("a log has a segment");
+        let log_end = last.next_offset();
+        assert!(log_start <= log_end);
+        Self {
+            tp: last.tp,
+            hot_bytes: options.hot_bytes,
+            page_cache_bytes_max: options.page_cache_bytes_max,
+            unread_bytes: AtomicU64::new(u64::MAX),
+            log_start: AtomicI64::new(log_start),
+            durable_end: AtomicI64::new(log_end),
+            log_end: AtomicI64::new(log_end),
+            cleaned_end: AtomicI64::new(0),
+            segments: RwLock::new(segments.into()),
+            epochs: RwLock::new(epochs),
+        }
+    }
+
+    pub(crate) fn partition(&self) -> TopicIdPartition {
+        self.tp
+    }
+
+    pub(super) fn hot_bytes(&self) -> u32 {
+        self.hot_bytes
+    }
+
+    /// If the log is larger, readers release its old data from the page cache. `None`: never.
+    pub(super) fn cached_log_bytes_max(&self) -> Option<u64> {
+        (self.page_cache_bytes_max > 0).then_some(self.page_cache_bytes_max / 4)
+    }
+
+    pub(crate) fn log_start(&self) -> Offset {
+        Offset(self.log_start.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn durable_end(&self) -> Offset {
+        Offset(self.durable_end.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn log_end(&self) -> Offset {
+        Offset(self.log_end.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn cleaned_end(&self) -> Offset {
+        Offset(self.cleaned_end.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn advance_log_start(&self, offset: Offset) {
+        assert!(offset <= self.log_end());
+        self.log_start.fetch_max(offset.0, Ordering::AcqRel);
+        self.epochs.write().truncate_from_start(offset);
+    }
+
+    pub(crate) fn advance_durable_end(&self, offset: Offset) {
+        assert!(offset <= self.log_end());
+        self.durable_end.fetch_max(offset.0, Ordering::AcqRel);
+    }
+
+    /// Makes a batch of the active segment visible to readers.
+    pub(crate) fn publish(&self, header: &BatchHeader) {
+        let epoch = header.partition_leader_epoch;
+        if self.epochs.read().latest().is_none_or(|latest| latest.epoch < epoch) {
+            self.epochs.write().assign(epoch, header.base_offset);
+        }
+        self.log_end.store(header.next_offset().0, Ordering::Release);
+    }
+
+    /// A truncation has made the log durable up to its new end.
+    pub(crate) fn set_end(&self, offset: Offset) {
+        self.log_end.store(offset.0, Ordering::Release);
+        self.durable_end.store(offset.0, Ordering::Release);
+    }
+
+    /// The log is empty, and starts at this offset.
+    pub(crate) fn reset(&self, offset: Offset) {
+        self.log_start.store(offset.0, Ordering::Release);
+        self.durable_end.store(offset.0, Ordering::Release);
+        self.log_end.store(offset.0, Ordering::Release);
+        self.epochs.write().clear();
+    }
+
+    pub(crate) fn set_cleaned_end(&self, offset: Offset) {
+        self.cleaned_end.store(offset.0, Ordering::Release);
+    }
+
+    pub(crate) fn epochs(&self) -> RwLockReadGuard<'_, EpochCache> {
+        self.epochs.read()
+    }
+
+    pub(crate) fn epochs_mut(&self) -> RwLockWriteGuard<'_, EpochCache> {
+        self.epochs.write()
+    }
+
     pub(crate) fn segments(&self) -> Arc<[Arc<Segment<D>>]> {
         Arc::clone(&self.segments.read())
     }
 
-    /// Keeps the next appends in the page cache for longer.
-    pub(crate) fn note_read(&self) {
-        self.unread_bytes.store(0, Ordering::Relaxed);
+    /// Readers that meet a retired segment wait for this lock, and then find the new list.
+    pub(crate) fn segments_mut(&self) -> RwLockWriteGuard<'_, Arc<[Arc<Segment<D>>]>> {
+        self.segments.write()
+    }
+
+    pub(crate) fn set_segments(&self, segments: &[Arc<Segment<D>>]) {
+        *self.segments.write() = segments.into();
+    }
+
+    pub(crate) fn push_segment(&self, segment: Arc<Segment<D>>) {
+        let segments = self.segments().iter().cloned().chain([segment]).collect();
+        *self.segments.write() = segments;
     }
 
     pub(crate) fn size_bytes(&self) -> u64 {
         self.segments().iter().map(|segment| segment.size_bytes()).sum()
+    }
+
+    /// Counts appended data. Returns how much was appended since the log was last read.
+    pub(crate) fn add_unread(&self, bytes: u64) -> u64 {
+        // A read at the same moment may be missed. This only releases some page cache earlier.
+        let unread = self.unread_bytes.load(Ordering::Relaxed).saturating_add(bytes);
+        self.unread_bytes.store(unread, Ordering::Relaxed);
+        unread
+    }
+
+    /// Keeps the next appends in the page cache for longer.
+    pub(super) fn note_read(&self) {
+        self.unread_bytes.store(0, Ordering::Relaxed);
     }
 }

@@ -111,7 +111,8 @@ impl Replay {
 /// are those of the log.
 pub(crate) fn producers_at<D: Disk>(
     disk: &D,
-    (dir, segments): (&str, &[Arc<Segment<D>>]),
+    dir: &str,
+    segments: &[Arc<Segment<D>>],
     offsets: Range<i64>,
     now_ms: i64,
 ) -> io::Result<ProducerStates> {

@@ -68,13 +68,13 @@ impl<D: Disk> Segment<D> {
     /// missing, an earlier one and the batches replace it.
     fn load_transactions(&self, segments: &[Arc<Self>], log_start: i64) -> io::Result<()> {
         let end_offset = self.next_offset();
-        let (disk, log) = (&self.files.disk, (parent(&self.path), segments));
-        let producers = producers_at(disk, log, log_start..end_offset, 0)?;
+        let (disk, dir) = (&self.files.disk, parent(&self.path));
+        let producers = producers_at(disk, dir, segments, log_start..end_offset, 0)?;
         let mut transactions = producers.segment_transactions();
         let mut from = producers.aborted_from();
         // If compaction has merged several segments, but not their snapshots, each has a part.
         while from > self.base_offset.max(log_start) {
-            let earlier = producers_at(disk, log, log_start..from, 0)?;
+            let earlier = producers_at(disk, dir, segments, log_start..from, 0)?;
             transactions.unknown = transactions.unknown.or(earlier.unknown());
             if earlier.aborted_from() >= from {
                 break;

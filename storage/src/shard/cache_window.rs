@@ -58,7 +58,7 @@ impl<D: Disk> CacheWindow<D> {
 
     /// Adds what was appended to a log.
     pub(super) fn add(&mut self, log: &mut Log<D>) {
-        for range in log.take_appended_ranges(self.main.range_bytes_min()) {
+        for range in log.active_mut().take_appended_ranges(self.main.range_bytes_min()) {
             if self.bytes_max == 0 {
                 continue;
             }

@@ -88,7 +88,7 @@ impl<D: Disk> Compactions<D> {
         let compacted = self.compacted.iter().filter_map(|tp| logs.get(tp));
         let candidates = compacted.filter_map(|log| {
             let config = log.config().filter(|config| config.cleanup.compact)?;
-            let is_due = log.compaction_not_before.is_none_or(|due_ms| elapsed_ms >= due_ms);
+            let is_due = elapsed_ms >= log.cleanup().compaction_due_ms();
             is_due.then_some((log, config))
         });
         let mut best: Option<(f64, &Log<D>, &Arc<LogConfig>)> = None;
@@ -133,14 +133,13 @@ impl<D: Disk> Compactions<D> {
     ) -> Result<(), DirectoryFailed> {
         let Some(mut compacted) = self.installing.take() else { return Ok(()) };
         let Some(log) = logs.get_mut(&compacted.tp) else { return Ok(()) };
-        let step = compacted
-            .install_next(log, elapsed_ms)
-            .map_err(|error| log.disk().latch().fail("installing a compacted segment", &error))?;
+        let step = compacted.install_next(log, elapsed_ms).map_err(|error| {
+            log.files().disk().latch().fail("installing a compacted segment", &error)
+        })?;
         match step {
             InstallStep::Installed(installed) => {
-                let (dir, guard) = (log.dir().to_owned(), log.guard().clone());
                 self.rewritten.insert(compacted.tp);
-                self.replacement = Some(ReplaceSegmentsJob { dir, guard, installed });
+                self.replacement = Some(ReplaceSegmentsJob::new(log, installed));
                 self.installing = Some(compacted);
             }
             InstallStep::Done => {}

@@ -24,15 +24,15 @@ impl<D: Disk> LogShard<D> {
     ) -> bool {
         let Some(log) = self.logs.get(tp) else { return false };
         // A power failure can remove cached records, and must not leave their confirmation.
-        if log.confirmed_epoch >= Some(epoch)
+        if log.confirmed_epoch() >= Some(epoch)
             || start <= log.log_start()
-            || log.has_unsynced_cache()
+            || log.unsynced().has_cached()
         {
             return true;
         }
-        if log.confirming_epoch < Some(epoch) && log.durable_end() >= start {
+        if log.checkpoint().confirming_epoch() < Some(epoch) && log.durable_end() >= start {
             let log = self.logs.get_mut(tp).expect("it was just found");
-            (log.confirming_epoch, log.is_changed) = (Some(epoch), true);
+            log.checkpoint_mut().begin_confirmation(epoch);
             let (generation, checkpoint) = (log.generation(), self.checkpoints.taken() + 1);
             let end_offset = log.durable_end().0;
             self.confirmations.push(Confirmation {
@@ -85,7 +85,7 @@ impl<D: Disk> LogShard<D> {
     /// A confirmation is durable. Returns its log with the durable end, unless the log is deleted.
     pub(super) fn on_confirmed(&mut self, it: Confirmation) -> Option<(TopicIdPartition, Offset)> {
         let log = self.log_of(it.log)?;
-        log.confirmed_epoch = Some(it.epoch);
+        log.checkpoint_mut().on_confirmed(it.epoch);
         Some((it.log.tp, log.durable_end()))
     }
 }

@@ -27,7 +27,7 @@ impl<D: Disk> LogShard<D> {
         doubt: Doubt,
     ) -> Result<(), LogSetError> {
         let is_lower = |tp: &&TopicIdPartition| {
-            self.logs.get(tp).map_or(self.doubt, |log| log.doubt) < Some(doubt)
+            self.logs.get(tp).map_or(self.doubt, |log| log.checkpoint().doubt()) < Some(doubt)
         };
         let marker = |tp: &TopicIdPartition| DoubtMarker { log: Some(*tp), doubt };
         let markers: Vec<_> = tps.iter().filter(is_lower).map(marker).collect();
@@ -45,7 +45,7 @@ impl<D: Disk> LogShard<D> {
 
     /// The log has caught up with its leader. Durable with the next checkpoint, which is due now.
     pub fn clear_doubt(&mut self, tp: &TopicIdPartition) {
-        if self.logs.get_mut(tp).and_then(|log| log.doubt.take()).is_some() {
+        if self.logs.get_mut(tp).is_some_and(|log| log.checkpoint_mut().clear_doubt()) {
             self.checkpoints.request();
         }
     }
@@ -76,12 +76,12 @@ impl<D: Disk> LogShard<D> {
         for marker in markers {
             let doubt = Some(marker.doubt);
             match marker.log.map(|tp| self.logs.get_mut(&tp)) {
-                Some(Some(log)) => log.doubt = log.doubt.max(doubt),
+                Some(Some(log)) => log.checkpoint_mut().raise_doubt(doubt),
                 // The log is missing, and the broker creates it again.
                 Some(None) => self.doubt = self.doubt.max(doubt),
                 None => {
                     self.doubt = self.doubt.max(doubt);
-                    self.logs.values_mut().for_each(|log| log.doubt = log.doubt.max(doubt));
+                    self.logs.values_mut().for_each(|log| log.checkpoint_mut().raise_doubt(doubt));
                 }
             }
             self.markers.insert(*marker, self.checkpoints.taken() + 1);

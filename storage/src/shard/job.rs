@@ -7,7 +7,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-pub(super) use self::checkpoint::{CheckpointJob, SealWork, SnapshotWrite};
+pub(super) use self::checkpoint::{CheckpointJob, RecordedLog, SealWork};
 use self::segments::Retained;
 pub(super) use self::segments::{ReplaceSegmentsJob, RetainJob};
 use crate::compaction::{CompactedLog, CompactionJob, Pacing};
@@ -100,7 +100,7 @@ pub(super) enum Outcome<D: Disk> {
     Checkpoint {
         sequence: u64,
         number: u64,
-        logs: Vec<(LogId, u32, i64)>,
+        logs: Vec<RecordedLog>,
     },
     /// The disk was full. The seals wait for the next checkpoint.
     Postponed(Vec<SealWork<D>>),
@@ -154,7 +154,7 @@ impl<D: Disk> Work<D> {
             Work::Allocate { segment, log, len } => Ok(allocate(&segment, log, len)),
             Work::Prepare { path, log, allocated } => prepare(disk, path, log, allocated),
             Work::Retain(job) => {
-                let count = job.segments.len() as u64;
+                let count = job.segment_count() as u64;
                 Ok(match job.run(disk)? {
                     Retained::Discarded(discarded) => {
                         tally.segments_deleted = count;
@@ -205,11 +205,11 @@ impl<D: Disk> Work<D> {
 fn write_checkpoint<D: Disk>(job: CheckpointJob<D>, disk: &D) -> io::Result<Outcome<D>> {
     match job.run(disk) {
         Ok(()) => {
-            let CheckpointJob { sequence, number, logs, .. } = job;
-            Ok(Outcome::Checkpoint { sequence, number, logs })
+            let (sequence, number) = (job.sequence(), job.number());
+            Ok(Outcome::Checkpoint { sequence, number, logs: job.into_logs() })
         }
         // A checkpoint only reduces what a restart reads, so it can wait.
-        Err(error) if is_full(&error) => Ok(Outcome::Postponed(job.seals)),
+        Err(error) if is_full(&error) => Ok(Outcome::Postponed(job.into_seals())),
         Err(error) => Err(error),
     }
 }

@@ -15,11 +15,10 @@ use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 use self::log_work::{active_rules, next_visit_ms, prepare, retain, roll_if_late};
 use super::LogShard;
 use super::job::{
-    CheckpointJob, JobKind, MaintenanceDone, MaintenanceJob, Outcome, SealWork, SnapshotWrite, Work,
+    CheckpointJob, JobKind, MaintenanceDone, MaintenanceJob, Outcome, RecordedLog, SealWork, Work,
 };
 use crate::disk::{AppendOrigin, DirectoryFailed, Disk};
-use crate::journal::checkpoint::{Checkpoint, CheckpointEncoder};
-use crate::log::{LogId, UNSAVED_EPOCHS_MAX};
+use crate::journal::checkpoint::Checkpoint;
 use crate::sabotage::{self, Sabotage};
 
 impl<D: Disk> LogShard<D> {
@@ -82,7 +81,7 @@ impl<D: Disk> LogShard<D> {
         self.are_marks_due = !self.marks.is_empty();
         for tp in self.take_due_logs() {
             let Some(log) = self.logs.get_mut(&tp) else { continue };
-            self.removals.add_segments(log.take_discarded());
+            self.removals.add_segments(log.files_mut().take_discarded());
             self.repairs.visit(log);
             // Without its settings, nothing of a log is deleted.
             if let Some(mut config) = active_rules(log, self.is_clock_trusted) {
@@ -91,14 +90,14 @@ impl<D: Disk> LogShard<D> {
                 self.compactions.note_config(tp, &config);
                 log.expire_producers(&config, now_ms);
                 prepare(log, &config, self.options.fast_append_bytes, &mut work);
-                if log.retention_not_before.is_none_or(|due_ms| elapsed_ms >= due_ms) {
+                if elapsed_ms >= log.cleanup().retention_due_ms() {
                     let log_start = log.log_start();
                     let waits_for_checkpoint = retain(log, &config, now_ms, &mut work);
                     let is_late = roll_if_late(log, &config, now_ms);
                     // Segments that wait for a checkpoint are removed as soon as there is one.
                     let interval_ms =
                         if waits_for_checkpoint { 0 } else { config.retention_check_ms };
-                    log.retention_not_before = Some(elapsed_ms.saturating_add(interval_ms));
+                    log.cleanup_mut().delay_retention(elapsed_ms.saturating_add(interval_ms));
                     if is_late || (is_space_low && waits_for_checkpoint) {
                         self.checkpoints.request();
                     }
@@ -108,10 +107,10 @@ impl<D: Disk> LogShard<D> {
                 }
                 self.visits.plan(tp, next_visit_ms(log, &config, (elapsed_ms, now_ms)));
             }
-            if log.is_changed {
+            if log.checkpoint().is_changed() {
                 self.checkpoints.note_changed();
             }
-            if log.has_unsynced_cache() {
+            if log.unsynced().has_cached() {
                 self.cached.insert(tp);
             }
         }
@@ -169,9 +168,9 @@ impl<D: Disk> LogShard<D> {
         let (mut segments, mut logs) = (Vec::new(), Vec::new());
         // This includes logs whose setting was turned off in the meantime.
         self.cached.retain(|tp| {
-            let log = self.logs.get(tp).filter(|log| log.has_unsynced_cache());
+            let log = self.logs.get(tp).filter(|log| log.unsynced().has_cached());
             if let Some(log) = log {
-                segments.extend(log.unsynced_segments());
+                segments.extend(log.unsynced().segments());
                 logs.push(log.id());
             }
             log.is_some()
@@ -190,55 +189,20 @@ impl<D: Disk> LogShard<D> {
             return None;
         }
         let number = self.checkpoints.begin(elapsed_ms);
-        Some(self.snapshot(number))
+        Some(self.checkpoint_job(number))
     }
 
-    fn snapshot(&mut self, number: u64) -> CheckpointJob<D> {
-        let sequence = self.journal.sequence();
+    fn checkpoint_job(&mut self, number: u64) -> CheckpointJob<D> {
         self.lineage.number += 1;
-        let mut encoder = CheckpointEncoder::new(&Checkpoint {
-            sequence,
+        let head = Checkpoint {
+            sequence: self.journal.sequence(),
             next_generation: self.context.next_generation(),
             shard_count: self.options.shard_count,
             lineage: self.lineage,
             doubt: self.doubt,
             logs: Vec::new(),
-        });
-        let mut job = CheckpointJob {
-            shard: self.id,
-            number,
-            sequence,
-            seals: Vec::new(),
-            segments: Vec::new(),
-            states: Vec::new(),
-            snapshots: Vec::new(),
-            encoded: Vec::new(),
-            logs: Vec::new(),
         };
-        for log in self.logs.values_mut() {
-            if log.unsaved_epochs() > UNSAVED_EPOCHS_MAX {
-                job.states.push(log.prepare_state_write(log.log_start()));
-            }
-            if log.needs_snapshot() && (log.is_changed || log.checkpointed.is_none()) {
-                job.snapshots.push(SnapshotWrite {
-                    dir: log.dir().to_owned(),
-                    base_offset: log.active().base_offset,
-                    offset: log.log_end().0,
-                    content: log.producers_snapshot(),
-                    guard: log.guard().clone(),
-                    generation: log.generation(),
-                });
-            }
-            log.is_changed = false;
-            encoder.push(&log.record());
-            job.segments.extend(log.unsynced_segments());
-            let (id, guard, generation) = (log.id(), log.guard().clone(), log.generation());
-            let seal = |rolled| SealWork { log: id, rolled, guard: guard.clone(), generation };
-            job.seals.extend(log.take_rolled().into_iter().map(seal));
-            job.logs.push((id, log.generation(), log.active().base_offset));
-        }
-        job.encoded = encoder.finish();
-        job
+        CheckpointJob::take(number, &head, self.logs.values_mut())
     }
 
     /// Processes the result of a job.
@@ -260,7 +224,7 @@ impl<D: Disk> LogShard<D> {
             Outcome::Synced(logs) => {
                 for id in logs {
                     if let Some(log) = self.log_of(id) {
-                        log.drop_synced();
+                        log.unsynced_mut().drop_synced();
                     }
                 }
             }
@@ -270,11 +234,11 @@ impl<D: Disk> LogShard<D> {
             Outcome::Postponed(seals) => self.postpone_checkpoint(seals),
             Outcome::Allocated { log, base_offset, generation, len } => {
                 if let Some(log) = self.log_of(log) {
-                    log.on_allocated(base_offset, generation, len);
+                    log.active_mut().on_allocated(base_offset, generation, len);
                 }
             }
             Outcome::Prepared { log, path, prepared } => match self.log_of(log) {
-                Some(log) => log.on_prepared(prepared),
+                Some(log) => log.files_mut().preparation_mut().on_prepared(prepared),
                 None => self.removals.add_file(path),
             },
             Outcome::Discarded(discarded) => self.removals.add_segments(discarded),
@@ -291,25 +255,25 @@ impl<D: Disk> LogShard<D> {
         Ok(())
     }
 
-    fn on_checkpoint(&mut self, sequence: u64, number: u64, logs: Vec<(LogId, u32, i64)>) {
+    fn on_checkpoint(&mut self, sequence: u64, number: u64, logs: Vec<RecordedLog>) {
         self.journal.on_checkpoint(sequence);
         self.checkpoints.on_durable(number);
         self.remove_markers(number);
-        for (id, generation, active_base) in logs {
+        for RecordedLog { id, generation, active_base } in logs {
             let Some(log) = self.log_of(id) else { continue };
-            log.drop_synced();
+            log.unsynced_mut().drop_synced();
             if log.generation() == generation {
-                log.checkpointed = Some((generation, active_base));
+                log.checkpoint_mut().on_durable(generation, active_base);
             }
         }
     }
 
     fn postpone_checkpoint(&mut self, seals: Vec<SealWork<D>>) {
         self.checkpoints.postpone(self.clock.elapsed_ms());
-        self.logs.values_mut().for_each(|log| log.is_changed = true);
-        for SealWork { log, rolled, generation, .. } in seals {
-            if let Some(log) = self.log_of(log) {
-                log.requeue_rolled(rolled, generation);
+        self.logs.values_mut().for_each(|log| log.checkpoint_mut().note_changed());
+        for seal in seals {
+            if let Some(log) = self.log_of(seal.log()) {
+                seal.requeue(log);
             }
         }
     }
@@ -336,7 +300,7 @@ impl<D: Disk> LogShard<D> {
             let _ = self.finish_commit(done)?;
         }
         let number = self.checkpoints.begin_last();
-        let work = Work::Checkpoint(self.snapshot(number));
+        let work = Work::Checkpoint(self.checkpoint_job(number));
         let done = MaintenanceJob::new(self.context.disk(), work).run();
         self.finish_maintenance(done)
     }

@@ -65,14 +65,13 @@ impl<D: Disk> Repairs<D> {
         job: RepairJob<D>,
         logs: &mut Logs<D>,
     ) -> Result<(), DirectoryFailed> {
-        let id = job.log;
+        let id = job.log();
         let Some(log) = logs.get_mut(&id.tp).filter(|log| log.id() == id) else { return Ok(()) };
-        log.disk().latch().check()?;
-        let installed = log
-            .finish_repair_job(job, self.now)
-            .map_err(|error| log.disk().latch().fail("installing a repaired segment", &error))?;
-        let (dir, guard) = (log.dir().to_owned(), log.guard().clone());
-        self.installed.extend(installed.map(|it| ReplaceSegmentsJob { dir, guard, installed: it }));
+        log.files().disk().latch().check()?;
+        let installed = log.finish_repair_job(job, self.now).map_err(|error| {
+            log.files().disk().latch().fail("installing a repaired segment", &error)
+        })?;
+        self.installed.extend(installed.map(|it| ReplaceSegmentsJob::new(log, it)));
         Ok(())
     }
 }

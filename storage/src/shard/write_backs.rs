@@ -63,7 +63,8 @@ impl WriteBacks {
         logs: impl Iterator<Item = &'a Log<D>>,
         takes_rest: bool,
     ) -> Option<Work<D>> {
-        let ranges: Vec<_> = logs.flat_map(|log| log.take_write_back(takes_rest)).collect();
+        let ranges: Vec<_> =
+            logs.flat_map(|log| log.unsynced().take_write_back(takes_rest)).collect();
         self.is_in_flight = !ranges.is_empty();
         self.is_in_flight.then_some(Work::WriteBack(ranges))
     }

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use crate::config::ShardId;
 use crate::disk::{Disk, DiskFile, OpenMode, is_full, parent, replace_file, write_paced};
-use crate::format::layout::{parse_offset_name, snapshot_name};
+use crate::format::layout::parse_offset_name;
 use crate::format::partition_state::StateWrite;
 use crate::format::segment_header::SEAL_POSITION;
-use crate::journal::checkpoint::Checkpoint;
-use crate::log::{LogId, RolledSegment, TruncationGuard};
+use crate::journal::checkpoint::{Checkpoint, CheckpointEncoder};
+use crate::log::{GuardedDir, Log, LogId, RolledSegment};
 use crate::shard::commit::{WrittenSegments, sync_segments};
 
 /// More simultaneous syncs would delay the commits, which use the same disk.
@@ -20,41 +20,101 @@ const SYNC_THREADS_MAX: usize = 2;
 /// A closed segment that needs a seal, and the log's generation.
 #[derive(Debug)]
 pub(in crate::shard) struct SealWork<D: Disk> {
-    pub(in crate::shard) log: LogId,
-    pub(in crate::shard) rolled: RolledSegment<D>,
-    pub(in crate::shard) guard: TruncationGuard,
-    pub(in crate::shard) generation: u32,
+    log: LogId,
+    rolled: RolledSegment<D>,
+    dir: GuardedDir,
+    generation: u32,
 }
 
 /// The producer states at an offset, and the log's generation.
 #[derive(Debug)]
-pub(in crate::shard) struct SnapshotWrite {
-    /// The directory of the log.
-    pub(in crate::shard) dir: String,
+struct SnapshotWrite {
     /// The base offset of the active segment.
-    pub(in crate::shard) base_offset: i64,
-    pub(in crate::shard) offset: i64,
-    pub(in crate::shard) content: Vec<u8>,
-    pub(in crate::shard) guard: TruncationGuard,
-    pub(in crate::shard) generation: u32,
+    base_offset: i64,
+    offset: i64,
+    content: Vec<u8>,
+    dir: GuardedDir,
+    generation: u32,
 }
 
 #[derive(Debug)]
 pub(in crate::shard) struct CheckpointJob<D: Disk> {
-    pub(in crate::shard) shard: ShardId,
-    pub(in crate::shard) number: u64,
-    pub(in crate::shard) sequence: u64,
-    pub(in crate::shard) seals: Vec<SealWork<D>>,
-    pub(in crate::shard) segments: WrittenSegments<D>,
-    pub(in crate::shard) states: Vec<StateWrite>,
+    shard: ShardId,
+    number: u64,
+    sequence: u64,
+    seals: Vec<SealWork<D>>,
+    segments: WrittenSegments<D>,
+    states: Vec<StateWrite>,
     /// The producer snapshots that the checkpoint refers to.
-    pub(in crate::shard) snapshots: Vec<SnapshotWrite>,
-    pub(in crate::shard) encoded: Vec<u8>,
-    pub(in crate::shard) logs: Vec<(LogId, u32, i64)>,
+    snapshots: Vec<SnapshotWrite>,
+    encoded: Vec<u8>,
+    logs: Vec<RecordedLog>,
+}
+
+/// A log as a checkpoint has recorded it.
+#[derive(Debug)]
+pub(in crate::shard) struct RecordedLog {
+    pub(in crate::shard) id: LogId,
+    pub(in crate::shard) generation: u32,
+    pub(in crate::shard) active_base: i64,
 }
 
 impl<D: Disk> CheckpointJob<D> {
-    pub(in crate::shard) fn run(&self, disk: &D) -> io::Result<()> {
+    /// Records the current state of the logs. `head` has all other fields of the checkpoint, and
+    /// `number` counts the checkpoints of this run.
+    pub(in crate::shard) fn take<'a>(
+        number: u64,
+        head: &Checkpoint,
+        logs: impl Iterator<Item = &'a mut Log<D>>,
+    ) -> Self {
+        let mut encoder = CheckpointEncoder::new(head);
+        let mut job = Self {
+            shard: head.lineage.shard,
+            number,
+            sequence: head.sequence,
+            seals: Vec::new(),
+            segments: Vec::new(),
+            states: Vec::new(),
+            snapshots: Vec::new(),
+            encoded: Vec::new(),
+            logs: Vec::new(),
+        };
+        for log in logs {
+            let (id, generation, dir) = (log.id(), log.generation(), log.files().dir().clone());
+            let (base_offset, offset) = (log.active().segment().base_offset, log.log_end().0);
+            job.states.extend(log.state_for_checkpoint());
+            if let Some(content) = log.snapshot_for_checkpoint() {
+                let dir = dir.clone();
+                job.snapshots.push(SnapshotWrite { base_offset, offset, content, dir, generation });
+            }
+            encoder.push(&log.record());
+            job.segments.extend(log.unsynced().segments());
+            let seal = |rolled| SealWork { log: id, rolled, dir: dir.clone(), generation };
+            job.seals.extend(log.checkpoint_mut().begin().into_iter().map(seal));
+            job.logs.push(RecordedLog { id, generation, active_base: base_offset });
+        }
+        job.encoded = encoder.finish();
+        job
+    }
+
+    pub(super) fn number(&self) -> u64 {
+        self.number
+    }
+
+    /// The last journal entry that the checkpoint covers.
+    pub(super) fn sequence(&self) -> u64 {
+        self.sequence
+    }
+
+    pub(super) fn into_logs(self) -> Vec<RecordedLog> {
+        self.logs
+    }
+
+    pub(super) fn into_seals(self) -> Vec<SealWork<D>> {
+        self.seals
+    }
+
+    pub(super) fn run(&self, disk: &D) -> io::Result<()> {
         for work in &self.seals {
             work.run(disk)?;
         }
@@ -73,9 +133,9 @@ impl<D: Disk> CheckpointJob<D> {
             ignore_deleted(state.run(disk))?;
         }
         for snapshot in &self.snapshots {
-            let guarded = snapshot.guard.lock();
+            let guarded = snapshot.dir.lock();
             if *guarded == Some(snapshot.generation) {
-                let path = format!("{}/{}", snapshot.dir, snapshot_name(snapshot.offset));
+                let path = snapshot.dir.snapshot_path(snapshot.offset);
                 ignore_deleted(replace_file(disk, &path, &[&snapshot.content]))?;
             }
         }
@@ -89,25 +149,37 @@ impl SnapshotWrite {
     /// Removes the snapshots of earlier checkpoints. The one at the start of the segment stays,
     /// because a truncation may need it.
     fn remove_earlier<D: Disk>(&self, disk: &D) {
-        let guarded = self.guard.lock();
+        let guarded = self.dir.lock();
         if *guarded != Some(self.generation) {
             return;
         }
-        for entry in disk.list(&self.dir).unwrap_or_default() {
+        for entry in disk.list(self.dir.path()).unwrap_or_default() {
             let offset = parse_offset_name(&entry.name, "snapshot");
             if offset.is_some_and(|offset| offset > self.base_offset && offset < self.offset) {
                 // If this fails, the next checkpoint tries again.
-                let _ = disk.remove(&format!("{}/{}", self.dir, entry.name));
+                let _ = disk.remove(&format!("{}/{}", self.dir.path(), entry.name));
             }
         }
     }
 }
 
 impl<D: Disk> SealWork<D> {
+    pub(in crate::shard) fn log(&self) -> LogId {
+        self.log
+    }
+
+    /// Returns a segment whose seal could not be written to its log, unless it was removed or
+    /// truncated in the meantime.
+    pub(in crate::shard) fn requeue(self, log: &mut Log<D>) {
+        if self.generation == log.generation() && !self.rolled.segment.is_retired() {
+            log.checkpoint_mut().add_rolled(self.rolled);
+        }
+    }
+
     /// Writes the seal, the index and the producer snapshot of a closed segment, and frees the
     /// allocated space after its end. All of this is derived data: after a power failure it is
     /// created again.
-    pub(in crate::shard) fn run(&self, disk: &D) -> io::Result<()> {
+    fn run(&self, disk: &D) -> io::Result<()> {
         let rolled = &self.rolled;
         let segment = &rolled.segment;
         let index = match self.write_seal().and_then(|()| segment.encode_index()) {
@@ -116,9 +188,8 @@ impl<D: Disk> SealWork<D> {
             Err(error) if segment.is_lost(&error) => None,
             Err(error) => return Err(error),
         };
-        let dir = parent(&segment.path);
-        let path = format!("{dir}/{}", snapshot_name(rolled.seal.next_offset));
-        let guarded = self.guard.lock();
+        let path = self.dir.snapshot_path(rolled.seal.next_offset);
+        let guarded = self.dir.lock();
         if let Some(index) = index
             && guarded.is_some()
         {
@@ -146,16 +217,16 @@ impl<D: Disk> SealWork<D> {
 /// Returns each segment once, with its highest position, in the order of the first occurrence. The
 /// order does not depend on memory addresses, so the same run always syncs in the same order.
 fn each_once<T>(named: impl IntoIterator<Item = (Arc<T>, u64)>) -> Vec<(Arc<T>, u64)> {
-    let mut places = BTreeMap::new();
+    let mut indexes = BTreeMap::new();
     let mut once: Vec<(Arc<T>, u64)> = Vec::new();
     for (segment, end) in named {
-        match places.entry(Arc::as_ptr(&segment).addr()) {
-            Entry::Vacant(place) => {
-                place.insert(once.len());
+        match indexes.entry(Arc::as_ptr(&segment).addr()) {
+            Entry::Vacant(entry) => {
+                entry.insert(once.len());
                 once.push((segment, end));
             }
-            Entry::Occupied(place) => {
-                let (_, known) = &mut once[*place.get()];
+            Entry::Occupied(entry) => {
+                let (_, known) = &mut once[*entry.get()];
                 *known = (*known).max(end);
             }
         }
@@ -164,7 +235,7 @@ fn each_once<T>(named: impl IntoIterator<Item = (Arc<T>, u64)>) -> Vec<(Arc<T>, 
 }
 
 /// Ignores the missing directory of a log that was deleted while the job was running.
-pub(in crate::shard) fn ignore_deleted(result: io::Result<()>) -> io::Result<()> {
+pub(super) fn ignore_deleted(result: io::Result<()>) -> io::Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
@@ -173,11 +244,7 @@ pub(in crate::shard) fn ignore_deleted(result: io::Result<()>) -> io::Result<()>
 
 /// Writes and syncs an index or a snapshot. The batches that it was derived from may be removed or
 /// corrupt when it is needed.
-pub(in crate::shard) fn write_derived<D: Disk>(
-    disk: &D,
-    path: &str,
-    content: &[u8],
-) -> io::Result<()> {
+pub(super) fn write_derived<D: Disk>(disk: &D, path: &str, content: &[u8]) -> io::Result<()> {
     let scratch = format!("{path}.new");
     let written = disk.open(&scratch, OpenMode::Replace).and_then(|file| {
         write_paced(&file, 0, &[content])?;

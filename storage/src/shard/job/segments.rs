@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use super::checkpoint::{ignore_deleted, write_derived};
 use crate::disk::{Disk, DiskFile, OpenMode, is_full, with_reserve};
-use crate::format::layout::{parse_offset_name, snapshot_name};
+use crate::format::layout::parse_offset_name;
 use crate::format::partition_state::StateWrite;
 use crate::format::segment_header::SegmentHeader;
-use crate::log::{Discarded, InstalledSegment, TruncationGuard};
+use crate::log::{Discarded, GuardedDir, InstalledSegment, Log};
 use crate::sabotage::{self, Sabotage};
 use crate::segment::{Segment, newest_snapshot};
 
@@ -16,11 +16,10 @@ use crate::segment::{Segment, newest_snapshot};
 /// that finds them missing would take the log for corrupt, or for empty.
 #[derive(Debug)]
 pub(in crate::shard) struct RetainJob<D: Disk> {
-    pub(in crate::shard) state: StateWrite,
-    pub(in crate::shard) dir: String,
-    pub(in crate::shard) guard: TruncationGuard,
-    pub(in crate::shard) log_start: i64,
-    pub(in crate::shard) segments: Vec<Arc<Segment<D>>>,
+    state: StateWrite,
+    dir: GuardedDir,
+    log_start: i64,
+    segments: Vec<Arc<Segment<D>>>,
 }
 
 /// The result of a [`RetainJob`].
@@ -31,6 +30,19 @@ pub(super) enum Retained<D: Disk> {
 }
 
 impl<D: Disk> RetainJob<D> {
+    pub(in crate::shard) fn new(
+        state: StateWrite,
+        dir: GuardedDir,
+        log_start: i64,
+        segments: Vec<Arc<Segment<D>>>,
+    ) -> Self {
+        Self { state, dir, log_start, segments }
+    }
+
+    pub(super) fn segment_count(&self) -> usize {
+        self.segments.len()
+    }
+
     pub(super) fn run(self, disk: &D) -> io::Result<Retained<D>> {
         let forgets = sabotage::is_on(Sabotage::ForgetLogStart);
         let mut written = if forgets { Ok(()) } else { self.state.run(disk) };
@@ -45,8 +57,8 @@ impl<D: Disk> RetainJob<D> {
             Err(error) if is_full(&error) => Ok(Retained::DiskFull(self)),
             Err(error) => Err(error),
             Ok(()) => {
-                let Self { dir, guard, log_start, segments, .. } = self;
-                Ok(Retained::Discarded(discard(disk, (&dir, &guard), log_start, segments)))
+                let Self { dir, log_start, segments, .. } = self;
+                Ok(Retained::Discarded(discard(disk, &dir, log_start, segments)))
             }
         }
     }
@@ -55,26 +67,29 @@ impl<D: Disk> RetainJob<D> {
 /// Makes the name of a compacted segment durable, and removes the files that it replaces.
 #[derive(Debug)]
 pub(in crate::shard) struct ReplaceSegmentsJob<D: Disk> {
-    pub(in crate::shard) dir: String,
-    pub(in crate::shard) guard: TruncationGuard,
-    pub(in crate::shard) installed: InstalledSegment<D>,
+    dir: GuardedDir,
+    installed: InstalledSegment<D>,
 }
 
 impl<D: Disk> ReplaceSegmentsJob<D> {
+    pub(in crate::shard) fn new(log: &Log<D>, installed: InstalledSegment<D>) -> Self {
+        Self { dir: log.files().dir().clone(), installed }
+    }
+
     pub(super) fn run(self, disk: &D) -> io::Result<Vec<Discarded<D>>> {
-        ignore_deleted(disk.sync_dir(&self.dir))?;
+        ignore_deleted(disk.sync_dir(self.dir.path()))?;
         let InstalledSegment { segment, replaced, replaced_file } = self.installed;
         drop(replaced_file);
         let index = segment.encode_index();
-        let guarded = self.guard.lock();
+        let guarded = self.dir.lock();
         if let Ok(index) = index
             && guarded.is_some()
         {
             write_derived(disk, &segment.index_path(), &index)?;
         }
         drop(guarded);
-        merge_snapshots(disk, (&self.dir, &self.guard), &segment)?;
-        let discarded = replaced.into_iter().filter_map(|old| void_file(disk, &self.guard, old));
+        merge_snapshots(disk, &self.dir, &segment)?;
+        let discarded = replaced.into_iter().filter_map(|old| void_file(disk, &self.dir, old));
         Ok(discarded.collect())
     }
 }
@@ -82,32 +97,28 @@ impl<D: Disk> ReplaceSegmentsJob<D> {
 /// Adds all aborted transactions of a compacted segment to the producer snapshot at its end, and
 /// removes the snapshots within the segment. Otherwise their number would grow with every merge,
 /// and the first reader after a start would need them all.
-fn merge_snapshots<D: Disk>(
-    disk: &D,
-    (dir, guard): (&str, &TruncationGuard),
-    segment: &Segment<D>,
-) -> io::Result<()> {
-    let guarded = guard.lock();
+fn merge_snapshots<D: Disk>(disk: &D, dir: &GuardedDir, segment: &Segment<D>) -> io::Result<()> {
+    let guarded = dir.lock();
     let (Some(generation), Some(aborted)) = (*guarded, segment.aborted()) else { return Ok(()) };
     let (base_offset, end_offset) = (segment.base_offset, segment.next_offset());
-    let entries = disk.list(dir).unwrap_or_default();
+    let entries = disk.list(dir.path()).unwrap_or_default();
     let mut within: Vec<i64> =
         entries.iter().filter_map(|entry| parse_offset_name(&entry.name, "snapshot")).collect();
     within.retain(|offset| *offset > base_offset && *offset < end_offset);
     if within.is_empty() {
         return Ok(());
     }
-    let (mut producers, found) = newest_snapshot(disk, dir, end_offset, |_, _| true);
+    let (mut producers, found) = newest_snapshot(disk, dir.path(), end_offset, |_, _| true);
     if found != Some(end_offset) {
         return Ok(());
     }
     producers.set_aborted(base_offset, aborted);
-    let path = format!("{dir}/{}", snapshot_name(end_offset));
+    let path = dir.snapshot_path(end_offset);
     write_derived(disk, &path, &producers.encode_snapshot(&segment.tp, end_offset, generation))?;
-    ignore_deleted(disk.sync_dir(dir))?;
+    ignore_deleted(disk.sync_dir(dir.path()))?;
     for offset in within {
         // If this fails, the next compaction of the segment tries again.
-        let _ = disk.remove(&format!("{dir}/{}", snapshot_name(offset)));
+        let _ = disk.remove(&dir.snapshot_path(offset));
     }
     Ok(())
 }
@@ -116,11 +127,11 @@ fn merge_snapshots<D: Disk>(
 /// segment may have taken the name.
 fn void_file<D: Disk>(
     disk: &D,
-    guard: &TruncationGuard,
+    dir: &GuardedDir,
     segment: Arc<Segment<D>>,
 ) -> Option<Discarded<D>> {
     segment.retire();
-    let guarded = guard.lock();
+    let guarded = dir.lock();
     // If the log was deleted, its directory was renamed.
     (*guarded)?;
     let mut page = [0; 512];
@@ -138,17 +149,17 @@ fn void_file<D: Disk>(
 /// Renames the files of removed segments, and deletes their indexes and snapshots.
 fn discard<D: Disk>(
     disk: &D,
-    (dir, guard): (&str, &TruncationGuard),
+    dir: &GuardedDir,
     log_start: i64,
     segments: Vec<Arc<Segment<D>>>,
 ) -> Vec<Discarded<D>> {
     let discarded: Vec<_> =
-        segments.into_iter().filter_map(|old| void_file(disk, guard, old)).collect();
-    let guarded = guard.lock();
+        segments.into_iter().filter_map(|old| void_file(disk, dir, old)).collect();
+    let guarded = dir.lock();
     if guarded.is_none() {
         return discarded;
     }
-    let entries = disk.list(dir).unwrap_or_default();
+    let entries = disk.list(dir.path()).unwrap_or_default();
     let mut snapshots: Vec<i64> =
         entries.iter().filter_map(|entry| parse_offset_name(&entry.name, "snapshot")).collect();
     snapshots.sort_unstable();
@@ -156,7 +167,7 @@ fn discard<D: Disk>(
     // stays.
     let keep = snapshots.partition_point(|offset| *offset <= log_start).saturating_sub(1);
     for offset in &snapshots[..keep] {
-        let _ = disk.remove(&format!("{dir}/{}", snapshot_name(*offset)));
+        let _ = disk.remove(&dir.snapshot_path(*offset));
     }
     discarded
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::config::LogConfig;
 use crate::disk::Disk;
-use crate::format::segment_header::HEADER_PAGE_BYTES;
+use crate::format::segment_header::FIRST_POSITION;
 use crate::log::{Log, PreparationStep};
 use crate::sabotage::{self, Sabotage};
 use crate::shard::job::{RetainJob, Work};
@@ -14,7 +14,8 @@ use crate::shard::retention::{RetentionInput, SegmentSummary, choose_retention};
 /// decides where the log starts, and nothing expires by a clock that may be wrong.
 pub(super) fn active_rules<D: Disk>(log: &Log<D>, is_clock_trusted: bool) -> Option<LogConfig> {
     let mut config = LogConfig::clone(log.config()?);
-    config.cleanup.delete &= log.is_leader || sabotage::is_on(Sabotage::RetainOnFollowers);
+    config.cleanup.delete &=
+        log.cleanup().is_leader() || sabotage::is_on(Sabotage::RetainOnFollowers);
     if !is_clock_trusted {
         config.retention_ms = -1;
         config.max_compaction_lag_ms = i64::MAX;
@@ -27,8 +28,9 @@ pub(super) fn active_rules<D: Disk>(log: &Log<D>, is_clock_trusted: bool) -> Opt
 /// whether it did. Compaction then waits for the next checkpoint.
 pub(super) fn roll_if_late<D: Disk>(log: &mut Log<D>, config: &LogConfig, now_ms: i64) -> bool {
     let is_late = config.cleanup.compact
-        && log.active().size_bytes() > 0
+        && log.active().segment().size_bytes() > 0
         && log
+            .active()
             .first_append_ms()
             .is_some_and(|first| now_ms.saturating_sub(first) > config.max_compaction_lag_ms);
     // On a full disk, the next turn tries again.
@@ -43,29 +45,37 @@ pub(super) fn prepare<D: Disk>(
     fast_bytes: u64,
     work: &mut Vec<Work<D>>,
 ) {
-    let appended = std::mem::take(&mut log.appended_bytes);
-    let is_fast = appended >= fast_bytes && !log.disk().allocates_memory();
-    let guard = log.disk().space_guard();
+    let appended = log.active_mut().take_appended_bytes();
+    let is_fast = appended >= fast_bytes && !log.files().disk().allocates_memory();
+    let guard = log.files().disk().space_guard();
     let has_room = guard.has_room_for(u64::from(config.segment_bytes_max()).min(8 * appended));
-    match log.choose_preparation(config, if is_fast { appended } else { 0 }, has_room) {
+    let limit = u64::from(config.segment_bytes_max()) + FIRST_POSITION;
+    let end = log.active().segment().end_position();
+    let preparation = log.files_mut().preparation_mut();
+    match preparation.choose(if is_fast { appended } else { 0 }, end, limit, has_room) {
         Some(PreparationStep::Prepare { allocated }) => {
-            work.push(Work::Prepare { path: log.prepared_path(), log: log.id(), allocated });
+            work.push(Work::Prepare {
+                path: log.files().prepared_path(),
+                log: log.id(),
+                allocated,
+            });
         }
         Some(PreparationStep::Remove) => {
-            work.push(Work::Remove { paths: vec![log.prepared_path()], emptied: Vec::new() });
+            work.push(Work::Remove {
+                paths: vec![log.files().prepared_path()],
+                emptied: Vec::new(),
+            });
         }
         None => {}
     }
     if !is_fast || !has_room {
         return;
     }
-    let limit = u64::from(config.segment_bytes_max()) + u64::from(HEADER_PAGE_BYTES);
-    let end = log.active().end_position();
-    if log.allocated() >= limit || log.allocated() > end + 2 * appended {
+    if log.active().allocated() >= limit || log.active().allocated() > end + 2 * appended {
         return;
     }
     let len = (end + 8 * appended).min(limit).next_multiple_of(4096);
-    let segment = Arc::clone(log.active());
+    let segment = Arc::clone(log.active().segment());
     work.push(Work::Allocate { segment, log: log.id(), len });
 }
 
@@ -77,9 +87,7 @@ pub(super) fn retain<D: Disk>(
     now_ms: i64,
     work: &mut Vec<Work<D>>,
 ) -> bool {
-    let generation = log.generation();
-    let checkpointed = log.checkpointed.filter(|(recorded, _)| *recorded == generation);
-    let Some((_, active_base)) = checkpointed else { return true };
+    let Some(active_base) = log.checkpointed_base() else { return true };
     let segments = log.segments();
     let summaries: Vec<SegmentSummary> = segments.iter().map(SegmentSummary::of).collect();
     let choice = choose_retention(&RetentionInput {
@@ -104,8 +112,8 @@ pub(super) fn retain<D: Disk>(
     // also finds that the log starts later.
     let state = log.move_log_start(log_start);
     let dropped = log.drop_oldest(count);
-    let (dir, guard) = (log.dir().to_owned(), log.guard().clone());
-    work.push(Work::Retain(RetainJob { state, dir, guard, log_start, segments: dropped }));
+    let dir = log.files().dir().clone();
+    work.push(Work::Retain(RetainJob::new(state, dir, log_start, dropped)));
     waits_for_checkpoint
 }
 
@@ -119,10 +127,10 @@ pub(super) fn next_visit_ms<D: Disk>(
     // The shard's clock never advances less than the broker's, so no visit is too late.
     let on_shard_clock =
         |time_ms: i64| elapsed_ms.saturating_add(time_ms.saturating_sub(now_ms).max(0));
-    let check_ms = match log.retention_not_before {
-        Some(check_ms) if check_ms > elapsed_ms && !log.has_preparation() => check_ms,
-        _ => return elapsed_ms,
-    };
+    let check_ms = log.cleanup().retention_due_ms();
+    if check_ms <= elapsed_ms || log.files().preparation().is_present() {
+        return elapsed_ms;
+    }
     let retention_ms = on_shard_clock(next_retention_ms(log, config)).max(check_ms);
     let expiration_ms = log.next_expiration_ms(config).map_or(i64::MAX, on_shard_clock);
     retention_ms.min(expiration_ms)
@@ -141,7 +149,7 @@ fn next_retention_ms<D: Disk>(log: &Log<D>, config: &LogConfig) -> i64 {
         false => i64::MAX,
     };
     let rolls_ms = match config.cleanup.compact {
-        true => exceeds_ms(log.first_append_ms(), config.max_compaction_lag_ms),
+        true => exceeds_ms(log.active().first_append_ms(), config.max_compaction_lag_ms),
         false => i64::MAX,
     };
     expires_ms.min(rolls_ms)

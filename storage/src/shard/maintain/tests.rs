@@ -100,9 +100,9 @@ fn cached_records_are_synced_without_another_append() {
     let mut shard = shard(&LogConfig { write_caching: true, ..LogConfig::default() });
     let (epoch, origin, now) = (LeaderEpoch(0), AppendOrigin::Leader, TimestampMs(START_MS));
     let _ = shard.append(&tp(0), &batch(), epoch, origin, None, now).unwrap();
-    assert!(shard.log(&tp(0)).unwrap().has_unsynced_cache());
+    assert!(shard.log(&tp(0)).unwrap().unsynced().has_cached());
     maintain(&mut shard, 63);
-    assert!(!shard.log(&tp(0)).unwrap().has_unsynced_cache());
+    assert!(!shard.log(&tp(0)).unwrap().unsynced().has_cached());
     maintain(&mut shard, 64);
     assert!(shard.cached.is_empty());
 }

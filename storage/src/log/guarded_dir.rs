@@ -10,17 +10,28 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
-/// The lock of one log's directory. Clones share it.
+use crate::format::layout::snapshot_name;
+
+/// The directory of one log, and the lock of its names. Clones share the lock.
 #[derive(Debug, Clone)]
-pub(crate) struct TruncationGuard {
-    /// Guards the names in the log's directory. The value is the log's generation, or `None` once
-    /// the log is deleted.
+pub(crate) struct GuardedDir {
+    path: Arc<str>,
+    /// Guards the names in the directory. The value is the log's generation, or `None` once the log
+    /// is deleted.
     generation: Arc<Mutex<Option<u32>>>,
 }
 
-impl TruncationGuard {
-    pub(crate) fn new(generation: u32) -> Self {
-        Self { generation: Arc::new(Mutex::new(Some(generation))) }
+impl GuardedDir {
+    pub(super) fn new(path: String, generation: u32) -> Self {
+        Self { path: path.into(), generation: Arc::new(Mutex::new(Some(generation))) }
+    }
+
+    pub(crate) fn path(&self) -> &str {
+        &self.path
+    }
+
+    pub(crate) fn snapshot_path(&self, offset: i64) -> String {
+        format!("{}/{}", self.path, snapshot_name(offset))
     }
 
     /// Blocks truncations and the deletion while the returned guard exists. Hold it for at most one
