@@ -382,8 +382,12 @@ impl<D: Disk> EntryLog<D> {
         let mut snapshot = (0, 0);
         if let Some(EntrySnapshot { index, term, data }) = &content.snapshot {
             snapshot = (*index, *term);
-            replace_file(disk, &snapshot_path(dir, number), &[&encode_snapshot(snapshot, data)])
-                .map_err(|error| refused("snapshot", error))?;
+            replace_file(
+                disk,
+                &snapshot_path(dir, number),
+                &[&encode_snapshot(*index, *term, data)],
+            )
+            .map_err(|error| refused("snapshot", error))?;
         }
         let header = file_header(LOG_VERSION, number, snapshot);
         let file = with_reserve(disk, || create(disk, &scratch_path(dir, number), &header));
@@ -521,7 +525,7 @@ fn snapshot_path(dir: &str, number: u64) -> String {
     format!("{dir}/snapshot-{number:020}")
 }
 
-fn encode_snapshot((index, term): (u64, u64), data: &[u8]) -> Vec<u8> {
+fn encode_snapshot(index: u64, term: u64, data: &[u8]) -> Vec<u8> {
     let mut body = FieldWriter::with_capacity(data.len() + 16);
     body.u64(index).u64(term).raw(data);
     crate::format::fields::seal_envelope(SNAPSHOT_MAGIC, SNAPSHOT_VERSION, &body.bytes)

@@ -347,7 +347,8 @@ impl ProducerStates {
     /// As [`read_marker`]. Nothing has changed then.
     pub(crate) fn apply_stored<F: DiskFile>(
         &mut self,
-        (file, base_offset): (&F, i64),
+        file: &F,
+        base_offset: i64,
         batch: &ScannedBatch,
         now_ms: i64,
     ) -> Result<(), ScanError> {

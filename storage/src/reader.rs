@@ -182,8 +182,8 @@ impl<D: Disk> LogReader<D> {
         at_least_one: bool,
     ) -> Result<ReadSlices<D>, ReadError> {
         self.shared.note_read();
-        let ask = ReadRequest { max_bytes, upper, at_least_one, is_for_replica: false };
-        self.read_with_retries(from, ask)
+        let request = ReadRequest { max_bytes, upper, at_least_one, is_for_replica: false };
+        self.read_with_retries(from, request)
     }
 
     /// Like [`Self::read`], for a follower, which checks what it appends. Batches that this process
@@ -198,8 +198,8 @@ impl<D: Disk> LogReader<D> {
         upper: Offset,
         at_least_one: bool,
     ) -> Result<ReadSlices<D>, ReadError> {
-        let ask = ReadRequest { max_bytes, upper, at_least_one, is_for_replica: true };
-        let read = self.read_with_retries(from, ask)?;
+        let request = ReadRequest { max_bytes, upper, at_least_one, is_for_replica: true };
+        let read = self.read_with_retries(from, request)?;
         if read.slices.first().is_some_and(FileSlice::is_released) {
             self.shared.note_read();
         }
@@ -209,14 +209,14 @@ impl<D: Disk> LogReader<D> {
     fn read_with_retries(
         &self,
         from: Offset,
-        ask: ReadRequest,
+        request: ReadRequest,
     ) -> Result<ReadSlices<D>, ReadError> {
         // A segment that retention or compaction retires during a read is not in the next list. The
         // list changes under a lock, so the second attempt usually succeeds.
         const ATTEMPTS_MAX: usize = 8;
         let mut attempt = 1;
         loop {
-            match self.read_once(from, ask) {
+            match self.read_once(from, request) {
                 Err(ReadAttempt::Retired) if attempt < ATTEMPTS_MAX => attempt += 1,
                 Err(ReadAttempt::Retired) => {
                     let source = io::Error::from(io::ErrorKind::NotFound);
@@ -245,9 +245,9 @@ impl<D: Disk> LogReader<D> {
         if from >= log_end {
             return Ok(None);
         }
-        let ask =
+        let request =
             ReadRequest { max_bytes, upper: log_end, at_least_one: true, is_for_replica: false };
-        let read = self.read_with_retries(from, ask)?;
+        let read = self.read_with_retries(from, request)?;
         let has_limit = self.shared.cached_log_bytes_max().is_some();
         for slice in &read.slices {
             let partition = self.shared.partition();
@@ -258,8 +258,8 @@ impl<D: Disk> LogReader<D> {
         Ok((read.len > 0).then_some((read.next_offset, read.len)))
     }
 
-    fn read_once(&self, from: Offset, ask: ReadRequest) -> Result<ReadSlices<D>, ReadAttempt> {
-        let ReadRequest { max_bytes, upper, at_least_one, .. } = ask;
+    fn read_once(&self, from: Offset, request: ReadRequest) -> Result<ReadSlices<D>, ReadAttempt> {
+        let ReadRequest { max_bytes, upper, at_least_one, .. } = request;
         let log_end = self.log_end();
         self.check_range(from, log_end)?;
         let upper = upper.0.min(log_end.0);
@@ -286,7 +286,10 @@ impl<D: Disk> LogReader<D> {
             if room == 0 && !(is_first && at_least_one) {
                 break;
             }
-            match self.read_segment(segment, &read, (room, upper, at_least_one && is_first), ask) {
+            let at_least_one = at_least_one && is_first;
+            let rest =
+                ReadRequest { max_bytes: room, upper: Offset(upper), at_least_one, ..request };
+            match self.read_segment(segment, read.next_offset.0, rest) {
                 Ok(SegmentRead::Range { slice, first_batch, next_offset, is_segment_end }) => {
                     read.first_batch.get_or_insert(first_batch);
                     read.next_offset = next_offset;
@@ -321,14 +324,13 @@ impl<D: Disk> LogReader<D> {
     fn read_segment(
         &self,
         segment: &Arc<Segment<D>>,
-        read: &ReadSlices<D>,
-        (room, upper, at_least_one): (usize, i64, bool),
-        ask: ReadRequest,
+        from: i64,
+        request: ReadRequest,
     ) -> Result<SegmentRead<D>, SegmentFault> {
+        let ReadRequest { max_bytes: room, upper: Offset(upper), at_least_one, .. } = request;
         let segment_end = segment.end();
         let (end_position, segment_next) = segment_end;
         let file = segment.try_file()?;
-        let from = read.next_offset.0;
         let first = match segment.find_offset(&file, from, end_position) {
             Ok(Some(first)) => first,
             Ok(None) => {
@@ -354,7 +356,7 @@ impl<D: Disk> LogReader<D> {
             file.advise_sequential();
         }
         let wanted = RangeLimits { limit, at_least_one, upper, segment_end };
-        let is_trusted = ask.is_for_replica && segment.is_fresh(begin, self.shared.hot_bytes());
+        let is_trusted = request.is_for_replica && segment.is_fresh(begin, self.shared.hot_bytes());
         // The check reports any corruption there.
         let trusted = is_trusted.then(|| segment.find_end(&file, begin, limit, upper));
         let range = match trusted {

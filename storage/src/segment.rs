@@ -95,7 +95,7 @@ struct IndexState {
 }
 
 impl IndexState {
-    fn empty((end_position, headers_crc): (u64, u32)) -> Self {
+    fn empty(end_position: u64, headers_crc: u32) -> Self {
         let index = SegmentIndex::beginning_at(end_position, headers_crc);
         Self { index, begins_at: end_position, has_gap: false }
     }
@@ -208,7 +208,7 @@ impl<D: Disk> Segment<D> {
     }
 
     fn make(files: &Arc<OpenFiles<D>>, path: String, start: SegmentStart, is_sealed: bool) -> Self {
-        let index = IndexState::empty((start.end_position, start.headers_crc));
+        let index = IndexState::empty(start.end_position, start.headers_crc);
         Self {
             tp: start.tp,
             path: path.into(),

@@ -2,6 +2,7 @@
 //! byte.
 
 use std::io;
+use std::ops::Range;
 
 use varve_protocol::records::{BatchError, BatchHeader, HEADER_BYTES};
 
@@ -138,7 +139,7 @@ pub(crate) struct CheckedScan<'a, F: ScanSource> {
     /// earlier reads.
     buffer: Vec<u8>,
     /// The range of the file that `buffer` contains.
-    buffered: std::ops::Range<u64>,
+    buffered: Range<u64>,
     /// The size of the next read.
     chunk: u64,
     /// The disk could not read the next batch.
@@ -165,10 +166,11 @@ impl<'a, F: ScanSource> CheckedScan<'a, F> {
     /// caller's buffer, which [`Self::into_buffer`] returns.
     pub(crate) fn within(
         file: &'a F,
-        (position, end): (u64, u64),
+        positions: Range<u64>,
         ahead_end: u64,
         buffer: Vec<u8>,
     ) -> Self {
+        let Range { start: position, end } = positions;
         let buffered = position..position;
         Self {
             file,

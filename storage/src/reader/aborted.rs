@@ -47,13 +47,13 @@ impl<D: Disk> LogReader<D> {
         from: Offset,
         to: Offset,
     ) -> Result<Vec<AbortedTransaction>, ReadError> {
-        let log = (segments, self.log_start().0);
+        let log_start = self.log_start().0;
         let holder = segments.partition_point(|segment| segment.base_offset <= from.0);
         let compacted_end = self.compacted_end().0;
         let mut found = Vec::new();
         for segment in &segments[holder.saturating_sub(1)..] {
             let end_offset = segment.next_offset();
-            let visited = segment.with_transactions(log, |transactions| {
+            let visited = segment.with_transactions(segments, log_start, |transactions| {
                 let offsets = segment.base_offset.max(compacted_end)..end_offset;
                 found.extend(transactions.aborted_within(offsets, from.0..to.0));
                 (end_offset >= to.0 && transactions.ends_all_below(to.0), transactions.unknown)

@@ -87,7 +87,7 @@ pub(super) fn check_range<D: Disk>(
     }
     // The header after the last requested batch must be read to detect the end of the range.
     let ahead_end = wanted.limit.saturating_add(HEADER_BYTES as u64);
-    let scan = CheckedScan::within(file, (begin, segment_end), ahead_end, BUFFER.take());
+    let scan = CheckedScan::within(file, begin..segment_end, ahead_end, BUFFER.take());
     let verified = (begin, first.expected);
     let mut walk = Walk { shared, segment, scan, range, headers, verified, epoch: None };
     let result = walk.run(file, wanted);
@@ -169,9 +169,9 @@ impl<D: Disk> Walk<'_, D> {
 
     /// Ends the range before a corrupt batch.
     fn set_corruption(&mut self, kind: CorruptionKind, next_offset: Option<Offset>) {
-        let place = (self.range.end, self.range.next_offset);
+        let (position, offset) = (self.range.end, self.range.next_offset);
         let kind = if self.scan.has_read_error() { CorruptionKind::Unreadable } else { kind };
-        self.range.corruption = Some(self.corruption_at(place, kind, next_offset));
+        self.range.corruption = Some(self.corruption_at(position, offset, kind, next_offset));
     }
 
     /// Ends the range at the last mark up to which all headers are valid. The range may become
@@ -184,14 +184,15 @@ impl<D: Disk> Walk<'_, D> {
         let segment_next = || self.segment.is_sealed().then(|| self.segment.next_offset());
         let next_offset = next.and_then(offset).or_else(segment_next).map(Offset);
         let kind = CorruptionKind::Headers { end: next.unwrap_or(mark).position };
-        let corruption = self.corruption_at((mark.position, from), kind, next_offset);
+        let corruption = self.corruption_at(mark.position, from, kind, next_offset);
         let (end, next_offset) = self.verified;
         self.range = CheckedRange { end, next_offset, corruption: Some(corruption) };
     }
 
     fn corruption_at(
         &self,
-        (position, offset): (u64, i64),
+        position: u64,
+        offset: i64,
         kind: CorruptionKind,
         next_offset: Option<Offset>,
     ) -> Corruption {
@@ -211,7 +212,7 @@ impl<D: Disk> Walk<'_, D> {
 }
 
 /// Checks a segment after a search for `offset` has failed. The search reads only headers, so the
-/// first corrupt batch may be before the place where it ended.
+/// first corrupt batch may be before the position where it ended.
 pub(super) fn find_corruption<D: Disk>(
     shared: &LogShared<D>,
     segment: &Arc<Segment<D>>,

@@ -111,7 +111,8 @@ impl<D: Disk> FileOwner for Segment<D> {
         drop(slot);
         if self.is_sealed() {
             let mut state = self.index.write();
-            *state = IndexState::empty(state.index.end());
+            let (end_position, headers_crc) = state.index.end();
+            *state = IndexState::empty(end_position, headers_crc);
         }
     }
 }

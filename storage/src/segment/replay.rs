@@ -30,11 +30,13 @@ impl Replay {
     /// Starts with a result of [`newest_snapshot`]. `segments` has the base offset and the first
     /// offset that is not compacted of each segment.
     pub(crate) fn new(
-        (mut producers, from): (ProducerStates, Option<i64>),
+        snapshot: Option<Snapshot>,
         segments: impl Iterator<Item = (i64, Option<i64>)> + Clone,
         offsets: Range<i64>,
         now_ms: i64,
     ) -> Self {
+        let from = snapshot.as_ref().map(|snapshot| snapshot.offset);
+        let mut producers = snapshot.map(|snapshot| snapshot.producers).unwrap_or_default();
         let first = segments.clone().next().map_or(offsets.start, |it| offsets.start.min(it.0));
         if let Some(from) = from.filter(|from| *from < offsets.end) {
             producers.forget_compacted_transactions(from, segments);
@@ -94,7 +96,7 @@ impl Replay {
                 if !self.producers.is_expected(header) && checked.next_batch()?.is_none() {
                     return Err(ScanError::Corrupt { position: batch.position });
                 }
-                self.producers.apply_stored((file, base), &batch, self.now_ms)?;
+                self.producers.apply_stored(file, base, &batch, self.now_ms)?;
                 self.reached = end;
             }
             // The caller has verified these headers. The next one may be corrupt.
@@ -139,15 +141,27 @@ pub(crate) fn producers_at<D: Disk>(
     Ok(replay.finish())
 }
 
-/// The newest valid snapshot at or before an offset, and the snapshot's offset. If there is none,
-/// returns no producers and no offset. `is_valid` receives the generation and the offset of a
-/// snapshot, and returns false if a truncation has made it obsolete.
+/// The content of a snapshot file.
+pub(crate) struct Snapshot {
+    producers: ProducerStates,
+    offset: i64,
+}
+
+impl Snapshot {
+    /// The producer states, if they are those at this offset.
+    pub(crate) fn into_producers_at(self, offset: i64) -> Option<ProducerStates> {
+        (self.offset == offset).then_some(self.producers)
+    }
+}
+
+/// The newest valid snapshot at or before an offset. `is_valid` receives the generation and the
+/// offset of a snapshot, and returns false if a truncation has made it obsolete.
 pub(crate) fn newest_snapshot<D: Disk>(
     disk: &D,
     dir: &str,
     end_offset: i64,
     is_valid: impl Fn(u32, i64) -> bool,
-) -> (ProducerStates, Option<i64>) {
+) -> Option<Snapshot> {
     const SNAPSHOT_BYTES_MAX: u64 = 256 << 20;
     let entries = disk.list(dir).unwrap_or_default();
     let mut offsets: Vec<i64> =
@@ -162,8 +176,8 @@ pub(crate) fn newest_snapshot<D: Disk>(
         if let Some((producers, generation)) = decoded
             && is_valid(generation, offset)
         {
-            return (producers, Some(offset));
+            return Some(Snapshot { producers, offset });
         }
     }
-    (ProducerStates::default(), None)
+    None
 }

@@ -53,7 +53,8 @@ impl<D: Disk> Segment<D> {
     /// they are first needed. `segments` are those of the log, which starts at `log_start`.
     pub(crate) fn with_transactions<T>(
         &self,
-        (segments, log_start): (&[Arc<Self>], i64),
+        segments: &[Arc<Self>],
+        log_start: i64,
         visit: impl FnOnce(&SegmentTransactions) -> T,
     ) -> io::Result<T> {
         loop {

@@ -58,7 +58,8 @@ impl<D: Disk> Compactions<D> {
         &mut self,
         logs: &TrackedMap<TopicIdPartition, Log<D>>,
         context: &Arc<ShardContext<D>>,
-        (elapsed_ms, now_ms): (i64, Option<i64>),
+        elapsed_ms: i64,
+        now_ms: Option<i64>,
     ) -> Option<CompactionJob<D>> {
         let is_stopped = context.is_compaction_stopped();
         if self.is_in_flight || self.installing.is_some() || is_stopped {
@@ -68,7 +69,7 @@ impl<D: Disk> Compactions<D> {
         let paused = paused.filter(|job| logs.get(&job.tp).is_some_and(|log| job.is_valid(log)));
         let job = match paused {
             Some(paused) => Some(*paused),
-            None => self.choose(logs, context, (elapsed_ms, now_ms?)),
+            None => self.choose(logs, context, elapsed_ms, now_ms?),
         };
         self.is_in_flight = job.is_some();
         job
@@ -79,7 +80,8 @@ impl<D: Disk> Compactions<D> {
         &mut self,
         logs: &TrackedMap<TopicIdPartition, Log<D>>,
         context: &Arc<ShardContext<D>>,
-        (elapsed_ms, now_ms): (i64, i64),
+        elapsed_ms: i64,
+        now_ms: i64,
     ) -> Option<CompactionJob<D>> {
         if elapsed_ms < self.not_before_ms {
             return None;

@@ -56,8 +56,9 @@ impl<D: Disk> LogShard<D> {
         }
         let mut work = self.maintain_logs(now.0);
         work.extend(self.repairs.maintain(&mut self.logs, &mut self.checkpoints, now));
-        let times = (self.clock.elapsed_ms(), self.is_clock_trusted.then_some(now.0));
-        let compaction = self.compactions.begin(&self.logs, &self.context, times);
+        let (elapsed_ms, now_ms) =
+            (self.clock.elapsed_ms(), self.is_clock_trusted.then_some(now.0));
+        let compaction = self.compactions.begin(&self.logs, &self.context, elapsed_ms, now_ms);
         work.extend(compaction.map(|job| Work::Compact(Box::new(job))));
         work.extend(std::mem::take(&mut self.unretained).into_iter().map(Work::Retain));
         work.extend(self.compactions.take_replacement().map(Work::ReplaceSegments));
@@ -105,7 +106,7 @@ impl<D: Disk> LogShard<D> {
                         self.advanced.push(tp);
                     }
                 }
-                self.visits.plan(tp, next_visit_ms(log, &config, (elapsed_ms, now_ms)));
+                self.visits.plan(tp, next_visit_ms(log, &config, elapsed_ms, now_ms));
             }
             if log.checkpoint().is_changed() {
                 self.checkpoints.note_changed();

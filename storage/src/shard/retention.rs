@@ -99,12 +99,13 @@ fn is_expired(segment: &SegmentSummary, input: &RetentionInput<'_>) -> bool {
 mod tests {
     use super::*;
 
-    /// Segments of 10 offsets and 100 bytes each; the last one is active.
+    /// Segments of 10 offsets and 100 bytes each; the last one is active. `offsets` go from the log
+    /// start to the limit.
     #[track_caller]
     fn check(
         newest: &[i64],
         settings: impl FnOnce(&mut LogConfig),
-        (log_start, limit): (i64, i64),
+        offsets: std::ops::Range<i64>,
         expected: (usize, bool),
     ) {
         let mut config = LogConfig { retention_ms: -1, ..LogConfig::default() };
@@ -120,8 +121,8 @@ mod tests {
             .collect();
         let input = RetentionInput {
             segments: &segments,
-            log_start,
-            limit,
+            log_start: offsets.start,
+            limit: offsets.end,
             config: &config,
             now_ms: 1_000,
         };
@@ -132,20 +133,20 @@ mod tests {
     #[test]
     fn by_time() {
         let by_time = |config: &mut LogConfig| config.retention_ms = 500;
-        check(&[100, 400, 600, 900], by_time, (0, 40), (2, false));
-        check(&[100, 600, 400, 900], by_time, (0, 40), (1, false));
-        check(&[100, 400, 450, 499], by_time, (0, 40), (3, true));
-        check(&[100, 400, 450, 499], by_time, (0, 25), (2, false));
-        check(&[100, 400, 600, 900], |_| {}, (0, 40), (0, false));
+        check(&[100, 400, 600, 900], by_time, 0..40, (2, false));
+        check(&[100, 600, 400, 900], by_time, 0..40, (1, false));
+        check(&[100, 400, 450, 499], by_time, 0..40, (3, true));
+        check(&[100, 400, 450, 499], by_time, 0..25, (2, false));
+        check(&[100, 400, 600, 900], |_| {}, 0..40, (0, false));
     }
 
     #[test]
     fn by_size() {
         let by_size = |config: &mut LogConfig| config.retention_bytes = 250;
-        check(&[0, 0, 0, 0], by_size, (0, 40), (1, false));
-        check(&[0, 0, 0, 0], |config| config.retention_bytes = 0, (0, 40), (3, true));
-        check(&[0, 0, 0, 0], |config| config.retention_bytes = 0, (0, 35), (3, false));
-        check(&[0, 0, 0, 0], |config| config.retention_bytes = 400, (0, 40), (0, false));
+        check(&[0, 0, 0, 0], by_size, 0..40, (1, false));
+        check(&[0, 0, 0, 0], |config| config.retention_bytes = 0, 0..40, (3, true));
+        check(&[0, 0, 0, 0], |config| config.retention_bytes = 0, 0..35, (3, false));
+        check(&[0, 0, 0, 0], |config| config.retention_bytes = 400, 0..40, (0, false));
     }
 
     #[test]
@@ -155,7 +156,7 @@ mod tests {
             config.retention_ms = 1;
             config.retention_bytes = 0;
         };
-        check(&[0, 0, 0, 0], compact, (25, 40), (2, false));
-        check(&[0, 0, 0, 0], compact, (40, 40), (3, true));
+        check(&[0, 0, 0, 0], compact, 25..40, (2, false));
+        check(&[0, 0, 0, 0], compact, 40..40, (3, true));
     }
 }

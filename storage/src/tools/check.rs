@@ -20,8 +20,7 @@ use crate::disk::{DirEntry, Disk};
 use crate::entry_log::{EntryLogError, SYNCED_SUFFIX, inspect_entries, is_entry_log_file};
 use crate::format::doubt::{Doubt, DoubtMarker};
 use crate::format::layout::{
-    CHECKPOINT_FILES, PARTITIONS_DIR, parse_deleted_dir, parse_partition_dir, partition_dir,
-    shard_dir, shard_of,
+    CHECKPOINT_FILES, PARTITIONS_DIR, parse_deleted_dir, parse_partition_dir, shard_dir, shard_of,
 };
 use crate::journal::JournalContent;
 use crate::journal::checkpoint::{Checkpoint, CheckpointError};
@@ -197,7 +196,7 @@ pub fn check<D: Disk>(
                 let files = names(disk, &path)?;
                 let is_segment = |file: &&DirEntry| file.name.ends_with(".log");
                 segments += files.iter().filter(is_segment).count() as u64;
-                logs.push((path, tp, files));
+                logs.push((tp, files));
             }
             _ => match parse_deleted_dir(&entry.name) {
                 Some((tp, generation)) => {
@@ -209,10 +208,10 @@ pub fn check<D: Disk>(
             },
         }
     }
-    for (dir, tp, files) in logs {
+    for (tp, files) in logs {
         let mut evidence = evidence.remove(&tp).unwrap_or_default();
         evidence.drop_deleted();
-        report.check_log(disk, &dir, tp, (&files, evidence), &mut |report| {
+        report.check_log(disk, tp, &files, &evidence, &mut |report| {
             let (segments_done, bytes) = (report.segments, report.bytes);
             on_progress(CheckProgress { segments_done, segments, bytes });
         })?;
@@ -222,7 +221,7 @@ pub fn check<D: Disk>(
     for (tp, mut evidence) in evidence {
         evidence.drop_deleted();
         if evidence.mentions_log() {
-            report.check_log(disk, &partition_dir(&tp), tp, (&[], evidence), &mut |_| {})?;
+            report.check_log(disk, tp, &[], &evidence, &mut |_| {})?;
         }
     }
     Ok(report)

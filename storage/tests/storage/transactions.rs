@@ -1,6 +1,7 @@
 //! Transactions in a log: which batches it accepts, and which records readers receive.
 
 use bytes::Bytes;
+use varve_protocol::records::EndTransactionMarker;
 use varve_protocol::records::ValidatedBatch;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::{
@@ -38,7 +39,7 @@ fn records(epoch: i16, sequence: i32) -> ValidatedBatch {
 }
 
 fn end(epoch: i16, is_commit: bool, coordinator_epoch: i32) -> ValidatedBatch {
-    marker(PRODUCER, epoch, (is_commit, coordinator_epoch), NOW)
+    marker(PRODUCER, epoch, EndTransactionMarker { is_commit, coordinator_epoch }, NOW)
 }
 
 #[track_caller]

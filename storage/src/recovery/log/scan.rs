@@ -182,7 +182,7 @@ impl ScannedLog {
             *before_jump = (is_jump && !is_journalled && confirms != Some(true)).then_some(*seal);
             // The scan has just checked the CRC, so the batch is not corrupt.
             if let Err(ScanError::Io(error)) =
-                producers.apply_stored((&*file, segment.base_offset()), &batch, now_ms)
+                producers.apply_stored(&*file, segment.base_offset(), &batch, now_ms)
             {
                 return Err(error);
             }

@@ -108,10 +108,10 @@ fn merge_snapshots<D: Disk>(disk: &D, dir: &GuardedDir, segment: &Segment<D>) ->
     if within.is_empty() {
         return Ok(());
     }
-    let (mut producers, found) = newest_snapshot(disk, dir.path(), end_offset, |_, _| true);
-    if found != Some(end_offset) {
+    let snapshot = newest_snapshot(disk, dir.path(), end_offset, |_, _| true);
+    let Some(mut producers) = snapshot.and_then(|it| it.into_producers_at(end_offset)) else {
         return Ok(());
-    }
+    };
     producers.set_aborted(base_offset, aborted);
     let path = dir.snapshot_path(end_offset);
     write_derived(disk, &path, &producers.encode_snapshot(&segment.tp, end_offset, generation))?;

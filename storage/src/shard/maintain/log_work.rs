@@ -117,12 +117,13 @@ pub(super) fn retain<D: Disk>(
     waits_for_checkpoint
 }
 
-/// When the log needs maintenance again even if nothing changes it, on the shard's clock. The last
-/// argument has the current times of the shard's clock and of the broker's.
+/// When the log needs maintenance again even if nothing changes it, on the shard's clock. `elapsed_ms`
+/// is the current time on that clock, and `now_ms` on the broker's.
 pub(super) fn next_visit_ms<D: Disk>(
     log: &Log<D>,
     config: &LogConfig,
-    (elapsed_ms, now_ms): (i64, i64),
+    elapsed_ms: i64,
+    now_ms: i64,
 ) -> i64 {
     // The shard's clock never advances less than the broker's, so no visit is too late.
     let on_shard_clock =

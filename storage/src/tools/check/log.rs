@@ -11,7 +11,7 @@ use crate::disk::{DirEntry, Disk, DiskFile, OpenMode, read_file, read_lossy};
 use crate::format::epochs::EpochCache;
 use crate::format::index::{IndexEntry, SegmentIndex};
 use crate::format::layout::{
-    STATE_FILE, parse_offset_name, partition_of_dir, segment_name, snapshot_name,
+    STATE_FILE, parse_offset_name, partition_dir, partition_of_dir, segment_name, snapshot_name,
 };
 use crate::format::partition_state::PartitionState;
 use crate::format::scan::{CheckedScan, ScannedBatch, headers_crc_append, is_damage};
@@ -77,6 +77,8 @@ struct DurableBounds {
     /// Only the jump sectors protect the headers of batches from this offset on.
     jumps_from: Option<i64>,
     epochs: EpochCache,
+    /// Those of all files and journal entries. They decide what is void.
+    identities: Vec<SegmentIdentity>,
 }
 
 impl DurableBounds {
@@ -99,11 +101,12 @@ impl CheckReport {
     pub(super) fn check_log<D: Disk>(
         &mut self,
         disk: &D,
-        dir: &str,
         tp: TopicIdPartition,
-        (files, evidence): (&[DirEntry], LogEvidence),
+        files: &[DirEntry],
+        evidence: &LogEvidence,
         on_segment: &mut dyn FnMut(&Self),
     ) -> io::Result<()> {
+        let dir = &partition_dir(&tp);
         let state = PartitionState::load(disk, dir).unwrap_or_else(|error| {
             self.note(&format!("{dir}/{STATE_FILE}"), None, Remedy::RestoreLog, error);
             None
@@ -144,8 +147,8 @@ impl CheckReport {
             let what = "does not match the compacted segments, so some of them may be old copies";
             self.note(&format!("{dir}/{STATE_FILE}"), None, Remedy::RestoreLog, what);
         }
-        let known = known(state, &evidence, &identities, &live);
-        self.replay(disk, dir, (&evidence, &identities, &known), &mut live, &mut headerless)?;
+        let known = known(state, evidence, identities, &live);
+        self.replay(disk, dir, evidence, &known, &mut live, &mut headerless)?;
         let reported = self.problems.len();
         self.walk_log(disk, dir, &live, &known, on_segment)?;
         // The same rule as at a start: if the log is complete without this file, the file was never
@@ -164,13 +167,15 @@ impl CheckReport {
         &mut self,
         disk: &D,
         dir: &str,
-        (evidence, identities, known): (&LogEvidence, &[SegmentIdentity], &DurableBounds),
+        evidence: &LogEvidence,
+        known: &DurableBounds,
         live: &mut Vec<SegmentFile>,
         headerless: &mut Vec<(i64, String)>,
     ) -> io::Result<()> {
         for entry in evidence.entries() {
             let target = &entry.target;
-            let (len, _) = payload_below(&entry.payload, void_range(identities, target.generation));
+            let (len, _) =
+                payload_below(&entry.payload, void_range(&known.identities, target.generation));
             if len == 0 {
                 continue;
             }
@@ -411,15 +416,15 @@ impl CheckReport {
 fn known(
     state: Option<PartitionState>,
     evidence: &LogEvidence,
-    identities: &[SegmentIdentity],
+    identities: Vec<SegmentIdentity>,
     live: &[SegmentFile],
 ) -> DurableBounds {
-    let void = |generation| void_range(identities, generation);
+    let void = |generation| void_range(&identities, generation);
     // A truncation makes the remaining records durable.
     let cuts =
         live.windows(2).filter(|pair| pair[1].identity.generation > pair[0].identity.generation);
     let cuts = cuts.map(|pair| pair[1].identity.base_offset);
-    let durable_end = evidence.durable_end(identities).max(cuts.max());
+    let durable_end = evidence.durable_end(&identities).max(cuts.max());
     // Data that a reset has made void does not contain the log start.
     let counts = |generation| void(generation) != VoidRange::All;
     let state = state.filter(|state| counts(state.generation));
@@ -442,7 +447,15 @@ fn known(
             epochs.assign(start.epoch, start.start_offset);
         }
     }
-    DurableBounds { log_start, durable_end, replay_from, written_base, jumps_from, epochs }
+    DurableBounds {
+        log_start,
+        durable_end,
+        replay_from,
+        written_base,
+        jumps_from,
+        epochs,
+        identities,
+    }
 }
 
 /// Checks the index of a segment while its batches are read. Every entry must match a batch.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use varve_protocol::records::BatchHeader;
+use varve_protocol::records::EndTransactionMarker;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::LogConfig;
 use varve_storage::{AbortedTransaction, AppendOrigin, Disk, SimDisk, TransactionCheck};
@@ -23,7 +24,7 @@ fn append(run: &mut Run, sequence: i32, is_commit: bool) -> i64 {
     let batch = transactional_batch(PRODUCER, 0, sequence, now);
     let origin = AppendOrigin::Leader;
     let appended = run.shard().append(&tp(), &batch, epoch, origin, Some(check), now).unwrap();
-    let end = marker(PRODUCER, 0, (is_commit, 0), now);
+    let end = marker(PRODUCER, 0, EndTransactionMarker { is_commit, coordinator_epoch: 0 }, now);
     let origin = AppendOrigin::Coordinator;
     let _ = run.shard().append(&tp(), &end, epoch, origin, None, now).unwrap();
     run.commit().unwrap();
@@ -142,7 +143,8 @@ fn an_old_snapshot_opens_no_compacted_transaction() {
     for number in 0..9 {
         run.put(&format!("key-{number}"), ".".repeat(1_500));
     }
-    let (end, inside) = (marker(PRODUCER, 0, (true, 0), now), run.reader().log_end());
+    let commit = EndTransactionMarker { is_commit: true, coordinator_epoch: 0 };
+    let (end, inside) = (marker(PRODUCER, 0, commit, now), run.reader().log_end());
     let _ = run.shard().append(&tp(), &end, epoch, AppendOrigin::Coordinator, None, now).unwrap();
     for key in ["a", "b", "c", "d", "e"] {
         run.put(key, ".".repeat(1_500));

@@ -40,10 +40,9 @@ pub(crate) fn transactional_batch(
 pub(crate) fn marker(
     producer: i64,
     epoch: i16,
-    (is_commit, coordinator_epoch): (bool, i32),
+    marker: EndTransactionMarker,
     now: TimestampMs,
 ) -> ValidatedBatch {
-    let marker = EndTransactionMarker { is_commit, coordinator_epoch };
     let bytes = marker.to_batch(ProducerId(producer), ProducerEpoch(epoch), now).unwrap();
     validate_batch(bytes, &LIMITS).unwrap()
 }
@@ -72,7 +71,12 @@ impl World {
         producer: i64,
         is_commit: bool,
     ) -> Result<(), PowerCut> {
-        let batch = marker(producer, 0, (is_commit, 0), TimestampMs(self.now));
+        let batch = marker(
+            producer,
+            0,
+            EndTransactionMarker { is_commit, coordinator_epoch: 0 },
+            TimestampMs(self.now),
+        );
         let step = TransactionStep::Marker { producer, is_commit };
         self.append_step(number, &batch, AppendOrigin::Coordinator, step)
     }
