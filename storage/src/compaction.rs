@@ -60,8 +60,8 @@ const BACKOFF_MS: i64 = 60_000;
 /// A round of compaction of one log. It runs on another thread than the shard's.
 #[derive(Debug)]
 pub(crate) struct CompactionJob<D: Disk> {
-    pub(crate) tp: TopicIdPartition,
-    pub(crate) generation: u32,
+    tp: TopicIdPartition,
+    generation: u32,
     context: Arc<ShardContext<D>>,
     /// Returns the aborted transactions.
     reader: LogReader<D>,
@@ -87,15 +87,15 @@ enum Stage {
 /// The result of a part of a round. The shard's thread installs it.
 #[derive(Debug)]
 pub(crate) struct CompactedLog<D: Disk> {
-    pub(crate) tp: TopicIdPartition,
+    tp: TopicIdPartition,
     /// The log's generation when the round began. After a truncation the result is void.
-    pub(crate) generation: u32,
+    generation: u32,
     /// The rewritten segments, ordered by base offset.
-    pub(crate) rewritten: VecDeque<Rewritten<D>>,
+    rewritten: VecDeque<Rewritten<D>>,
     /// The remaining part of the round.
-    pub(crate) rest: Option<Box<CompactionJob<D>>>,
+    rest: Option<Box<CompactionJob<D>>>,
     /// Why the round has failed. The log is not compacted for a while then.
-    pub(crate) failure: Option<String>,
+    failure: Option<String>,
 }
 
 /// The share of a compacted log's bytes that were never compacted, plus 1 if the log has exceeded
@@ -164,17 +164,12 @@ impl<D: Disk> CompactionJob<D> {
             keys: KeyMap::new(keys_bytes),
             stage: Stage::Mapping { next: first_dirty },
             _memory: reservation,
-            rules: Rules {
-                now_ms,
-                delete_retention_ms: config.delete_retention_ms,
-                segment_bytes: u64::from(config.segment_bytes_max()),
-                log_start: log.log_start().0,
-                cleaned_end: log.cleaned_end().0,
-                last_of_producers: log.last_offsets_of_producers(),
-                epoch_starts: log.reader().epochs().iter().map(|it| it.start_offset.0).collect(),
-                mapped_end: None,
-            },
+            rules: Rules::new(log, config, now_ms),
         })
+    }
+
+    pub(crate) fn partition(&self) -> TopicIdPartition {
+        self.tp
     }
 
     /// Whether the round can continue: the log was not truncated, and its policy is still
@@ -208,7 +203,7 @@ impl<D: Disk> CompactionJob<D> {
                 Stage::Mapping { next } => {
                     let number = *next;
                     *next += 1;
-                    let is_full = self.rules.mapped_end.is_some();
+                    let is_full = self.rules.mapped_end().is_some();
                     if number < self.segments.len() && !is_full {
                         self.map_keys(number, pacing)?;
                         done_bytes += self.segments[number].size_bytes();
@@ -240,7 +235,7 @@ impl<D: Disk> CompactionJob<D> {
         each_batch(&self.context, segment, pacing, |file, scanned| {
             let header = &scanned.header;
             let attributes = header.attributes;
-            let is_known = header.next_offset().0 <= from || rules.mapped_end.is_some();
+            let is_known = header.next_offset().0 <= from || rules.mapped_end().is_some();
             if is_known || attributes.is_control() || aborted.contains(header) {
                 return Ok(());
             }
@@ -250,7 +245,7 @@ impl<D: Disk> CompactionJob<D> {
                 let offset = batch.offset_of(&record).0;
                 let Some(key) = record.key.filter(|_| offset >= from) else { continue };
                 if !keys.note(&key, offset) {
-                    rules.mapped_end = Some(offset);
+                    rules.end_map_at(offset);
                     return Ok(());
                 }
             }
@@ -266,12 +261,12 @@ impl<D: Disk> CompactionJob<D> {
             bytes += segment.size_bytes();
             // A partly compacted segment must be rewritten alone, because its header describes only
             // one segment.
-            let is_partial = self.rules.mapped_end.is_some_and(|end| segment.next_offset() > end);
+            let is_partial = self.rules.mapped_end().is_some_and(|end| segment.next_offset() > end);
             let joins = groups.last().is_some_and(|group| {
                 let first = &self.segments[group.start];
                 !is_partial
                     && first.generation == segment.generation
-                    && bytes <= self.rules.segment_bytes
+                    && bytes <= self.rules.segment_bytes()
                     && segment.next_offset() - first.base_offset <= i64::from(i32::MAX)
             });
             match groups.last_mut() {
@@ -287,6 +282,15 @@ impl<D: Disk> CompactionJob<D> {
 }
 
 impl<D: Disk> CompactedLog<D> {
+    pub(crate) fn partition(&self) -> TopicIdPartition {
+        self.tp
+    }
+
+    /// Takes the job that continues the round.
+    pub(crate) fn take_rest(&mut self) -> Option<Box<CompactionJob<D>>> {
+        self.rest.take()
+    }
+
     /// The difference in size between the original and the rewritten segments.
     pub(crate) fn bytes_reclaimed(&self) -> u64 {
         let saved = |rewritten: &Rewritten<D>| {

@@ -38,7 +38,7 @@ use self::commit::{CommittedLog, Confirmation};
 use self::compactions::Compactions;
 use self::job::RetainJob;
 pub use self::job::{MaintenanceDone, MaintenanceJob, MaintenanceTally};
-use self::removals::{DeletedLog, Removals};
+use self::removals::Removals;
 use self::repairs::Repairs;
 pub use self::tracked_map::TrackedMap;
 use self::visits::Visits;
@@ -47,15 +47,15 @@ use self::write_backs::WriteBacks;
 use crate::config::{LogConfig, ShardId, ShardOptions};
 use crate::disk::{AppendOrigin, DirectoryFailed, Disk, is_full};
 use crate::format::doubt::{Doubt, DoubtMarker};
-use crate::format::layout::{DELETED_SUFFIX, PARTITIONS_DIR, partition_dir, shard_dir, shard_of};
+use crate::format::layout::{PARTITIONS_DIR, partition_dir, shard_dir, shard_of};
 use crate::journal::checkpoint::Lineage;
 use crate::journal::{
     DurableMark, ENTRY_HEADER_BYTES, EntryKind, Journal, MARK_BYTES, OutgoingEntry,
     encode_durable_marks,
 };
 use crate::log::{
-    AppendBatchesError, AppendError, Appended, AppendedBatches, Log, LogCommit, LogId, LogParts,
-    NewBatch, ShardContext, TruncateError,
+    AppendBatchesError, AppendError, Appended, AppendedBatches, Log, LogId, LogParts, NewBatch,
+    ShardContext, TruncateError,
 };
 use crate::producers::TransactionCheck;
 use crate::recovery::{OpenError, RecoveredShard, RecoveryReport, recover_shard};
@@ -334,22 +334,10 @@ impl<D: Disk> LogShard<D> {
     fn remove_log(&mut self, tp: &TopicIdPartition) -> Result<(), LogSetError> {
         let log = self.logs.remove(tp).ok_or(LogSetError::Unknown)?;
         log.files().release();
-        let segments = log.segments().to_vec();
-        for segment in &segments {
-            segment.retire();
-        }
+        log.segments().iter().for_each(|segment| segment.retire());
         // Journal entries up to this generation belong to the deleted log.
-        let dir = log.files().dir().path();
-        let path = format!("{dir}{DELETED_SUFFIX}-{}", self.context.take_generation());
-        let mut deleted = DeletedLog {
-            path,
-            former_path: Some(dir.to_owned()),
-            segments,
-            is_emptied: false,
-            after_checkpoint: self.checkpoints.taken() + 1,
-        };
-        let renamed = deleted.rename(self.context.disk());
-        self.removals.add_log(deleted);
+        let generation = self.context.take_generation();
+        let renamed = self.removals.add_log(&log, generation, self.checkpoints.taken() + 1);
         self.checkpoints.note_changed();
         match renamed {
             Err(error) if is_full(&error) => Err(LogSetError::DiskFull),
@@ -449,34 +437,17 @@ impl<D: Disk> LogShard<D> {
         let used: u64 = entries.iter().map(OutgoingEntry::size).sum();
         let budget = self.journal.room().min(self.options.journal_commit_bytes_max as u64);
         let mut budget = budget.saturating_sub(used);
-        let mut job = CommitJob {
-            disk: self.context.disk().clone(),
-            journal: None,
-            segments: Vec::new(),
-            logs: Vec::new(),
-            confirmations,
-        };
+        let mut job = CommitJob::new(self.context.disk(), confirmations);
         for tp in std::mem::take(&mut self.dirty) {
             let Some(log) = self.logs.get_mut(&tp) else { continue };
-            let Some(commit) = log.take_pending(budget) else { continue };
-            job.logs.push(CommittedLog {
-                tp,
-                generation: log.generation(),
-                end_offset: log.log_end().0,
-                is_direct: matches!(&commit, LogCommit::Segments(segments) if !segments.is_empty()),
-            });
-            match commit {
-                LogCommit::Segments(segments) => job.segments.extend(segments),
-                LogCommit::Journal(appends) => {
-                    let size: u64 = appends.iter().map(OutgoingEntry::size).sum();
-                    assert!(size <= budget);
-                    budget -= size;
-                    entries.extend(appends);
-                }
-            }
+            let appends = job.add_log(log, budget);
+            let size: u64 = appends.iter().map(OutgoingEntry::size).sum();
+            assert!(size <= budget);
+            budget -= size;
+            entries.extend(appends);
         }
         if !entries.is_empty() {
-            job.journal = Some(self.journal.place(entries));
+            job.set_journal_write(self.journal.place(entries));
         }
         self.is_commit_in_flight = true;
         Some(job)
@@ -502,23 +473,17 @@ impl<D: Disk> LogShard<D> {
     ) -> Result<Vec<(TopicIdPartition, Offset)>, DirectoryFailed> {
         assert!(self.is_commit_in_flight);
         self.is_commit_in_flight = false;
-        done.result?;
-        self.journal.on_written(done.was_journal_synced);
-        let mut durable = Vec::with_capacity(done.logs.len());
-        for committed in done.logs {
-            let Some(log) = self.logs.get_mut(&committed.tp) else { continue };
-            let moved = log.on_durable(committed.generation, committed.end_offset);
-            let Some(end) = moved else { continue };
-            durable.push((committed.tp, end));
-            if committed.is_direct {
-                self.marks.push(DurableMark {
-                    tp: committed.tp,
-                    generation: committed.generation,
-                    value: committed.end_offset,
-                });
+        let (logs, confirmations) = done.finish(&mut self.journal)?;
+        let mut durable = Vec::with_capacity(logs.len());
+        for CommittedLog { end, is_direct } in logs {
+            let Some(log) = self.logs.get_mut(&end.tp) else { continue };
+            let Some(durable_end) = log.on_durable(end.generation, end.value) else { continue };
+            durable.push((end.tp, durable_end));
+            if is_direct {
+                self.marks.push(end);
             }
         }
-        durable.extend(done.confirmations.into_iter().filter_map(|it| self.on_confirmed(it)));
+        durable.extend(confirmations.into_iter().filter_map(|it| self.on_confirmed(it)));
         Ok(durable)
     }
 }

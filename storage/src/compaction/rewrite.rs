@@ -14,10 +14,11 @@ use super::aborted::AbortedBatches;
 use super::key_map::KeyMap;
 use super::pacing::Pacing;
 use super::source::{CompactionError, each_batch, load};
+use crate::config::LogConfig;
 use crate::disk::{Disk, DiskFile, PacedWriteBack};
 use crate::format::scan::headers_crc_append;
 use crate::format::segment_header::{SEAL_POSITION, Seal, SegmentHeader, written_ms};
-use crate::log::{Rewritten, ShardContext};
+use crate::log::{Log, Rewritten, ShardContext};
 use crate::producers::marker_in;
 use crate::reader::LogReader;
 use crate::sabotage::{self, Sabotage};
@@ -28,22 +29,48 @@ const WRITE_BYTES: usize = 256 << 10;
 
 /// The rules that decide whether a record stays, besides the newer records of its key.
 #[derive(Debug)]
-pub(crate) struct Rules {
-    pub(crate) now_ms: i64,
-    pub(crate) delete_retention_ms: i64,
-    pub(crate) segment_bytes: u64,
-    pub(crate) log_start: i64,
-    /// See [`Log::cleaned_end`](crate::Log::cleaned_end).
-    pub(crate) cleaned_end: i64,
+pub(super) struct Rules {
+    now_ms: i64,
+    delete_retention_ms: i64,
+    segment_bytes: u64,
+    log_start: i64,
+    /// See [`Log::cleaned_end`].
+    cleaned_end: i64,
     /// The last offset of each producer's last batch, and of its last marker.
-    pub(crate) last_of_producers: BTreeSet<i64>,
+    last_of_producers: BTreeSet<i64>,
     /// The offsets at which leader epochs begin.
-    pub(crate) epoch_starts: BTreeSet<i64>,
+    epoch_starts: BTreeSet<i64>,
     /// The keys of all records below this offset are in the map. `None` if the map has all keys.
-    pub(crate) mapped_end: Option<i64>,
+    mapped_end: Option<i64>,
 }
 
 impl Rules {
+    pub(super) fn new<D: Disk>(log: &Log<D>, config: &LogConfig, now_ms: i64) -> Self {
+        Self {
+            now_ms,
+            delete_retention_ms: config.delete_retention_ms,
+            segment_bytes: u64::from(config.segment_bytes_max()),
+            log_start: log.log_start().0,
+            cleaned_end: log.cleaned_end().0,
+            last_of_producers: log.last_offsets_of_producers(),
+            epoch_starts: log.reader().epochs().iter().map(|it| it.start_offset.0).collect(),
+            mapped_end: None,
+        }
+    }
+
+    pub(super) fn segment_bytes(&self) -> u64 {
+        self.segment_bytes
+    }
+
+    pub(super) fn mapped_end(&self) -> Option<i64> {
+        self.mapped_end
+    }
+
+    /// The map has no space for the key at this offset.
+    pub(super) fn end_map_at(&mut self, offset: i64) {
+        self.mapped_end = Some(offset);
+    }
+
     /// Whether neither consumers nor replicas need the tombstones or the marker of a batch.
     fn is_expired(&self, header: &BatchHeader) -> bool {
         let is_cleaned = header.next_offset().0 <= self.cleaned_end

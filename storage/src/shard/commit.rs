@@ -8,38 +8,36 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use varve_protocol::vocabulary::{LeaderEpoch, TopicIdPartition};
+use varve_protocol::vocabulary::LeaderEpoch;
 
 use crate::disk::{DirectoryFailed, Disk, DiskFile, parent};
 use crate::format::layout::PARTITIONS_DIR;
-use crate::journal::JournalWrite;
-use crate::log::LogId;
+use crate::journal::{DurableMark, Journal, JournalWrite, OutgoingEntry};
+use crate::log::{Log, LogCommit, LogId};
 use crate::segment::Segment;
 use crate::spawn::in_parallel;
 
 /// Segments, and the position up to which each was written when the job was created.
-pub(crate) type WrittenSegments<D> = Vec<(Arc<Segment<D>>, u64)>;
+pub(super) type WrittenSegments<D> = Vec<(Arc<Segment<D>>, u64)>;
 
-/// A log in a commit. It is durable up to `end_offset` once the job has finished.
+/// A log in a commit. It is durable up to `end` once the job has finished.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct CommittedLog {
-    pub(crate) tp: TopicIdPartition,
-    pub(crate) generation: u32,
-    pub(crate) end_offset: i64,
+pub(super) struct CommittedLog {
+    pub(super) end: DurableMark,
     /// Its segments were synced, and the journal was not used.
-    pub(crate) is_direct: bool,
+    pub(super) is_direct: bool,
 }
 
 /// A confirmed epoch that is not durable yet.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Confirmation {
-    pub(crate) log: LogId,
-    pub(crate) generation: u32,
-    pub(crate) epoch: LeaderEpoch,
+pub(super) struct Confirmation {
+    pub(super) log: LogId,
+    pub(super) generation: u32,
+    pub(super) epoch: LeaderEpoch,
     /// The durable end of the log at that time.
-    pub(crate) end_offset: i64,
+    pub(super) end_offset: i64,
     /// The first checkpoint that contains it.
-    pub(crate) checkpoint: u64,
+    pub(super) checkpoint: u64,
 }
 
 /// What a group commit writes and syncs. Run it on any thread, then give the result to
@@ -47,24 +45,57 @@ pub(crate) struct Confirmation {
 #[derive(Debug)]
 #[must_use = "nothing becomes durable until the job has run"]
 pub struct CommitJob<D: Disk> {
-    pub(crate) disk: D,
-    pub(crate) journal: Option<JournalWrite<D>>,
-    pub(crate) segments: WrittenSegments<D>,
-    pub(crate) logs: Vec<CommittedLog>,
-    pub(crate) confirmations: Vec<Confirmation>,
+    disk: D,
+    journal: Option<JournalWrite<D>>,
+    segments: WrittenSegments<D>,
+    logs: Vec<CommittedLog>,
+    confirmations: Vec<Confirmation>,
 }
 
 /// A commit that has finished, successfully or not.
 #[derive(Debug)]
 #[must_use = "pass it to the shard"]
 pub struct CommitDone {
-    pub(crate) result: Result<(), DirectoryFailed>,
-    pub(crate) was_journal_synced: bool,
-    pub(crate) logs: Vec<CommittedLog>,
-    pub(crate) confirmations: Vec<Confirmation>,
+    result: Result<(), DirectoryFailed>,
+    was_journal_synced: bool,
+    logs: Vec<CommittedLog>,
+    confirmations: Vec<Confirmation>,
 }
 
 impl<D: Disk> CommitJob<D> {
+    pub(super) fn new(disk: &D, confirmations: Vec<Confirmation>) -> Self {
+        Self {
+            disk: disk.clone(),
+            journal: None,
+            segments: Vec::new(),
+            logs: Vec::new(),
+            confirmations,
+        }
+    }
+
+    /// Adds the pending appends of a log. Returns the entries that the journal needs for them. These
+    /// are at most `journal_bytes_max` large.
+    pub(super) fn add_log(
+        &mut self,
+        log: &mut Log<D>,
+        journal_bytes_max: u64,
+    ) -> Vec<OutgoingEntry> {
+        let (entries, segments) = match log.take_pending(journal_bytes_max) {
+            None => return Vec::new(),
+            Some(LogCommit::Journal(entries)) => (entries, Vec::new()),
+            Some(LogCommit::Segments(segments)) => (Vec::new(), segments),
+        };
+        let (tp, generation) = (log.partition(), log.generation());
+        let end = DurableMark { tp, generation, value: log.log_end().0 };
+        self.logs.push(CommittedLog { end, is_direct: !segments.is_empty() });
+        self.segments.extend(segments);
+        entries
+    }
+
+    pub(super) fn set_journal_write(&mut self, write: JournalWrite<D>) {
+        self.journal = Some(write);
+    }
+
     /// The number of logs in the commit.
     #[must_use]
     pub fn log_count(&self) -> usize {
@@ -105,10 +136,20 @@ impl CommitDone {
     pub fn is_ok(&self) -> bool {
         self.result.is_ok()
     }
+
+    /// Reports the result to the journal. Returns what is durable now.
+    pub(super) fn finish<D: Disk>(
+        self,
+        journal: &mut Journal<D>,
+    ) -> Result<(Vec<CommittedLog>, Vec<Confirmation>), DirectoryFailed> {
+        self.result?;
+        journal.on_written(self.was_journal_synced);
+        Ok((self.logs, self.confirmations))
+    }
 }
 
 /// Syncs segments, and the directories of those whose names are not durable yet.
-pub(crate) fn sync_segments<D: Disk>(
+pub(super) fn sync_segments<D: Disk>(
     disk: &D,
     segments: &WrittenSegments<D>,
     threads: usize,

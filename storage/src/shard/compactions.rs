@@ -16,9 +16,9 @@ use crate::shard::tracked_map::TrackedMap;
 #[derive(Debug)]
 pub(super) struct Compactions<D: Disk> {
     /// The logs whose policy includes compaction, and maybe some that were deleted.
-    pub(super) compacted: BTreeSet<TopicIdPartition>,
+    compacted: BTreeSet<TopicIdPartition>,
     /// The logs that have got a rewritten segment since the owner of the shard took this set.
-    pub(super) rewritten: BTreeSet<TopicIdPartition>,
+    rewritten: BTreeSet<TopicIdPartition>,
     is_in_flight: bool,
     /// A round that the next maintenance continues.
     paused: Option<Box<CompactionJob<D>>>,
@@ -44,6 +44,15 @@ impl<D: Disk> Compactions<D> {
         }
     }
 
+    pub(super) fn take_rewritten(&mut self) -> BTreeSet<TopicIdPartition> {
+        std::mem::take(&mut self.rewritten)
+    }
+
+    #[cfg(test)]
+    pub(super) fn compacted(&self) -> &BTreeSet<TopicIdPartition> {
+        &self.compacted
+    }
+
     /// Maintenance has visited a log with these settings.
     pub(super) fn note_config(&mut self, tp: TopicIdPartition, config: &LogConfig) {
         if config.cleanup.compact {
@@ -66,7 +75,8 @@ impl<D: Disk> Compactions<D> {
             return None;
         }
         let paused = self.paused.take();
-        let paused = paused.filter(|job| logs.get(&job.tp).is_some_and(|log| job.is_valid(log)));
+        let paused =
+            paused.filter(|job| logs.get(&job.partition()).is_some_and(|log| job.is_valid(log)));
         let job = match paused {
             Some(paused) => Some(*paused),
             None => self.choose(logs, context, elapsed_ms, now_ms?),
@@ -121,7 +131,7 @@ impl<D: Disk> Compactions<D> {
         logs: &mut TrackedMap<TopicIdPartition, Log<D>>,
         elapsed_ms: i64,
     ) -> Result<(), DirectoryFailed> {
-        self.paused = compacted.rest.take();
+        self.paused = compacted.take_rest();
         self.installing = Some(compacted);
         self.install_next(logs, elapsed_ms)
     }
@@ -134,13 +144,13 @@ impl<D: Disk> Compactions<D> {
         elapsed_ms: i64,
     ) -> Result<(), DirectoryFailed> {
         let Some(mut compacted) = self.installing.take() else { return Ok(()) };
-        let Some(log) = logs.get_mut(&compacted.tp) else { return Ok(()) };
+        let Some(log) = logs.get_mut(&compacted.partition()) else { return Ok(()) };
         let step = compacted.install_next(log, elapsed_ms).map_err(|error| {
             log.files().disk().latch().fail("installing a compacted segment", &error)
         })?;
         match step {
             InstallStep::Installed(installed) => {
-                self.rewritten.insert(compacted.tp);
+                self.rewritten.insert(compacted.partition());
                 self.replacement = Some(ReplaceSegmentsJob::new(log, installed));
                 self.installing = Some(compacted);
             }

@@ -29,8 +29,8 @@ pub struct MaintenanceJob<D: Disk> {
 #[derive(Debug)]
 #[must_use = "the shard waits for the result"]
 pub struct MaintenanceDone<D: Disk> {
-    pub(super) result: Result<Outcome<D>, DirectoryFailed>,
-    pub(super) kind: JobKind,
+    result: Result<Outcome<D>, DirectoryFailed>,
+    kind: JobKind,
     tally: MaintenanceTally,
 }
 
@@ -249,6 +249,14 @@ impl<D: Disk> MaintenanceDone<D> {
     #[must_use]
     pub fn tally(&self) -> MaintenanceTally {
         self.tally
+    }
+
+    pub(super) fn kind(&self) -> JobKind {
+        self.kind
+    }
+
+    pub(super) fn into_outcome(self) -> Result<Outcome<D>, DirectoryFailed> {
+        self.result
     }
 }
 

@@ -44,7 +44,7 @@ impl<D: Disk> LogShard<D> {
 
     /// Takes the logs in which compaction has replaced a segment since the last call.
     pub fn take_rewritten_logs(&mut self) -> BTreeSet<TopicIdPartition> {
-        std::mem::take(&mut self.compactions.rewritten)
+        self.compactions.take_rewritten()
     }
 
     /// Returns the jobs that are due. Call it about once a second, and whenever
@@ -130,7 +130,7 @@ impl<D: Disk> LogShard<D> {
 
     /// The logs that had an unreadable range at the last call of [`Self::maintain`].
     pub fn damaged_logs(&self) -> impl Iterator<Item = &TopicIdPartition> {
-        self.repairs.damaged.iter()
+        self.repairs.damaged().iter()
     }
 
     /// The logs whose start the last call of [`Self::maintain`] has moved.
@@ -211,7 +211,8 @@ impl<D: Disk> LogShard<D> {
     /// # Errors
     /// [`DirectoryFailed`] once a write or sync has failed.
     pub fn finish_maintenance(&mut self, done: MaintenanceDone<D>) -> Result<(), DirectoryFailed> {
-        match done.kind {
+        let kind = done.kind();
+        match kind {
             JobKind::Checkpoint => self.checkpoints.end(),
             JobKind::Compaction => self.compactions.end(),
             JobKind::Sync => self.is_sync_in_flight = false,
@@ -220,7 +221,7 @@ impl<D: Disk> LogShard<D> {
             JobKind::ReplaceSegments | JobKind::Other => {}
         }
         let elapsed_ms = self.clock.elapsed_ms();
-        match done.result? {
+        match done.into_outcome()? {
             Outcome::Nothing => {}
             Outcome::Synced(logs) => {
                 for id in logs {
@@ -250,7 +251,7 @@ impl<D: Disk> LogShard<D> {
                 self.compactions.install(compacted, &mut self.logs, elapsed_ms)?;
             }
         }
-        if done.kind == JobKind::ReplaceSegments {
+        if kind == JobKind::ReplaceSegments {
             self.compactions.install_next(&mut self.logs, elapsed_ms)?;
         }
         Ok(())

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use super::job::Work;
 use crate::disk::{Disk, with_reserve};
-use crate::format::layout::PARTITIONS_DIR;
-use crate::log::Discarded;
+use crate::format::layout::{DELETED_SUFFIX, PARTITIONS_DIR};
+use crate::log::{Discarded, Log};
 use crate::segment::Segment;
 
 /// Deleted logs wait for the next turn once a turn removes this many paths. Freeing a file can take
@@ -15,21 +15,21 @@ const REMOVALS_MAX: usize = 256;
 /// A deleted log. Its files are removed once no reader uses them, and its directory after the next
 /// checkpoint.
 #[derive(Debug)]
-pub(super) struct DeletedLog<D: Disk> {
-    pub(super) path: String,
+struct DeletedLog<D: Disk> {
+    path: String,
     /// The former name of its directory, if a full disk prevented the rename.
-    pub(super) former_path: Option<String>,
-    pub(super) segments: Vec<Arc<Segment<D>>>,
+    former_path: Option<String>,
+    segments: Vec<Arc<Segment<D>>>,
     /// Its files were removed.
-    pub(super) is_emptied: bool,
+    is_emptied: bool,
     /// The checkpoint that must be durable before the directory is removed. Until then the journal
     /// may still contain entries of the log, and only the renamed directory shows that it was
     /// deleted.
-    pub(super) after_checkpoint: u64,
+    after_checkpoint: u64,
 }
 
 impl<D: Disk> DeletedLog<D> {
-    pub(super) fn rename(&mut self, disk: &D) -> std::io::Result<()> {
+    fn rename(&mut self, disk: &D) -> std::io::Result<()> {
         if let Some(former_path) = &self.former_path {
             with_reserve(disk, || disk.rename(former_path, &self.path))?;
             self.former_path = None;
@@ -52,8 +52,25 @@ impl<D: Disk> Removals<D> {
         Self { logs: Vec::new(), segments: Vec::new(), files: Vec::new() }
     }
 
-    pub(super) fn add_log(&mut self, deleted: DeletedLog<D>) {
+    /// Renames the directory of a deleted log, whose generations are all below `generation`. After
+    /// an error, [`Self::take_unused`] tries again.
+    pub(super) fn add_log(
+        &mut self,
+        log: &Log<D>,
+        generation: u32,
+        after_checkpoint: u64,
+    ) -> std::io::Result<()> {
+        let dir = log.files().dir().path();
+        let mut deleted = DeletedLog {
+            path: format!("{dir}{DELETED_SUFFIX}-{generation}"),
+            former_path: Some(dir.to_owned()),
+            segments: log.segments().to_vec(),
+            is_emptied: false,
+            after_checkpoint,
+        };
+        let renamed = deleted.rename(log.files().disk());
         self.logs.push(deleted);
+        renamed
     }
 
     /// Adds directories of deleted logs, whose files are not open. They are removed when the

@@ -16,7 +16,7 @@ type Logs<D> = TrackedMap<TopicIdPartition, Log<D>>;
 #[derive(Debug)]
 pub(super) struct Repairs<D: Disk> {
     /// The logs with an unreadable range, as of the last turn of maintenance.
-    pub(super) damaged: BTreeSet<TopicIdPartition>,
+    damaged: BTreeSet<TopicIdPartition>,
     installed: Vec<ReplaceSegmentsJob<D>>,
     /// The time of the last turn.
     now: TimestampMs,
@@ -25,6 +25,10 @@ pub(super) struct Repairs<D: Disk> {
 impl<D: Disk> Repairs<D> {
     pub(super) fn new(now: TimestampMs) -> Self {
         Self { damaged: BTreeSet::new(), installed: Vec::new(), now }
+    }
+
+    pub(super) fn damaged(&self) -> &BTreeSet<TopicIdPartition> {
+        &self.damaged
     }
 
     /// Maintenance visits a log that may have changed.

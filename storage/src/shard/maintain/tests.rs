@@ -112,7 +112,7 @@ fn only_logs_with_compaction_are_searched_for_it() {
     let mut shard = shard(&LogConfig::default());
     let compacts = LogConfig { cleanup: CleanupPolicy::COMPACT, ..LogConfig::default() };
     let searched = |shard: &LogShard<SimDisk>| -> Vec<i32> {
-        shard.compactions.compacted.iter().map(|tp| tp.partition.0).collect()
+        shard.compactions.compacted().iter().map(|tp| tp.partition.0).collect()
     };
     assert!(searched(&shard).is_empty());
     for partition in [0, 2] {
