@@ -114,7 +114,6 @@ pub struct CleanupPolicy {
 impl CleanupPolicy {
     /// `delete`, the default.
     pub const DELETE: Self = Self { delete: true, compact: false };
-    /// `compact`.
     pub const COMPACT: Self = Self { delete: false, compact: true };
 }
 

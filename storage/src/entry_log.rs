@@ -45,14 +45,12 @@ const ALIGNMENT: u64 = 8;
 /// The maximum size of an entry or a snapshot.
 pub const ENTRY_BYTES_MAX: usize = 256 << 20;
 
-/// One entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// Its index, from 1, without gaps.
     pub index: u64,
     /// The term in which it was created. Terms never decrease.
     pub term: u64,
-    /// Its content.
     pub data: Bytes,
 }
 
@@ -61,9 +59,7 @@ pub struct Entry {
 pub struct EntrySnapshot {
     /// The last entry that it covers.
     pub index: u64,
-    /// That entry's term.
     pub term: u64,
-    /// The state.
     pub data: Bytes,
 }
 
@@ -84,7 +80,6 @@ pub enum EntryLogError {
     /// Durable data is corrupt, unreadable or missing.
     #[error("{path} is corrupt: {reason}")]
     Corrupt {
-        /// The file.
         path: String,
         /// What is wrong, and where.
         reason: String,
@@ -92,7 +87,6 @@ pub enum EntryLogError {
     /// The index does not follow the last one, or is covered by the snapshot.
     #[error("unexpected entry index {found}, expected {expected}")]
     Index {
-        /// The expected index.
         expected: u64,
         /// The index that was given.
         found: u64,
@@ -100,7 +94,6 @@ pub enum EntryLogError {
     /// An entry, hard state or snapshot is too large.
     #[error("{size} bytes exceed the maximum of {max}")]
     TooLarge {
-        /// Its size.
         size: usize,
         /// The limit for its kind.
         max: usize,
@@ -108,7 +101,6 @@ pub enum EntryLogError {
     /// A later version of varve wrote the log.
     #[error("{path} has the unknown version {version}; use the version of varve that wrote it")]
     Version {
-        /// The file.
         path: String,
         /// The version in its header.
         version: u32,
@@ -118,12 +110,7 @@ pub enum EntryLogError {
     DiskFull,
     /// The disk returned an error while the log was opened.
     #[error("failed to open {path}: {source}")]
-    Io {
-        /// The file or directory.
-        path: String,
-        /// The error of the operating system.
-        source: io::Error,
-    },
+    Io { path: String, source: io::Error },
     /// A write or sync failed; see [`DirectoryFailed`].
     #[error(transparent)]
     DirectoryFailed(#[from] DirectoryFailed),
@@ -157,7 +144,6 @@ pub struct EntryLog<D: Disk> {
     disk: D,
     dir: String,
     file: D::File,
-    /// The `.synced` file.
     synced_file: D::File,
     /// The file number and the sequence that it stores.
     synced_record: (u64, u64),
@@ -195,7 +181,6 @@ impl<D: Disk> EntryLog<D> {
         self.entry(index).map(|entry| entry.term)
     }
 
-    /// One entry.
     #[must_use]
     pub fn entry(&self, index: u64) -> Option<&Entry> {
         let place = index.checked_sub(self.first_index())?;

@@ -52,7 +52,6 @@ use crate::sabotage::{self, Sabotage};
 pub(crate) const JOURNAL_START: u64 = 4096;
 /// The size of an entry's header.
 pub(crate) const ENTRY_HEADER_BYTES: usize = 80;
-/// The alignment of entries.
 const ALIGNMENT: u64 = 8;
 const FILE_MAGIC: [u8; 8] = *b"VRVJRNL\0";
 const ENTRY_MAGIC: u32 = 0x5652_564a;
@@ -69,7 +68,6 @@ const END_BYTES: u64 = ENTRY_HEADER_BYTES as u64;
 const FILE_BYTES_MIN: u64 = JOURNAL_START + END_BYTES;
 const FILE_HEADER_BYTES: usize = 8 + 4 + 4 + 4 + 8 + 4;
 
-/// The kinds of entries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum EntryKind {
     /// Batches for a segment.

@@ -131,7 +131,6 @@ pub(crate) enum SequenceOutcome {
 /// A producer, as shown by `DescribeProducers` and `varve storage dump`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProducerSummary {
-    /// The producer.
     pub producer_id: ProducerId,
     /// Its newest epoch.
     pub epoch: ProducerEpoch,

@@ -64,14 +64,7 @@ pub struct ReadSlices<D: Disk> {
 pub enum ReadError {
     /// The offset is not in the log.
     #[error("offset {offset} is outside the log, {log_start} to {log_end}")]
-    OutOfRange {
-        /// What was asked for.
-        offset: Offset,
-        /// Where the log begins.
-        log_start: Offset,
-        /// Where it ends.
-        log_end: Offset,
-    },
+    OutOfRange { offset: Offset, log_start: Offset, log_end: Offset },
     /// A batch is corrupt, missing or unreadable. Pass its offset to
     /// [`Log::confirm_corruption`](crate::Log::confirm_corruption).
     #[error("{0}")]
@@ -81,17 +74,11 @@ pub enum ReadError {
     Batch {
         /// Its base offset.
         offset: Offset,
-        /// What is wrong.
         source: BatchError,
     },
     /// The disk returned an error.
     #[error("failed to read the log of {partition}: {source}")]
-    Io {
-        /// Whose log.
-        partition: TopicIdPartition,
-        /// The error of the operating system.
-        source: io::Error,
-    },
+    Io { partition: TopicIdPartition, source: io::Error },
 }
 
 impl ReadError {
@@ -110,16 +97,13 @@ impl ReadError {
 /// A record that was found by its timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimestampOffset {
-    /// The record's timestamp.
     pub timestamp: TimestampMs,
-    /// The record's offset.
     pub offset: Offset,
     /// The epoch of its batch.
     pub leader_epoch: LeaderEpoch,
 }
 
 impl<D: Disk> LogReader<D> {
-    /// Whose log this is.
     #[must_use]
     pub fn partition(&self) -> TopicIdPartition {
         self.shared.partition()

@@ -64,7 +64,6 @@ use crate::set_aside::SetAsideReason;
 /// Why a log was not created, deleted or put in doubt.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LogSetError {
-    /// The log exists already.
     #[error("the partition already has a log")]
     Exists,
     /// There is no such log.
@@ -72,11 +71,7 @@ pub enum LogSetError {
     Unknown,
     /// Another shard owns the partition.
     #[error("the partition belongs to shard {owner}")]
-    OtherShard {
-        /// The owner.
-        owner: ShardId,
-    },
-    /// The disk is full.
+    OtherShard { owner: ShardId },
     #[error("the disk is full")]
     DiskFull,
     /// A write or sync failed; see [`DirectoryFailed`].
@@ -200,13 +195,11 @@ impl<D: Disk> LogShard<D> {
         Ok((shard, report))
     }
 
-    /// Which shard this is.
     #[must_use]
     pub fn id(&self) -> ShardId {
         self.id
     }
 
-    /// One log.
     #[must_use]
     pub fn log(&self, tp: &TopicIdPartition) -> Option<&Log<D>> {
         self.logs.get(tp)

@@ -49,7 +49,6 @@ impl CompactionMemory {
 }
 
 impl Default for CompactionMemory {
-    /// Kafka's `log.cleaner.dedupe.buffer.size`.
     fn default() -> Self {
         Self::new(128 << 20)
     }

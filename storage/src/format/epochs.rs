@@ -12,7 +12,6 @@ use crate::format::fields::{FieldError, FieldReader, FieldWriter};
 /// A leader epoch and its start offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EpochStart {
-    /// The epoch.
     pub epoch: LeaderEpoch,
     /// The log end when the epoch started.
     pub start_offset: Offset,

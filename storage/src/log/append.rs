@@ -42,7 +42,6 @@ pub enum AppendError {
     /// remembered.
     #[error("out-of-order sequence number {found}, expected {expected}")]
     OutOfOrderSequence {
-        /// The expected sequence.
         expected: i32,
         /// The sequence of the batch.
         found: i32,
@@ -79,20 +78,10 @@ pub enum AppendError {
     TransactionMismatch,
     /// The batch is larger than `max.message.bytes` or a segment allows.
     #[error("the batch has {size} bytes, more than the maximum of {size_max}")]
-    TooLarge {
-        /// Bytes of the batch.
-        size: usize,
-        /// The limit in bytes.
-        size_max: usize,
-    },
+    TooLarge { size: usize, size_max: usize },
     /// A record's timestamp is too far from the current time.
     #[error("the record timestamp {timestamp} is too far from the broker's time {now}")]
-    InvalidTimestamp {
-        /// The record's timestamp.
-        timestamp: TimestampMs,
-        /// The broker's time.
-        now: TimestampMs,
-    },
+    InvalidTimestamp { timestamp: TimestampMs, now: TimestampMs },
     /// The topic is compacted, and a record has no key.
     #[error("a record without a key cannot be written to a compacted topic")]
     KeylessRecord,

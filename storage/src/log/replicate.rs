@@ -20,7 +20,6 @@ use crate::reader::LogShared;
 pub struct AppendedBatches {
     /// The number of appended batches.
     pub batch_count: usize,
-    /// The new log end.
     pub log_end: Offset,
 }
 
@@ -38,7 +37,6 @@ pub enum AppendBatchesError {
     Batch {
         /// The position in the data.
         position: usize,
-        /// What is wrong there.
         source: BatchError,
     },
     /// A batch starts below the end of the previous one, or too far above it for one segment.

@@ -26,14 +26,7 @@ use crate::segment::{Segment, SegmentStart};
 pub enum TruncateError {
     /// The offset is outside the log.
     #[error("offset {offset} is outside the log, {log_start} to {log_end}")]
-    OutOfRange {
-        /// The requested offset.
-        offset: Offset,
-        /// Where the log begins.
-        log_start: Offset,
-        /// Where it ends.
-        log_end: Offset,
-    },
+    OutOfRange { offset: Offset, log_start: Offset, log_end: Offset },
     /// The disk has no space for the new segment. Nothing has changed.
     #[error("the disk is full")]
     DiskFull,

@@ -15,7 +15,6 @@ pub enum OpenError {
          version of varve"
     )]
     NewerFormat {
-        /// The file.
         path: String,
         /// The version of its format.
         version: u32,
@@ -30,12 +29,7 @@ pub enum OpenError {
     },
     /// An error of the disk.
     #[error("failed to open {what}: {source}")]
-    Io {
-        /// The file or directory.
-        what: String,
-        /// The error of the operating system.
-        source: io::Error,
-    },
+    Io { what: String, source: io::Error },
     /// A write or sync failed.
     #[error(transparent)]
     DirectoryFailed(#[from] DirectoryFailed),
@@ -51,7 +45,6 @@ impl OpenError {
 /// A log that has lost durable records. It has an unreadable range, or its end was cut.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CorruptLog {
-    /// Whose log.
     pub partition: TopicIdPartition,
     /// The first lost offset.
     pub corrupt_from: Offset,

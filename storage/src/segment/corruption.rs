@@ -7,7 +7,6 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
 /// The first corrupt batch that a read has found. It is never returned to clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Corruption {
-    /// The partition.
     pub partition: TopicIdPartition,
     /// The segment file, relative to the data directory.
     pub file: String,
@@ -20,11 +19,9 @@ pub struct Corruption {
     pub offset: Offset,
     /// The end of the batch, if its header is plausible. Reading can continue there.
     pub next_offset: Option<Offset>,
-    /// What is wrong.
     pub kind: CorruptionKind,
 }
 
-/// See [`Corruption`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CorruptionKind {
     /// The file is missing, or the disk returns an error.
@@ -45,7 +42,6 @@ pub enum CorruptionKind {
     },
     /// The leader epoch is not the one that wrote at this offset.
     LeaderEpoch {
-        /// The expected epoch.
         expected: LeaderEpoch,
         /// The epoch in the header.
         found: LeaderEpoch,

@@ -17,7 +17,6 @@ pub(crate) trait FileOwner: Send + Sync {
     /// Whether the file was used since the last call.
     fn take_touched(&self) -> bool;
 
-    /// Closes the file.
     fn close_file(&self);
 }
 

@@ -102,7 +102,7 @@ impl<D: Disk> CacheWindow<D> {
 #[derive(Debug)]
 struct RangeQueue<D: Disk> {
     bytes_max: u64,
-    /// Oldest first.
+    /// The oldest range is the first.
     ranges: VecDeque<AppendedRange<D>>,
     /// The total size of `ranges`.
     bytes: u64,

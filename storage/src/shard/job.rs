@@ -51,7 +51,6 @@ pub(super) enum JobKind {
 pub struct MaintenanceTally {
     /// Segments that were removed by retention or because they are below the log's start.
     pub segments_deleted: u64,
-    /// Rounds of compaction.
     pub compaction_runs: u64,
     /// Bytes of records that compaction removed.
     pub bytes_reclaimed: u64,
@@ -83,7 +82,6 @@ pub(super) enum Work<D: Disk> {
     Repair(Box<RepairJob<D>>),
     /// Writes the index of a repaired segment, and closes the old file.
     IndexRepaired(ReplaceSegmentsJob<D>),
-    /// See `disk/write_back.rs`.
     WriteBack(Vec<(Arc<Segment<D>>, Range<u64>)>),
     /// Drops synced data from the page cache.
     Release(Vec<(Arc<Segment<D>>, Range<u64>)>),
@@ -245,7 +243,6 @@ fn remove<D: Disk>(disk: &D, mut paths: Vec<String>, emptied: &[String]) -> Outc
 }
 
 impl<D: Disk> MaintenanceDone<D> {
-    /// What was done.
     #[must_use]
     pub fn tally(&self) -> MaintenanceTally {
         self.tally

@@ -37,7 +37,6 @@ impl<K: Copy + Ord, V> FromIterator<(K, V)> for TrackedMap<K, V> {
 }
 
 impl<K: Copy + Ord, V> TrackedMap<K, V> {
-    /// Returns a value.
     #[must_use]
     pub fn get(&self, key: &K) -> Option<&V> {
         Some(&self.entries.get(key)?.value)

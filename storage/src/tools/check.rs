@@ -120,9 +120,7 @@ impl fmt::Display for Remedy {
 /// The result of a check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CheckReport {
-    /// The number of logs.
     pub logs: u64,
-    /// The number of segments.
     pub segments: u64,
     /// The number of batches with a valid CRC.
     pub batches: u64,

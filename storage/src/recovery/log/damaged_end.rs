@@ -31,7 +31,6 @@ pub(super) enum RecoverError {
 #[derive(Debug, thiserror::Error)]
 #[error("{reason}")]
 pub(super) struct DamagedEnd {
-    /// The new log end.
     offset: i64,
     /// The position of that offset, if it is within a segment that has more bytes.
     position: Option<u64>,
