@@ -48,7 +48,7 @@ pub struct LogConfig {
     /// `log.retention.check.interval.ms`: the interval of retention checks. Changed settings and a
     /// moved log start are applied at the next maintenance.
     pub retention_check_ms: i64,
-    /// `log.cleaner.backoff.ms`: the pause of a shard that has found nothing to compact.
+    /// `log.cleaner.backoff.ms`: the backoff of a shard that has found nothing to compact.
     pub compaction_backoff_ms: i64,
     /// `compression.type`: batches are stored with this codec. `None` keeps the producer's codec.
     /// The caller of the append compresses the batches.

@@ -183,8 +183,8 @@ impl<D: Disk> EntryLog<D> {
 
     #[must_use]
     pub fn entry(&self, index: u64) -> Option<&Entry> {
-        let place = index.checked_sub(self.first_index())?;
-        self.entries.get(usize::try_from(place).ok()?)
+        let number = index.checked_sub(self.first_index())?;
+        self.entries.get(usize::try_from(number).ok()?)
     }
 
     /// The entries from `index` on.
@@ -286,7 +286,7 @@ impl<D: Disk> EntryLog<D> {
         }
         let end = self.end();
         with_reserve(&self.disk, || end.write(&self.synced_file))
-            .map_err(|error| self.refused("write", &error))?;
+            .map_err(|error| self.write_error("write", &error))?;
         self.synced_file.sync().map_err(|error| self.failed("sync", &error))?;
         self.synced_record = end.record;
         Ok(())
@@ -345,12 +345,12 @@ impl<D: Disk> EntryLog<D> {
             }
             written => written?,
         };
-        let placed = fresh
+        let activated = fresh
             .file
             .sync()
             .and_then(|()| disk.rename(&scratch, &log_path(dir, number)))
             .and_then(|()| disk.sync_dir(dir));
-        placed.map_err(|error| fresh.failed("snapshot", &error))?;
+        activated.map_err(|error| fresh.failed("snapshot", &error))?;
         fresh.synced_position = fresh.position;
         Ok(fresh)
     }
@@ -363,7 +363,7 @@ impl<D: Disk> EntryLog<D> {
         number: u64,
         content: RecoveredEntries,
     ) -> Result<Self, EntryLogError> {
-        let refused = |what, error| refused(disk, dir, what, &error);
+        let write_error = |what, error| write_error(disk, dir, what, &error);
         let mut snapshot = (0, 0);
         if let Some(EntrySnapshot { index, term, data }) = &content.snapshot {
             snapshot = (*index, *term);
@@ -372,7 +372,7 @@ impl<D: Disk> EntryLog<D> {
                 &snapshot_path(dir, number),
                 &[&encode_snapshot(*index, *term, data)],
             )
-            .map_err(|error| refused("snapshot", error))?;
+            .map_err(|error| write_error("snapshot", error))?;
         }
         let header = file_header(LOG_VERSION, number, snapshot);
         let file = with_reserve(disk, || create(disk, &scratch_path(dir, number), &header));
@@ -380,8 +380,8 @@ impl<D: Disk> EntryLog<D> {
         let mut fresh = Self {
             disk: disk.clone(),
             dir: dir.to_owned(),
-            file: file.map_err(|error| refused("new file", error))?,
-            synced_file: synced_file.map_err(|error| refused("new file", error))?,
+            file: file.map_err(|error| write_error("new file", error))?,
+            synced_file: synced_file.map_err(|error| write_error("new file", error))?,
             synced_record: (0, 0),
             number,
             position: LOG_START,
@@ -447,12 +447,12 @@ impl<D: Disk> EntryLog<D> {
             }
             allocated => allocated.map(|()| requested),
         };
-        self.allocated = allocated.map_err(|error| self.refused("allocation", &error))?;
+        self.allocated = allocated.map_err(|error| self.write_error("allocation", &error))?;
         Ok(())
     }
 
-    fn refused(&self, what: &str, error: &io::Error) -> EntryLogError {
-        refused(&self.disk, &self.dir, what, error)
+    fn write_error(&self, what: &str, error: &io::Error) -> EntryLogError {
+        write_error(&self.disk, &self.dir, what, error)
     }
 
     fn failed(&self, what: &str, error: &io::Error) -> DirectoryFailed {
@@ -460,7 +460,7 @@ impl<D: Disk> EntryLog<D> {
     }
 }
 
-fn refused<D: Disk>(disk: &D, dir: &str, what: &str, error: &io::Error) -> EntryLogError {
+fn write_error<D: Disk>(disk: &D, dir: &str, what: &str, error: &io::Error) -> EntryLogError {
     if is_full(error) {
         return EntryLogError::DiskFull;
     }

@@ -341,7 +341,7 @@ impl<D: Disk> Journal<D> {
     }
 
     /// Assigns positions to entries. The caller has checked [`Self::room`].
-    pub(crate) fn place(&mut self, entries: Vec<OutgoingEntry>) -> JournalWrite<D> {
+    pub(crate) fn prepare_write(&mut self, entries: Vec<OutgoingEntry>) -> JournalWrite<D> {
         let len: u64 = entries.iter().map(OutgoingEntry::size).sum();
         assert!(len <= self.room());
         let mut previous_file = None;
@@ -372,7 +372,7 @@ impl<D: Disk> Journal<D> {
         write
     }
 
-    /// The write that was placed last has finished.
+    /// The write that was prepared last has finished.
     pub(crate) fn on_written(&mut self, was_synced: bool) {
         if was_synced {
             self.synced_position = self.position;

@@ -1,6 +1,6 @@
 //! The state of a log's idempotent producers: the epoch and the last five batches of each.
 //!
-//! A repeated batch is answered with its original offsets instead of being appended again. A batch
+//! A repeated batch gets its original offsets instead of being appended again. A batch
 //! after a gap is rejected. The rules are those of Kafka (KIP-98, KIP-360): a new epoch starts with
 //! sequence 0, and after sequence 2³¹−1 comes 0. An unknown producer starts with sequence 0 too
 //! (compare KAFKA-15591), unless the log may have forgotten it. With `transaction.version` 2, a
@@ -170,7 +170,7 @@ impl ProducerStates {
     }
 
     /// Whether a batch cannot be the first of its producer, and this log has never had another one.
-    /// The earlier batches were then refused or lost, and this one must not overtake them.
+    /// The earlier batches were then rejected or lost, and this one must not overtake them.
     pub(crate) fn lacks_first_batch(&self, header: &BatchHeader, log_end: Offset) -> bool {
         self.complete_end == log_end.0
             && header.base_sequence > 0

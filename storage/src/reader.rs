@@ -144,7 +144,7 @@ impl<D: Disk> LogReader<D> {
     /// How many segments the log has.
     #[must_use]
     pub fn segment_count(&self) -> usize {
-        self.shared.segments.read().len()
+        self.shared.segments().len()
     }
 
     /// Returns whole batches, starting with the one that contains `from`. All records are below
@@ -403,7 +403,7 @@ impl<D: Disk> LogReader<D> {
     /// block.
     #[must_use]
     pub fn is_hot(&self, from: Offset) -> bool {
-        let segments = self.shared.segments.read();
+        let segments = self.shared.segments();
         let Some(active) = segments.last() else { return true };
         if from.0 >= active.next_offset() {
             return true;

@@ -440,7 +440,7 @@ impl<D: Disk> LogShard<D> {
             entries.extend(appends);
         }
         if !entries.is_empty() {
-            job.set_journal_write(self.journal.place(entries));
+            job.set_journal_write(self.journal.prepare_write(entries));
         }
         self.is_commit_in_flight = true;
         Some(job)

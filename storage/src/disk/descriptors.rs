@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 
-/// The pause between two attempts. The system does not report when a descriptor is free.
-const RETRY_PAUSE: Duration = Duration::from_millis(10);
+/// The backoff between two attempts. The system does not report when a descriptor is free.
+const BACKOFF: Duration = Duration::from_millis(10);
 
 /// Counts the attempts that found no descriptor. Clones share the count.
 #[derive(Debug, Clone, Default)]
@@ -24,7 +24,7 @@ impl DescriptorWaits {
             match attempt() {
                 Err(error) if is_exhausted(&error) => {
                     self.0.fetch_add(1, Ordering::Relaxed);
-                    std::thread::sleep(RETRY_PAUSE);
+                    std::thread::sleep(BACKOFF);
                 }
                 result => return result,
             }

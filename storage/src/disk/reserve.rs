@@ -81,7 +81,7 @@ impl SpaceGuard {
             return false;
         }
         // First, so that no record uses the space that becomes free.
-        self.refuse_records();
+        self.reject_records();
         let part = reserve.limits.reserve_bytes.div_ceil(RESERVE_PARTS);
         reserve.held_bytes = make_reserve(disk, reserve.held_bytes.saturating_sub(part));
         true
@@ -114,8 +114,8 @@ pub(crate) fn with_reserve<D: Disk, T>(
     loop {
         let held_before = disk.space_guard().reserve_bytes();
         let written = write();
-        let is_refused = written.as_ref().is_err_and(is_full) && !disk.latch().is_closed();
-        if !is_refused || !disk.space_guard().release_part(disk, held_before) {
+        let is_rejected = written.as_ref().is_err_and(is_full) && !disk.latch().is_closed();
+        if !is_rejected || !disk.space_guard().release_part(disk, held_before) {
             return written;
         }
     }
@@ -153,10 +153,10 @@ mod tests {
     }
 
     #[test]
-    fn records_are_refused_until_there_is_a_margin() {
+    fn records_are_rejected_until_there_is_a_margin() {
         let disk = open(LIMITS);
         // The reserve counts as used.
-        for (used, refused) in [
+        for (used, rejected) in [
             (150, "nobody"),
             (151, "leaders"),
             (150, "leaders"),
@@ -167,7 +167,7 @@ mod tests {
             (140, "nobody"),
             (150, "nobody"),
         ] {
-            assert_eq!(state(&disk, used), refused, "with {used} KiB");
+            assert_eq!(state(&disk, used), rejected, "with {used} KiB");
         }
     }
 

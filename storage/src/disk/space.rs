@@ -54,17 +54,17 @@ pub enum AppendOrigin {
     MarkerInNewEpoch,
 }
 
-/// Decides whether records are accepted, and manages the reserve. Shared by all clones of a disk.
+/// Decides whether records are accepted, and manages the reserve. SpaceState by all clones of a disk.
 /// Before [`Self::open`] nothing is rejected, and there is no reserve.
 #[derive(Debug, Clone, Default)]
 pub struct SpaceGuard {
-    shared: Arc<Shared>,
+    shared: Arc<SpaceState>,
 }
 
 #[derive(Debug)]
-struct Shared {
-    refuses_leaders: AtomicBool,
-    refuses_followers: AtomicBool,
+struct SpaceState {
+    rejects_leaders: AtomicBool,
+    rejects_followers: AtomicBool,
     /// The last measurement, minus what logs have allocated since; [`UNKNOWN`] before the first
     /// one.
     free_bytes: AtomicU64,
@@ -89,11 +89,11 @@ impl Reserve {
     }
 }
 
-impl Default for Shared {
+impl Default for SpaceState {
     fn default() -> Self {
         Self {
-            refuses_leaders: AtomicBool::new(false),
-            refuses_followers: AtomicBool::new(false),
+            rejects_leaders: AtomicBool::new(false),
+            rejects_followers: AtomicBool::new(false),
             free_bytes: AtomicU64::new(UNKNOWN),
             resume_bytes: AtomicU64::new(0),
             reserve: Mutex::default(),
@@ -107,8 +107,8 @@ impl SpaceGuard {
     #[must_use]
     pub fn refuses(&self, origin: AppendOrigin) -> bool {
         match origin {
-            AppendOrigin::Leader => self.shared.refuses_leaders.load(Ordering::Relaxed),
-            AppendOrigin::Follower => self.shared.refuses_followers.load(Ordering::Relaxed),
+            AppendOrigin::Leader => self.shared.rejects_leaders.load(Ordering::Relaxed),
+            AppendOrigin::Follower => self.shared.rejects_followers.load(Ordering::Relaxed),
             AppendOrigin::Coordinator | AppendOrigin::MarkerInNewEpoch => false,
         }
     }
@@ -139,12 +139,12 @@ impl SpaceGuard {
     /// Decides by a new measurement.
     pub(crate) fn on_measured(&self, reserve: &Reserve, free_bytes: u64) {
         let missing = reserve.missing_bytes();
-        let decide = |refuses: &AtomicBool, least: u64| {
-            let least = if refuses.load(Ordering::Relaxed) { with_margin(least) } else { least };
-            refuses.store(free_bytes < least + missing, Ordering::Relaxed);
+        let decide = |rejects: &AtomicBool, least: u64| {
+            let least = if rejects.load(Ordering::Relaxed) { with_margin(least) } else { least };
+            rejects.store(free_bytes < least + missing, Ordering::Relaxed);
         };
-        decide(&self.shared.refuses_leaders, reserve.limits.free_bytes_min);
-        decide(&self.shared.refuses_followers, reserve.limits.free_bytes_min / 2);
+        decide(&self.shared.rejects_leaders, reserve.limits.free_bytes_min);
+        decide(&self.shared.rejects_followers, reserve.limits.free_bytes_min / 2);
         self.shared.free_bytes.store(free_bytes, Ordering::Relaxed);
     }
 
@@ -158,9 +158,9 @@ impl SpaceGuard {
     }
 
     /// Rejects the records of leaders and followers until the next measurement.
-    pub(crate) fn refuse_records(&self) {
-        self.shared.refuses_leaders.store(true, Ordering::Relaxed);
-        self.shared.refuses_followers.store(true, Ordering::Relaxed);
+    pub(crate) fn reject_records(&self) {
+        self.shared.rejects_leaders.store(true, Ordering::Relaxed);
+        self.shared.rejects_followers.store(true, Ordering::Relaxed);
     }
 }
 

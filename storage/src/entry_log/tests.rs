@@ -102,7 +102,7 @@ fn survives_a_power_cut_at_every_sync() {
 }
 
 #[test]
-fn refuses_corruption_anywhere() {
+fn rejects_corruption_anywhere() {
     let disk = SimDisk::new(3);
     let (mut log, _) = reopen(&disk);
     log.append(&[entry(1, 1, 40)]).unwrap();
@@ -113,18 +113,18 @@ fn refuses_corruption_anywhere() {
     log.sync().unwrap();
     let path = log_path("metadata", 2);
     let end = log.position;
-    let mut refused = 0;
+    let mut rejected = 0;
     for position in (0..52).chain(LOG_START..end) {
         let corrupt = disk.after_kill();
         corrupt.flip_bit(&path, position, 3);
         match EntryLog::open(corrupt, "metadata") {
-            Err(EntryLogError::Corrupt { .. }) => refused += 1,
+            Err(EntryLogError::Corrupt { .. }) => rejected += 1,
             Err(error) => panic!("{error}"),
             // The padding between records has no meaning.
             Ok((_, recovered)) => assert_eq!(recovered.entries.len(), 2, "byte {position}"),
         }
     }
-    assert!(refused > 1000, "{refused}");
+    assert!(rejected > 1000, "{rejected}");
     for position in 0..40 {
         let corrupt = disk.after_kill();
         corrupt.flip_bit(&snapshot_path("metadata", 2), position, 1);

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_for_known_missing_older_and_newer_epochs() {
+    fn ends_of_known_missing_older_and_newer_epochs() {
         let cache = cache(&[(2, 10), (4, 30), (7, 60)]);
         check_end(&cache, 7, Some((7, 100)));
         check_end(&cache, 4, Some((4, 60)));

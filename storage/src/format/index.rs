@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn survives_the_disk_and_refuses_corruption() {
+    fn survives_the_disk_and_rejects_corruption() {
         let index = sample();
         let mut file = index.encode();
         let decoded = SegmentIndex::decode(&file, 5096).unwrap();

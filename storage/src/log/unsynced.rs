@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::files::LogFiles;
 use crate::disk::{Disk, DiskFile};
 use crate::format::layout::PARTITIONS_DIR;
-use crate::journal::{EntryKind, EntryTarget, Journal, OutgoingEntry};
+use crate::journal::{EntryKind, EntryTarget, OutgoingEntry};
 use crate::sabotage::{self, Sabotage};
 use crate::segment::Segment;
 

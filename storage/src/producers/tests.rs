@@ -60,18 +60,18 @@ fn out_of_order(expected: i32, found: i32) -> Result<SequenceOutcome, SequenceEr
 
 #[test]
 fn an_unknown_producer_begins_at_zero_unless_the_log_may_have_forgotten_it() {
-    let is_refused = |states: &ProducerStates, sequence, log_end| {
+    let is_rejected = |states: &ProducerStates, sequence, log_end| {
         states.lacks_first_batch(&header(9, 0, sequence, 1, -1), Offset(log_end))
     };
     let mut states = ProducerStates::default();
-    assert!(is_refused(&states, 3, 0));
-    assert!(!is_refused(&states, 0, 0));
+    assert!(is_rejected(&states, 3, 0));
+    assert!(!is_rejected(&states, 0, 0));
     // A follower has started at the log start of its leader.
-    assert!(!is_refused(&states, 3, 5));
+    assert!(!is_rejected(&states, 3, 5));
     states.apply(&header(1, 0, 0, 2, 0), None, 1);
     states.apply(&header(-1, -1, -1, 3, 2), None, 1);
     states.expire(2, 10, 10);
-    assert!(is_refused(&states, 3, 5));
+    assert!(is_rejected(&states, 3, 5));
     assert!(!states.lacks_first_batch(&header(1, 0, 2, 1, -1), Offset(5)));
     let stored = ProducerStates::decode_snapshot(
         &states.encode_snapshot(&TopicIdPartition::default(), 5, 1),
@@ -80,7 +80,7 @@ fn an_unknown_producer_begins_at_zero_unless_the_log_may_have_forgotten_it() {
     )
     .unwrap()
     .0;
-    assert!(is_refused(&stored, 3, 5));
+    assert!(is_rejected(&stored, 3, 5));
 
     let losses: [fn(&mut ProducerStates); 3] = [
         |states| states.expire(11, 10, 10),
@@ -91,9 +91,9 @@ fn an_unknown_producer_begins_at_zero_unless_the_log_may_have_forgotten_it() {
     for (lose, log_end) in losses.into_iter().zip([5, 5, 7]) {
         let mut states = states.clone();
         lose(&mut states);
-        assert!(!is_refused(&states, 3, log_end));
+        assert!(!is_rejected(&states, 3, log_end));
         states.apply(&header(2, 0, 0, 1, log_end), None, 12);
-        assert!(!is_refused(&states, 3, log_end + 1));
+        assert!(!is_rejected(&states, 3, log_end + 1));
     }
 }
 

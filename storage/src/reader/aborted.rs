@@ -63,7 +63,7 @@ impl<D: Disk> LogReader<D> {
             if let Some(it) =
                 unknown.filter(|it| from.0.max(it.first_offset) < to.0.min(it.end_offset))
             {
-                let offset = it.gap_start.max(log.1);
+                let offset = it.gap_start.max(log_start);
                 let gap = segments.iter().find(|gap| gap.next_offset() > offset).unwrap_or(segment);
                 let corruption = gap.corruption(0, offset, CorruptionKind::Transactions);
                 return Err(ReadError::Corrupt(Box::new(corruption)));

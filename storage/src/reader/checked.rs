@@ -89,13 +89,13 @@ pub(super) fn check_range<D: Disk>(
     let ahead_end = wanted.limit.saturating_add(HEADER_BYTES as u64);
     let scan = CheckedScan::within(file, begin..segment_end, ahead_end, BUFFER.take());
     let verified = (begin, first.expected);
-    let mut walk = Walk { shared, segment, scan, range, headers, verified, epoch: None };
-    let result = walk.run(file, wanted);
-    BUFFER.set(walk.scan.into_buffer());
-    result.map(|()| walk.range)
+    let mut check = RangeCheck { shared, segment, scan, range, headers, verified, epoch: None };
+    let result = check.run(file, wanted);
+    BUFFER.set(check.scan.into_buffer());
+    result.map(|()| check.range)
 }
 
-struct Walk<'a, D: Disk> {
+struct RangeCheck<'a, D: Disk> {
     shared: &'a LogShared<D>,
     segment: &'a Arc<Segment<D>>,
     scan: CheckedScan<'a, D::File>,
@@ -107,7 +107,7 @@ struct Walk<'a, D: Disk> {
     epoch: Option<(LeaderEpoch, Offset)>,
 }
 
-impl<D: Disk> Walk<'_, D> {
+impl<D: Disk> RangeCheck<'_, D> {
     fn run(&mut self, file: &D::File, wanted: RangeLimits) -> io::Result<()> {
         let fits = self.headers.scan_to(file, self.range.end)?
             && self.check_batches(wanted)?

@@ -17,7 +17,7 @@ impl<D: Disk> LogReader<D> {
     /// The offset up to which this log is compacted. It is at least [`Self::cleaned_end`].
     #[must_use]
     pub fn compacted_end(&self) -> Offset {
-        let dirty_from = self.shared.segments.read().iter().find_map(|segment| segment.dirty_from);
+        let dirty_from = self.shared.segments().iter().find_map(|segment| segment.dirty_from);
         Offset(dirty_from.unwrap_or(0)).max(self.cleaned_end())
     }
 

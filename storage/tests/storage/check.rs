@@ -89,16 +89,16 @@ fn every_relevant_flipped_bit_is_reported() {
             .any(|end| path.ends_with(end));
         let is_segment = path.ends_with(".log");
         let stride = (used / 150).max(1);
-        for place in (0..used).step_by(stride) {
+        for position in (0..used).step_by(stride) {
             let corrupt = disk.after_kill();
-            corrupt.flip_bit(&path, place as u64, 3);
+            corrupt.flip_bit(&path, position as u64, 3);
             let report = check(&corrupt, SHARDS, |_| {}).unwrap();
             let _ = dump(&corrupt, &path, |_| {});
-            let in_header = (88..512).contains(&place)
-                || (568..1024).contains(&place)
-                || (1052..1536).contains(&place);
+            let in_header = (88..512).contains(&position)
+                || (568..1024).contains(&position)
+                || (1052..1536).contains(&position);
             if is_reported || is_segment && !in_header {
-                assert!(!report.problems.is_empty(), "{path} at {place}");
+                assert!(!report.problems.is_empty(), "{path} at {position}");
             }
             for problem in &report.problems {
                 assert!(!problem.what.is_empty() && !problem.remedy.to_string().is_empty());

@@ -325,7 +325,7 @@ fn a_corrupt_or_missing_index_is_built_again() {
 }
 
 #[test]
-fn a_full_disk_refuses_appends_and_the_log_goes_on_when_there_is_room() {
+fn a_full_disk_rejects_appends_and_the_log_goes_on_when_there_is_room() {
     let mut world = world();
     world.append(0, 2, 100, None).unwrap();
     world.commit().unwrap();
@@ -334,8 +334,8 @@ fn a_full_disk_refuses_appends_and_the_log_goes_on_when_there_is_room() {
     let large = batch(5, 4, 2_000, None);
     let now = TimestampMs(world.now);
     for _ in 0..3 {
-        let refused = world.shard().append(&tp, &large, epoch, origin, None, now);
-        assert_eq!(refused, Err(AppendError::DiskFull));
+        let rejected = world.shard().append(&tp, &large, epoch, origin, None, now);
+        assert_eq!(rejected, Err(AppendError::DiskFull));
     }
     world.check("full");
     world.maintain(20_000).unwrap_or_else(|_| panic!("a full disk fails nothing"));
@@ -363,7 +363,7 @@ fn a_failed_sync_acknowledges_nothing_ever_again() {
 
 /// If a deletion could not be written, a repeated request must not report success.
 #[test]
-fn a_failed_deletion_is_not_answered_later() {
+fn a_failed_deletion_does_not_succeed_later() {
     let mut world = world();
     world.append(0, 4, 100, None).unwrap();
     world.commit().unwrap();

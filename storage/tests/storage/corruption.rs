@@ -47,7 +47,7 @@ pub(crate) fn batches_of(disk: &SimDisk) -> Vec<(String, Vec<u64>)> {
 /// Reads from every batch's offset. Returns the batches, and the corruption that failed reads have
 /// reported.
 fn read_around(reader: &LogReader<SimDisk>) -> (BTreeMap<i64, Bytes>, Vec<Corruption>) {
-    let (mut given, mut refused) = (BTreeMap::new(), Vec::new());
+    let (mut given, mut rejected) = (BTreeMap::new(), Vec::new());
     let mut from = reader.log_start();
     while from < reader.log_end() {
         match reader.read(from, 3_000, reader.log_end(), true) {
@@ -63,36 +63,36 @@ fn read_around(reader: &LogReader<SimDisk>) -> (BTreeMap<i64, Bytes>, Vec<Corrup
             }
             Err(ReadError::Corrupt(corruption)) => {
                 assert!(corruption.offset <= from, "{corruption} where {from} was asked for");
-                refused.push(*corruption);
+                rejected.push(*corruption);
                 from = from + 10;
             }
             Err(error) => panic!("{error}"),
         }
     }
-    (given, refused)
+    (given, rejected)
 }
 
 #[test]
 fn every_flipped_bit_of_a_batch_is_detected() {
     let world = World::filled();
     let reader = world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
-    let (whole, refused) = read_around(&reader);
-    assert_eq!(refused, []);
+    let (whole, rejected) = read_around(&reader);
+    assert_eq!(rejected, []);
     let segments = batches_of(&world.disk);
     assert!(segments.len() >= 3, "{segments:?}");
     // Flips one bit, reads everything that can be read, and compares the result.
     let check_flip = |path: &str, position: u64, bit: u8| {
         world.disk.flip_bit(path, position, bit);
-        let (given, refused) = read_around(&reader);
+        let (given, rejected) = read_around(&reader);
         world.disk.flip_bit(path, position, bit);
-        let place = format!("{path}, byte {position}, bit {bit}");
-        assert!(!refused.is_empty(), "{place}: corruption not found");
+        let context = format!("{path}, byte {position}, bit {bit}");
+        assert!(!rejected.is_empty(), "{context}: corruption not found");
         for (base, bytes) in &given {
-            assert_eq!(whole.get(base), Some(bytes), "{place}: not what was written");
+            assert_eq!(whole.get(base), Some(bytes), "{context}: not what was written");
         }
         // If a header is corrupt, reading can continue only at the next indexed batch.
         let lost = whole.len() - given.len();
-        assert!((1..=10).contains(&lost), "{place}: {lost} batches cannot be read");
+        assert!((1..=10).contains(&lost), "{context}: {lost} batches cannot be read");
     };
     for (path, starts) in &segments {
         for (number, start) in starts.iter().enumerate() {
@@ -103,7 +103,7 @@ fn every_flipped_bit_of_a_batch_is_detected() {
             }
         }
     }
-    assert_eq!(read_around(&reader), (whole, refused));
+    assert_eq!(read_around(&reader), (whole, rejected));
 }
 
 /// After a restart, corruption is detected without an index in memory.
@@ -119,8 +119,8 @@ fn corruption_is_detected_after_a_restart() {
             let shard = open(&disk);
             let log = shard.log(&partition(0)).unwrap();
             let reader = log.reader();
-            let (given, refused) = read_around(&reader);
-            assert!(!refused.is_empty(), "{path}, byte {byte}");
+            let (given, rejected) = read_around(&reader);
+            assert!(!rejected.is_empty(), "{path}, byte {byte}");
             assert!(given.values().all(|batch| whole.contains(batch)), "{path}, byte {byte}");
         }
     }
@@ -266,8 +266,8 @@ fn reads_end_before_corruption() {
     let reader = shard.log(&partition(0)).unwrap().reader();
     disk.flip_bit(path, starts[1] + 100, 0);
     let read = reader.read(Offset(0), 1 << 20, reader.log_end(), true).unwrap();
-    let refused = reader.read(read.next_offset, 1 << 20, reader.log_end(), true);
-    let Err(ReadError::Corrupt(corruption)) = refused else { panic!("{refused:?}") };
+    let rejected = reader.read(read.next_offset, 1 << 20, reader.log_end(), true);
+    let Err(ReadError::Corrupt(corruption)) = rejected else { panic!("{rejected:?}") };
     assert_eq!(
         (&corruption.file, corruption.position, corruption.offset),
         (path, starts[1], read.next_offset)
@@ -331,14 +331,14 @@ fn misplaced_batches_do_not_count_as_a_gap() {
             }
             let before = file.map(at, len).unwrap();
             file.write_at(at, &[&file.map(starts[from], len).unwrap()]).unwrap();
-            let place = format!("{path}, {at}: the bytes of {}", starts[from]);
-            let (given, refused) = read_around(&reader);
-            assert!(!refused.is_empty(), "{place}: corruption not found");
-            assert!(given.values().all(|batch| whole.contains(batch)), "{place}");
+            let context = format!("{path}, {at}: the bytes of {}", starts[from]);
+            let (given, rejected) = read_around(&reader);
+            assert!(!rejected.is_empty(), "{context}: corruption not found");
+            assert!(given.values().all(|batch| whole.contains(batch)), "{context}");
             let lost = whole.len() - given.len();
-            assert!((2..=10).contains(&lost), "{place}: {lost} batches cannot be read");
+            assert!((2..=10).contains(&lost), "{context}: {lost} batches cannot be read");
             let found = scrub(&reader);
-            assert!(matches!(found, Err(ReadError::Corrupt(_))), "{place}: {found:?}");
+            assert!(matches!(found, Err(ReadError::Corrupt(_))), "{context}: {found:?}");
             file.write_at(at, &[&before]).unwrap();
             corrupted += 1;
         }
@@ -375,20 +375,21 @@ fn a_batch_overwritten_behind_its_header_is_detected() {
                 if is_restarted {
                     shard = open(&disk);
                 }
-                let place = format!("{path}, {to}: from {skip} on that of {from}, {is_restarted}");
+                let context =
+                    format!("{path}, {to}: from {skip} on that of {from}, {is_restarted}");
                 let log = shard.log_mut(&partition(0)).unwrap();
                 let reader = log.reader();
-                let (given, refused) = read_around(&reader);
-                assert!(given.values().all(|batch| whole.contains(batch)), "{place}");
-                assert!(!refused.is_empty(), "{place}: corruption not found");
-                assert!(scrub(&reader).is_err(), "{place}");
+                let (given, rejected) = read_around(&reader);
+                assert!(given.values().all(|batch| whole.contains(batch)), "{context}");
+                assert!(!rejected.is_empty(), "{context}: corruption not found");
+                assert!(scrub(&reader).is_err(), "{context}");
                 // A truncation must not include the corrupt data in the new seal.
-                let behind = refused.last().unwrap().offset + 30;
+                let behind = rejected.last().unwrap().offset + 30;
                 let cut = log.truncate_to(behind.min(reader.log_end()), TimestampMs(30_000));
-                assert!(cut.is_ok() && scrub(&reader).is_err(), "{place}: {cut:?}");
+                assert!(cut.is_ok() && scrub(&reader).is_err(), "{context}: {cut:?}");
                 repair(&mut shard, &whole).unwrap();
                 let left = read_all(&reader);
-                assert_eq!(left, whole[..left.len()], "{place}");
+                assert_eq!(left, whole[..left.len()], "{context}");
                 corrupted += 1;
             }
         }

@@ -218,7 +218,7 @@ fn a_power_cut_keeps_any_subset_of_what_was_not_synced() {
 }
 
 #[test]
-fn a_full_disk_refuses_before_it_changes_anything() {
+fn a_full_disk_rejects_before_it_changes_anything() {
     let disk = SimDisk::new(1);
     let file = disk.open("a", OpenMode::CreateNew).unwrap();
     disk.set_capacity(Some(8192));

@@ -95,19 +95,19 @@ fn invalid_fetched_batches_are_rejected_together() {
     assert_eq!(stale, Err(AppendBatchesError::StaleLeaderEpoch { latest, found }));
     let mut bent = good.to_vec();
     *bent.last_mut().unwrap() ^= 1;
-    let refused = append(&mut world, &[good.clone(), fetched(10, 1, 3, None), bent.into()]);
+    let rejected = append(&mut world, &[good.clone(), fetched(10, 1, 3, None), bent.into()]);
     let position = good.len() + fetched(10, 1, 3, None).len();
     assert!(
-        matches!(refused, Err(AppendBatchesError::Batch { position: at, source: BatchError::Crc { .. } }) if at == position),
-        "{refused:?}"
+        matches!(rejected, Err(AppendBatchesError::Batch { position: at, source: BatchError::Crc { .. } }) if at == position),
+        "{rejected:?}"
     );
     for len in 1..good.len() {
-        let refused = append(&mut world, &[good.slice(..len)]);
+        let rejected = append(&mut world, &[good.slice(..len)]);
         let is_truncated = matches!(
-            refused,
+            rejected,
             Err(AppendBatchesError::Batch { source: BatchError::Incomplete { .. }, .. })
         );
-        assert!(is_truncated, "{len}: {refused:?}");
+        assert!(is_truncated, "{len}: {rejected:?}");
     }
     assert_eq!(ends(&mut world).1, 5);
     assert_eq!(append(&mut world, &[good]), Ok(10));
@@ -173,7 +173,7 @@ fn a_commit_in_flight_never_reports_past_a_truncation() {
 }
 
 #[test]
-fn ends_of_epochs_are_answered_as_kip_279_says() {
+fn ends_of_epochs_follow_kip_279() {
     let mut world = world();
     for (base_offset, epoch) in [(10, 2), (20, 2), (30, 5)] {
         append(&mut world, &[fetched(base_offset, 5, epoch, None)]).unwrap();
@@ -237,8 +237,8 @@ fn epochs_without_records_are_cut_at_the_end() {
         commit(&mut world);
         let log = world.shard().log_mut(&partition(0)).unwrap();
         log.assign_epoch(LeaderEpoch(2));
-        let refused = append(&mut world, &[fetched(end, 3, 0, None)]);
-        assert!(matches!(refused, Err(AppendBatchesError::StaleLeaderEpoch { .. })));
+        let rejected = append(&mut world, &[fetched(end, 3, 0, None)]);
+        assert!(matches!(rejected, Err(AppendBatchesError::StaleLeaderEpoch { .. })));
         let log = world.shard().log_mut(&partition(0)).unwrap();
         assert_eq!(log.truncate_to(Offset(end), NOW), Ok(Offset(end)));
         // There is nothing left to truncate, so nothing changes.

@@ -79,12 +79,12 @@ fn the_journal_is_replayed_on_a_full_disk() {
 /// Regression: DeleteRecords writes a small file. On a full disk this failed the data directory
 /// until the broker was restarted.
 #[test]
-fn delete_records_without_room_is_refused_and_can_be_repeated() {
+fn delete_records_without_room_is_rejected_and_can_be_repeated() {
     let mut world = World::filled();
     world.disk.set_capacity(Some(world.disk.bytes_used()));
     let log = world.shard().log_mut(&partition(0)).unwrap();
     assert_eq!(log.advance_log_start(Offset(150)), Err(TruncateError::DiskFull));
-    assert_eq!(log.log_start(), Offset(0), "a refused deletion has moved the start");
+    assert_eq!(log.log_start(), Offset(0), "a rejected deletion has moved the start");
     assert_eq!(world.shard().failure(), None);
     world.disk.set_capacity(None);
     let log = world.shard().log_mut(&partition(0)).unwrap();
@@ -132,18 +132,18 @@ fn directory(number: i32) -> String {
 /// Regression: the creation of a log failed on a full disk and left an empty directory. The next
 /// start treated it as a log, and had no space for its segment.
 #[test]
-fn a_refused_log_leaves_nothing_that_stops_a_start() {
+fn a_rejected_log_leaves_nothing_that_stops_a_start() {
     let mut world = World::filled();
     world.disk.set_capacity(Some(world.disk.bytes_used()));
     let config = world.config.clone();
-    let refused = world.shard().create_log(partition(1), config).map(|_| ());
-    assert_eq!(refused, Err(LogSetError::DiskFull));
+    let rejected = world.shard().create_log(partition(1), config).map(|_| ());
+    assert_eq!(rejected, Err(LogSetError::DiskFull));
     assert_eq!(
         world.disk.list(&directory(1)).map_err(|error| error.kind()),
         Err(ErrorKind::NotFound)
     );
     world.reopen().unwrap();
-    world.check("after the refusal");
+    world.check("after the rejection");
 }
 
 /// A start on a full disk removes all leftovers of a log whose creation was interrupted.

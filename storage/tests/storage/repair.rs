@@ -224,8 +224,8 @@ fn transactions_are_unknown_until_their_marker_is_repaired() {
             maintain(&mut shard).unwrap();
             let log = log(&mut shard);
             assert!(log.transactions_unknown_from().is_some_and(|from| from <= Offset(20)));
-            let refused = log.reader().aborted_transactions(Offset(20), Offset(21));
-            assert!(matches!(refused, Err(ReadError::Corrupt(_))), "{refused:?}");
+            let rejected = log.reader().aborted_transactions(Offset(20), Offset(21));
+            assert!(matches!(rejected, Err(ReadError::Corrupt(_))), "{rejected:?}");
             shard.close().unwrap();
         }
         let mut shard = open(&disk);

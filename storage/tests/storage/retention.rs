@@ -238,7 +238,7 @@ fn a_full_disk_keeps_segments_until_the_log_start_is_durable() {
 }
 
 /// Regression: retention had just moved the log start, but not made it durable. A DeleteRecords
-/// request up to that offset was answered at once, and a power failure restored the records.
+/// request up to that offset succeeded at once, and a power failure restored the records.
 #[test]
 fn deleted_records_stay_deleted_beside_retention() {
     let disk = SimDisk::new(1);

@@ -122,7 +122,7 @@ fn logs_stay_correct_with_any_settings() {
     }
 }
 
-/// Regression: the retry was refused as too large. The producer split the batch, and wrote its
+/// Regression: the retry was rejected as too large. The producer split the batch, and wrote its
 /// records a second time.
 #[test]
 fn a_retry_is_recognised_after_the_size_limit_was_lowered() {

@@ -52,19 +52,19 @@ fn check_first_unstable(world: &mut World, high_watermark: i64, expected: Option
 #[test]
 fn a_late_batch_does_not_open_a_transaction() {
     let mut world = world();
-    let refused = append(&mut world, &records(0, 0), None);
-    assert_eq!(refused, Err(AppendError::TransactionNotVerified));
+    let rejected = append(&mut world, &records(0, 0), None);
+    assert_eq!(rejected, Err(AppendError::TransactionNotVerified));
     let _ = append(&mut world, &records(0, 0), Some(0)).unwrap();
     check_first_unstable(&mut world, 1, Some(0));
     let _ = append(&mut world, &end(0, true, 3), None).unwrap();
     check_first_unstable(&mut world, 1, Some(0));
     check_first_unstable(&mut world, 2, None);
     // The partition was verified for the transaction that has just ended.
-    let refused = append(&mut world, &records(0, 1), Some(0));
-    assert_eq!(refused, Err(AppendError::TransactionNotVerified));
+    let rejected = append(&mut world, &records(0, 1), Some(0));
+    assert_eq!(rejected, Err(AppendError::TransactionNotVerified));
     // These can be new records with a sequence that was used before.
-    let refused = append(&mut world, &records(0, 0), Some(0));
-    assert_eq!(refused, Err(AppendError::UnknownProducer { found: 0 }));
+    let rejected = append(&mut world, &records(0, 0), Some(0));
+    assert_eq!(rejected, Err(AppendError::UnknownProducer { found: 0 }));
     let _ = append(&mut world, &records(0, 1), Some(2)).unwrap();
     let fenced = append(&mut world, &end(0, true, 2), None);
     assert_eq!(fenced, Err(AppendError::CoordinatorFenced { current: 3, found: 2 }));

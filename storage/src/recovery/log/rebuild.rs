@@ -7,7 +7,6 @@ use std::io;
 
 use super::expected::Expected;
 use super::files::{HeaderlessFile, SegmentFile, SegmentFiles};
-use super::rebuild::find_seal;
 use crate::disk::{Disk, DiskFile, OpenMode, is_full, read_file};
 use crate::format::index::{INDEX_FILE_BYTES_MAX, SegmentIndex};
 use crate::format::layout::index_path;

@@ -40,11 +40,11 @@ struct SegmentFile {
 
 impl SegmentFile {
     /// Whether the base offset and epoch of a batch are as they were written, by the rule of a
-    /// start. Its CRC covers neither. `previous` is the state of the walk before the batch.
+    /// start. Its CRC covers neither. `previous` is the state of the check before the batch.
     fn has_known_position(
         &self,
         batch: &ScannedBatch,
-        previous: &Walk,
+        previous: &Progress,
         known: &DurableBounds,
     ) -> bool {
         let header = &batch.header;
@@ -91,7 +91,7 @@ impl DurableBounds {
 }
 
 /// The progress of the check of one log.
-struct Walk {
+struct Progress {
     next_offset: i64,
     epoch: LeaderEpoch,
 }
@@ -243,21 +243,22 @@ impl CheckReport {
         };
         let first_base = first.identity.base_offset;
         let start = log_start.map_or(first_base, |start| start.min(first_base));
-        let mut walk = Walk { next_offset: start, epoch: LeaderEpoch(-1) };
+        let mut progress = Progress { next_offset: start, epoch: LeaderEpoch(-1) };
         for (number, segment) in live.iter().enumerate() {
             let base_offset = segment.identity.base_offset;
-            if base_offset > walk.next_offset {
-                let what = format!("offsets {} to {base_offset} are missing", walk.next_offset);
-                let remedy = known.remedy(walk.next_offset..base_offset);
+            if base_offset > progress.next_offset {
+                let what = format!("offsets {} to {base_offset} are missing", progress.next_offset);
+                let remedy = known.remedy(progress.next_offset..base_offset);
                 self.note(&segment.path, None, remedy, what);
             }
             let limit = live.get(number + 1).map(|next| next.identity.base_offset);
-            self.walk_segment(disk, segment, limit, known, &mut walk)?;
+            self.walk_segment(disk, segment, limit, known, &mut progress)?;
             on_segment(self);
         }
         let is_closed = live.last().is_some_and(|last| last.seal.is_some());
-        if let Some(end) = known.durable_end.filter(|end| is_closed && *end > walk.next_offset) {
-            let what = format!("offsets {} to {end} are missing", walk.next_offset);
+        if let Some(end) = known.durable_end.filter(|end| is_closed && *end > progress.next_offset)
+        {
+            let what = format!("offsets {} to {end} are missing", progress.next_offset);
             self.note(dir, None, Remedy::RestoreLog, what);
         }
         Ok(())
@@ -324,7 +325,7 @@ impl CheckReport {
         segment: &SegmentFile,
         limit: Option<i64>,
         known: &DurableBounds,
-        walk: &mut Walk,
+        progress: &mut Progress,
     ) -> io::Result<()> {
         let SegmentFile { path, identity, file, seal, .. } = segment;
         // A seal from before a truncation is void. The next checkpoint writes a new one.
@@ -335,7 +336,7 @@ impl CheckReport {
         let mut position = FIRST_POSITION;
         let mut next_offset = identity.base_offset;
         let mut headers_crc = 0;
-        let mut epoch = walk.epoch;
+        let mut epoch = progress.epoch;
         let mut scan = CheckedScan::new(&file, position, end);
         while let Some(batch) = scan.next_batch()? {
             let header = &batch.header;
@@ -344,7 +345,7 @@ impl CheckReport {
             let follows = header.base_offset.0 >= next_offset
                 && limit.is_none_or(|limit| header.next_offset().0 <= limit)
                 && (seal.is_some() || header.partition_leader_epoch >= epoch)
-                && segment.has_known_position(&batch, &Walk { next_offset, epoch }, known);
+                && segment.has_known_position(&batch, &Progress { next_offset, epoch }, known);
             if !follows {
                 break;
             }
@@ -365,7 +366,6 @@ impl CheckReport {
             }
         }
         index.finish(self, position);
-        let place = Some(position);
         let remedy = known.remedy(next_offset..limit.unwrap_or(i64::MAX));
         match seal {
             Some(seal) if position == seal.end_position => {
@@ -375,7 +375,8 @@ impl CheckReport {
                 }
                 // If the headers do not match the seal, this epoch may be corrupt, and later ones
                 // cannot be compared with it.
-                walk.epoch = if headers_crc == seal.headers_crc { epoch } else { walk.epoch };
+                progress.epoch =
+                    if headers_crc == seal.headers_crc { epoch } else { progress.epoch };
                 next_offset = next_offset.max(seal.next_offset);
             }
             Some(seal) => {
@@ -383,31 +384,31 @@ impl CheckReport {
                     "no valid batch, but the segment is sealed up to {}",
                     seal.end_position
                 );
-                self.note(path, place, remedy, what);
+                self.note(path, Some(position), remedy, what);
                 next_offset = next_offset.max(seal.next_offset);
             }
             None if limit.is_some_and(|limit| next_offset < limit) => {
                 let what = format!("no valid batch for offset {next_offset}");
-                self.note(path, place, remedy, what);
+                self.note(path, Some(position), remedy, what);
                 // Missing records up to the next segment were already reported.
                 next_offset = limit.unwrap_or(next_offset);
             }
             None if limit.is_none() && remedy == Remedy::RestoreLog => {
                 let what =
                     format!("no valid batch for offset {next_offset}, which had been synced");
-                self.note(path, place, remedy, what);
+                self.note(path, Some(position), remedy, what);
             }
             None if limit.is_none() && file.has_data_from(position)? => {
                 self.note(
                     path,
-                    place,
+                    Some(position),
                     Remedy::NextStart,
                     "torn write at the end, which the broker truncates",
                 );
             }
             None => {}
         }
-        walk.next_offset = next_offset;
+        progress.next_offset = next_offset;
         Ok(())
     }
 }

@@ -24,9 +24,9 @@ fn keeps_the_newest_of_each_key_and_frees_the_rest() {
     }
     // The last batch of a producer is detected as a duplicate, even if its records were removed.
     let (records, sequence, base) = run.last.clone().unwrap();
-    let answer = run.try_append(&keyed(&records, Some(sequence), 7)).unwrap();
-    assert!(answer.duplicate);
-    assert_eq!(answer.base_offset.0, base);
+    let appended = run.try_append(&keyed(&records, Some(sequence), 7)).unwrap();
+    assert!(appended.duplicate);
+    assert_eq!(appended.base_offset.0, base);
     run.shard().close().unwrap();
     run.restart(run.disk.after_power_cut(4));
     run.check("after a restart");
@@ -59,7 +59,7 @@ fn tombstones_go_after_their_horizon() {
 }
 
 #[test]
-fn keyless_records_are_refused() {
+fn keyless_records_are_rejected() {
     let mut run = Run::new(SimDisk::new(3)).unwrap();
     let mut builder = BatchBuilder::new(Compression::None);
     builder.push(NewRecord { value: Some(b"no key"), ..NewRecord::default() }).unwrap();
@@ -109,8 +109,8 @@ fn what_the_broker_compressed_itself_is_compacted() {
         let plain = keyed(std::slice::from_ref(&record), None, run.now);
         assert_eq!(plain.compression(), Compression::None);
         let packed = plain.recompressed(Compression::Zstd, None, &limits.decompress).unwrap();
-        let refused = validate_batch(packed.bytes.clone(), &limits);
-        assert!(refused.is_err(), "a client may not send this: {} bytes", packed.bytes.len());
+        let rejected = validate_batch(packed.bytes.clone(), &limits);
+        assert!(rejected.is_err(), "a client may not send this: {} bytes", packed.bytes.len());
         run.append_batch(&packed, vec![record], None).unwrap();
         run.commit().unwrap();
     }

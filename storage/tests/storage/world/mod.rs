@@ -563,7 +563,7 @@ impl World {
                     batch_at(batch.stamp, batch.count, batch.value_bytes, batch.producer, 0);
                 let epoch = LeaderEpoch(log.epoch);
                 let shard = self.shard.as_mut().unwrap();
-                let answer = shard.append(
+                let appended = shard.append(
                     &partition(*number),
                     &again,
                     epoch,
@@ -571,10 +571,11 @@ impl World {
                     None,
                     now,
                 );
-                let answer = answer.unwrap_or_else(|error| panic!("{context}: {error} {batch:?}"));
-                assert!(answer.duplicate, "{context}: log {number}: {batch:?} was taken twice");
-                assert_eq!(answer.base_offset.0, batch.base_offset, "{context}");
-                assert_eq!(answer.last_offset.0, batch.next_offset - 1, "{context}");
+                let appended =
+                    appended.unwrap_or_else(|error| panic!("{context}: {error} {batch:?}"));
+                assert!(appended.duplicate, "{context}: log {number}: {batch:?} was taken twice");
+                assert_eq!(appended.base_offset.0, batch.base_offset, "{context}");
+                assert_eq!(appended.last_offset.0, batch.next_offset - 1, "{context}");
             }
         }
     }
