@@ -8,7 +8,7 @@ use crate::clock;
 use crate::config::{CommitPolicy, IsolationLevel, OffsetReset};
 use crate::consumer::{Consumer, ConsumerBuilder};
 use crate::error::{ConnectError, ConsumeError, ProduceError, TransactionError};
-use crate::net::{Backoff, Cluster};
+use crate::net::Cluster;
 use crate::producer::{Producer, ProducerBuilder, Transaction};
 use crate::record::ConsumerRecord;
 use batch_limit::BatchLimit;
@@ -16,6 +16,7 @@ use std::error::Error;
 use std::future::Future;
 use std::pin::pin;
 use std::time::Duration;
+use varve_protocol::backoff::Backoff;
 use varve_protocol::error_code::ErrorCode;
 
 /// How long one call waits for records before the next one.
@@ -311,7 +312,7 @@ impl<'a> Attempts<'a> {
     fn new(settings: &'a ExactlyOnce) -> Self {
         let cluster = settings.client.cluster();
         let config = cluster.config();
-        let backoff = Backoff::new(config.retry_backoff, config.retry_backoff_max);
+        let backoff = config.backoff();
         Attempts { settings, cluster, backoff, refused: 0 }
     }
 

@@ -1,6 +1,7 @@
 //! The protocol code that varve's client and broker share: Kafka's wire codec and record batches.
 #![forbid(unsafe_code)]
 
+pub mod backoff;
 pub mod error_code;
 pub mod messages;
 pub mod records;

@@ -6,8 +6,9 @@
 
 use std::time::Duration;
 
-const BACKOFF_MS_MIN: u64 = 10;
-const BACKOFF_MS_MAX: u64 = 500;
+use varve_protocol::backoff::{Backoff, Jitter};
+
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 /// After this many failed attempts (some 300 ms if they are refused), a broken connection no longer
 /// counts as recent.
 const RECENT_FAILURES_MAX: u32 = 5;
@@ -41,9 +42,8 @@ impl Reconnect {
 
     /// An attempt failed at all addresses. Returns how long to wait before the next one.
     pub(crate) fn on_failed(&mut self) -> Duration {
-        let pause_ms = BACKOFF_MS_MIN << self.failures.min(6);
         self.failures = self.failures.saturating_add(1);
-        Duration::from_millis(pause_ms.min(BACKOFF_MS_MAX))
+        BACKOFF.delay_after(self.failures, Jitter::NONE)
     }
 }
 
@@ -52,9 +52,9 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(reconnect: &mut Reconnect, is_refused: bool, is_lost: bool, pause_ms: u64) {
+    fn check(reconnect: &mut Reconnect, is_refused: bool, is_lost: bool, delay_ms: u64) {
         assert_eq!(is_refused && reconnect.on_refused(), is_lost);
-        assert_eq!(reconnect.on_failed(), Duration::from_millis(pause_ms));
+        assert_eq!(reconnect.on_failed(), Duration::from_millis(delay_ms));
     }
 
     #[test]
@@ -82,8 +82,8 @@ mod tests {
     fn dropped_packets_do_not_count_as_a_lost_peer_but_a_refusal_does() {
         let mut reconnect = Reconnect::default();
         reconnect.on_connected();
-        for pause_ms in [10, 20, 40, 80, 160, 320, 500, 500] {
-            check(&mut reconnect, false, false, pause_ms);
+        for delay_ms in [10, 20, 40, 80, 160, 320, 500, 500] {
+            check(&mut reconnect, false, false, delay_ms);
         }
         check(&mut reconnect, true, true, 500);
     }

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::alter_partition::{
     AlterPartitionData, AlterPartitionResult, AlterPartitionTopic, BrokerState, ReplicaLog,
@@ -29,8 +30,7 @@ use varve_replication::{LogEnd, LogReport, LogState};
 
 use crate::shard::{IsrResponse, IsrResult, Partitions, ProposedIsr};
 
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 /// The states of logs, by their number in a request.
 const LOG_STATES: [LogState; 4] =
     [LogState::KeptRunning, LogState::Intact, LogState::TornEnd, LogState::Damaged];
@@ -78,11 +78,11 @@ pub(crate) async fn propose(
     partitions: Partitions,
     controller: impl IsrController,
 ) {
-    let mut pause = PAUSE_MIN;
+    let mut backoff = BACKOFF;
     let mut waiting = BTreeMap::new();
     loop {
         if waiting.is_empty() {
-            pause = PAUSE_MIN;
+            backoff.reset();
             pending_proposals.notify.notified().await;
         }
         waiting.extend(pending_proposals.take());
@@ -104,8 +104,7 @@ pub(crate) async fn propose(
             partitions.complete_isr_proposals(answers).await;
         }
         if !waiting.is_empty() {
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            tokio::time::sleep(backoff.next(Jitter::NONE)).await;
         }
     }
 }

@@ -13,8 +13,10 @@
 //! has a number. A response is valid only for positions that were sent in its request or before.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
+use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::replica_fetch::{
     ForgottenPartition, ReplicaFetchPartition, ReplicaFetchedPartition,
@@ -25,8 +27,7 @@ use crate::shard::{FetchPosition, Fetched, FollowerProgress, ReplicaAppend, Repl
 
 /// The interval at which progress reports that may be lost are sent again.
 const RESEND_INTERVAL_MS: i64 = 500;
-const PAUSE_MS_MIN: i64 = 10;
-const PAUSE_MS_MAX: i64 = 1_000;
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
@@ -288,9 +289,9 @@ impl FetchPlan {
 
     fn pause(&mut self, tp: &TopicIdPartition, now_ms: i64) {
         let planned = self.planned.get_mut(tp).expect("the caller found it");
-        let pause_ms = (PAUSE_MS_MIN << planned.failures.min(7)).min(PAUSE_MS_MAX);
         planned.failures = planned.failures.saturating_add(1);
-        let until_ms = now_ms.saturating_add(pause_ms);
+        let delay = BACKOFF.delay_after(planned.failures, Jitter::NONE);
+        let until_ms = now_ms.saturating_add(delay.as_millis() as i64);
         planned.stage = Stage::Paused { until_ms };
         self.paused.insert((until_ms, *tp));
     }

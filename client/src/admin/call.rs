@@ -3,7 +3,7 @@
 use super::Admin;
 use crate::clock;
 use crate::error::{AdminError, ErrorContext, RequestError};
-use crate::net::{Backoff, Connection, Target};
+use crate::net::{Connection, Target};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use varve_protocol::error_code::ErrorCode;
@@ -87,7 +87,7 @@ impl Admin {
         let config = cluster.config();
         let start = clock::now();
         let deadline = start + config.api_timeout;
-        let mut backoff = Backoff::new(config.retry_backoff, config.retry_backoff_max);
+        let mut backoff = config.backoff();
         let mut attempts = 0;
         let mut is_repeated = false;
         loop {

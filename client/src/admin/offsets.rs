@@ -5,7 +5,7 @@ use super::{Admin, PerSubject};
 use crate::clock::{self, Instant};
 use crate::config::IsolationLevel;
 use crate::error::{AdminError, ErrorContext, RequestError};
-use crate::net::{Backoff, MISSING_TOPIC_TIMEOUT, MetadataCache, Target};
+use crate::net::{MISSING_TOPIC_TIMEOUT, MetadataCache, Target};
 use crate::record::TopicPartition;
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,7 +79,7 @@ impl Admin {
         let config = cluster.config();
         let start = clock::now();
         let deadline = start + config.api_timeout;
-        let mut backoff = Backoff::new(config.retry_backoff, config.retry_backoff_max);
+        let mut backoff = config.backoff();
         let all: Vec<&(TopicPartition, OffsetSpec)> = partitions.iter().collect();
         let mut results = self.ask_leaders(&all, isolation_level, deadline).await?;
         loop {

@@ -5,7 +5,7 @@ use super::new_topic::{CreatedTopic, NewPartitions, NewTopic};
 use super::topic_description::TopicDescription;
 use crate::clock::{self, Instant};
 use crate::error::AdminError;
-use crate::net::{Backoff, MISSING_TOPIC_TIMEOUT};
+use crate::net::MISSING_TOPIC_TIMEOUT;
 use varve_protocol::error_code::ErrorCode;
 
 impl Admin {
@@ -66,7 +66,7 @@ impl Admin {
     ) -> Option<TopicDescription> {
         let cluster = self.client.cluster();
         let config = cluster.config();
-        let mut backoff = Backoff::new(config.retry_backoff, config.retry_backoff_max);
+        let mut backoff = config.backoff();
         loop {
             let described = self.describe_topic(name).await.ok();
             if let Some(topic) = described.filter(&is_expected) {

@@ -4,6 +4,7 @@ use super::property::{ConfigError, duration_serde};
 use super::security::{TlsConfig, Transport};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+use varve_protocol::backoff::Backoff;
 
 /// How to reach a cluster. Producer, consumer and admin share it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,6 +76,11 @@ impl Default for ClientConfig {
 }
 
 impl ClientConfig {
+    /// The backoff between the attempts of one request.
+    pub(crate) fn backoff(&self) -> Backoff {
+        Backoff::new(self.retry_backoff, self.retry_backoff_max)
+    }
+
     /// Checks values that depend on each other.
     pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         if self.bootstrap_servers.iter().all(|server| server.is_empty()) {

@@ -6,7 +6,7 @@ use crate::admin::is_target_unavailable;
 use crate::clock::{self, Instant};
 use crate::config::CommitPolicy;
 use crate::error::{CommitError, ErrorContext, RequestError};
-use crate::net::{Backoff, Target};
+use crate::net::Target;
 use crate::record::TopicPartition;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -144,7 +144,7 @@ async fn commit_until(
     let has_kept =
         |state: &State| assignments.is_some() && state.assignments(&offsets) == assignments;
     let config = shared.cluster.config();
-    let mut backoff = Backoff::new(config.retry_backoff, config.retry_backoff_max);
+    let mut backoff = config.backoff();
     let mut attempts = 0;
     loop {
         attempts += 1;

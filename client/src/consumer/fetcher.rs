@@ -7,11 +7,12 @@ use super::Shared;
 use super::state::{FetchContext, FetchPlan};
 use crate::clock;
 use crate::error::{ErrorContext, RequestError};
-use crate::net::{Backoff, Connection, Lane, LeaderHint, MetadataCache};
+use crate::net::{Connection, Lane, LeaderHint, MetadataCache};
 use crate::record::TopicPartition;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
+use varve_protocol::backoff::Backoff;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{
     FetchRequest, FetchResponse,
@@ -32,7 +33,7 @@ const VERSION_MAX: i16 = 17;
 /// Runs until it is aborted.
 pub(super) async fn run(shared: Arc<Shared>, broker: i32) {
     let config = shared.cluster.config();
-    let backoff = Backoff::new(config.retry_backoff, config.retry_backoff_max);
+    let backoff = config.backoff();
     let plan = FetchPlan::new(broker, true);
     Fetcher { shared: &shared, broker, plan, backoff }.run().await;
 }
@@ -200,7 +201,7 @@ impl Fetcher<'_> {
                     is_leader: metadata.leader(name, data.partition_index) == Some(self.broker),
                     is_read_committed: shared.config.isolation_level.wire() == 1,
                     preference: config.metadata_max_age,
-                    backoff: (config.retry_backoff, config.retry_backoff_max),
+                    backoff: config.backoff(),
                 };
                 state.on_fetch_response(&asked, data, answering, now);
             }

@@ -25,11 +25,12 @@ use crate::admin::is_target_unavailable;
 use crate::clock::{self, Instant};
 use crate::config::{AssignmentStrategy, CommitPolicy};
 use crate::error::{ConsumeError, ErrorContext, FenceReason, RequestError};
-use crate::net::{Backoff, Connection, Lane, Target};
+use crate::net::{Connection, Lane, Target};
 use crate::record::TopicPartition;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use varve_protocol::backoff::Backoff;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::LeaveGroupRequest;
 use varve_protocol::messages::leave_group::MemberIdentity;
@@ -41,8 +42,8 @@ mod stable;
 /// How long after the rebalance timeout a broker may respond to a join.
 const JOIN_GRACE: Duration = Duration::from_secs(5);
 /// The wait between two requests for the coordinator after it has moved.
-const COORDINATOR_BACKOFF: Duration = Duration::from_millis(20);
-const COORDINATOR_BACKOFF_MAX: Duration = Duration::from_millis(500);
+const COORDINATOR_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
 /// The timeout for leaving the group while the consumer is not being closed.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -91,7 +92,7 @@ impl<'a> GroupMember<'a> {
             generation: -1,
             previous: Vec::new(),
             assignment_snapshot: None,
-            backoff: Backoff::new(config.retry_backoff, config.retry_backoff_max),
+            backoff: config.backoff(),
         }
     }
 
@@ -290,7 +291,7 @@ impl<'a> GroupMember<'a> {
         let cluster = &self.shared.cluster;
         let request = |version: i16| self.leave_request(reason, version);
         let target = Target::GroupCoordinator(self.group);
-        let mut backoff = Backoff::new(COORDINATOR_BACKOFF, COORDINATOR_BACKOFF_MAX);
+        let mut backoff = COORDINATOR_BACKOFF;
         loop {
             let has_moved = match cluster.ask(target, request, deadline).await {
                 Ok((response, _, _)) => is_target_unavailable(response.error_code),

@@ -7,20 +7,19 @@ use super::partition::Phase;
 use super::state::State;
 use crate::clock::{self, Instant};
 use crate::error::{ConsumeError, ErrorContext};
-use crate::net::{Backoff, MetadataCache};
+use crate::net::MetadataCache;
 use crate::record::TopicPartition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use varve_protocol::backoff::Backoff;
 use varve_protocol::error_code::ErrorCode;
 
 /// The wait between two metadata requests while a leader is unknown.
-const LEADER_BACKOFF: Duration = Duration::from_millis(10);
-const LEADER_BACKOFF_MAX: Duration = Duration::from_millis(200);
+const LEADER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(200));
 /// The wait between two metadata requests while a topic does not exist. It starts short because
 /// brokers create topics automatically within milliseconds.
-const MISSING_BACKOFF: Duration = Duration::from_millis(100);
-const MISSING_BACKOFF_MAX: Duration = Duration::from_secs(2);
+const MISSING_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// How long a topic or partition has to be missing before it is reported. New ones reach the brokers
 /// at different times.
 const MISSING_GRACE: Duration = Duration::from_secs(1);
@@ -29,8 +28,8 @@ const MISSING_GRACE: Duration = Duration::from_secs(1);
 pub(super) async fn refresh(shared: Arc<Shared>) {
     let max_age = shared.cluster.config().metadata_max_age;
     let mut changes = shared.changes.subscribe();
-    let mut backoff = Backoff::new(LEADER_BACKOFF, LEADER_BACKOFF_MAX);
-    let mut missing_backoff = Backoff::new(MISSING_BACKOFF, MISSING_BACKOFF_MAX);
+    let mut backoff = LEADER_BACKOFF;
+    let mut missing_backoff = MISSING_BACKOFF;
     let mut reports = Reports::default();
     let mut due_at = clock::now();
     let mut missing_due_at = due_at;

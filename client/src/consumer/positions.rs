@@ -8,7 +8,7 @@ use super::state::PositionRequest;
 use crate::admin::{FetchedOffsets, OffsetSpec, fetch_request, is_target_unavailable};
 use crate::clock::{self, Instant};
 use crate::error::{ConsumeError, ErrorContext, RequestError};
-use crate::net::{Backoff, Target};
+use crate::net::Target;
 use crate::record::TopicPartition;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub(super) enum PositionSource {
 pub(super) async fn run(shared: Arc<Shared>, source: PositionSource) {
     let mut changes = shared.changes.subscribe();
     let config = shared.cluster.config();
-    let mut backoff = Backoff::new(config.retry_backoff, config.retry_backoff_max);
+    let mut backoff = config.backoff();
     let mut last: Vec<PositionRequest> = Vec::new();
     loop {
         changes.mark_seen();

@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use varve_protocol::backoff::Backoff;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::{FetchPartition, PartitionData};
 use varve_protocol::messages::metadata::{
@@ -24,7 +25,7 @@ use varve_protocol::messages::metadata::{
 use varve_protocol::messages::{FetchRequest, MetadataResponse};
 
 /// The shortest and the longest wait after an error, as in the client's default configuration.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 const PREFERENCE: Duration = Duration::from_secs(300);
 
 /// A member of a group that reads partitions of one topic. Times are microseconds since its creation.

@@ -8,7 +8,6 @@ mod moved;
 mod slot;
 
 use super::address::Address;
-use super::backoff::Jitter;
 use super::connection::Connection;
 use super::connector::Connector;
 use super::metadata::{LeaderHint, MetadataCache};
@@ -24,6 +23,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
+use varve_protocol::backoff::Jitter;
 use varve_protocol::wire::Request;
 
 pub(crate) use lookup::MISSING_TOPIC_TIMEOUT;

@@ -22,7 +22,6 @@
 //! three seconds.
 
 mod address;
-mod backoff;
 mod cluster;
 mod connection;
 mod connector;
@@ -38,7 +37,6 @@ mod tls;
 mod transport;
 mod versions;
 
-pub(crate) use backoff::{Backoff, Jitter};
 pub(crate) use cluster::{Cluster, Lane, MISSING_TOPIC_TIMEOUT, Target};
 pub(crate) use connection::{Connection, PendingResponse, PendingWrite};
 pub use dial::{Dial, Dialing, Stream};

@@ -29,6 +29,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use transaction_state::TransactionState;
+use varve_protocol::backoff::Backoff;
 use varve_protocol::vocabulary::TopicId;
 
 /// The batches of one producer.
@@ -81,8 +82,7 @@ struct Options {
     is_idempotent: bool,
     partitioner: Partitioner,
     is_adaptive: bool,
-    retry_backoff: Duration,
-    retry_backoff_max: Duration,
+    retry_backoff: Backoff,
     /// Lanes to one broker. Each partition always uses the same one.
     lanes: u32,
 }
@@ -115,7 +115,7 @@ pub(super) struct BatchReference {
 impl Accumulator {
     pub(super) fn new(
         config: &ProducerConfig,
-        retry_backoff: (Duration, Duration),
+        retry_backoff: Backoff,
         lanes: u32,
         signal: Arc<Signal>,
         seed: u64,
@@ -139,8 +139,7 @@ impl Accumulator {
                 is_idempotent: config.idempotence,
                 partitioner,
                 is_adaptive: config.adaptive_partitioning,
-                retry_backoff: retry_backoff.0,
-                retry_backoff_max: retry_backoff.1,
+                retry_backoff,
                 lanes: lanes.max(1),
             },
             names: HashMap::new(),

@@ -3,7 +3,7 @@
 use super::batch::Identity;
 use crate::clock::{self, Instant};
 use crate::error::ConnectError;
-use crate::net::{Backoff, Cluster};
+use crate::net::Cluster;
 use std::sync::Arc;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::InitProducerIdRequest;
@@ -15,7 +15,7 @@ pub(super) async fn new_identity(
 ) -> Result<Identity, ConnectError> {
     const WHAT: &str = "getting a producer id";
     let config = cluster.config();
-    let mut backoff = Backoff::new(config.retry_backoff, config.retry_backoff_max);
+    let mut backoff = config.backoff();
     loop {
         let build = |_version| InitProducerIdRequest {
             transactional_id: None,

@@ -81,7 +81,7 @@ impl Producer {
         let cluster = Arc::clone(client.cluster());
         let signal =
             Arc::new(Signal { is_linger_zero: config.linger.is_zero(), ..Signal::default() });
-        let backoff = (cluster.config().retry_backoff, cluster.config().retry_backoff_max);
+        let backoff = cluster.config().backoff();
         // Over QUIC, a lane is a stream. Over TCP, each lane would need its own connection.
         let lanes = if cluster.transport() == Transport::Quic { LANES } else { 1 };
         let mut accumulator =

@@ -19,7 +19,7 @@ use super::schedule::BrokerLane;
 use super::shared::Shared;
 use crate::clock::{self, Instant};
 use crate::error::{ProduceError, RequestError};
-use crate::net::{Backoff, Lane};
+use crate::net::Lane;
 use crate::spawn::spawn;
 use bytes::Bytes;
 use event::Event;
@@ -31,12 +31,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::mpsc;
+use varve_protocol::backoff::Backoff;
 
 /// The capacity of the queue of events. A task waits while it is full.
 const EVENTS_MAX: usize = 256;
 /// The wait between two metadata requests while a leader is missing.
-const REFRESH_BACKOFF: Duration = Duration::from_millis(10);
-const REFRESH_BACKOFF_MAX: Duration = Duration::from_millis(200);
+const REFRESH_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(10), Duration::from_millis(200));
 
 /// The sender's own state.
 struct Sender {
@@ -63,7 +64,7 @@ struct Sender {
 pub(super) async fn run(shared: Arc<Shared>) {
     let (events, mut inbox) = mpsc::channel(EVENTS_MAX);
     let config = shared.cluster.config();
-    let refresh_backoff = Backoff::new(REFRESH_BACKOFF, REFRESH_BACKOFF_MAX);
+    let refresh_backoff = REFRESH_BACKOFF;
     // Zero is allowed, as in Kafka's clients, but time must still pass.
     let max_age = config.metadata_max_age.max(Duration::from_millis(1));
     let mut metadata = shared.cluster.watch();

@@ -8,7 +8,7 @@ use super::transaction::Transactions;
 use crate::clock::{self, Instant};
 use crate::config::ProducerConfig;
 use crate::error::{ErrorContext, ProduceError};
-use crate::net::{Backoff, Cluster};
+use crate::net::Cluster;
 use crate::record::ProducerRecord;
 use crate::spawn::spawn;
 use parking_lot::{Mutex, MutexGuard};
@@ -180,7 +180,7 @@ impl Shared {
         let name = record.topic();
         let config = self.cluster.config();
         let start = clock::now();
-        let mut backoff = Backoff::new(config.retry_backoff, config.retry_backoff_max);
+        let mut backoff = config.backoff();
         let mut is_asked = false;
         loop {
             let known = self.cluster.metadata();

@@ -7,7 +7,7 @@ use super::delivery::Delivery;
 use crate::clock::{self, Instant};
 use crate::config::ProducerConfig;
 use crate::error::{ProduceError, RequestError};
-use crate::net::{Jitter, PartitionMetadata, TopicMetadata};
+use crate::net::{PartitionMetadata, TopicMetadata};
 use crate::record::ProducerRecord;
 use bytes::Bytes;
 use std::future::Future;
@@ -15,6 +15,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
+use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::TopicId;
 
@@ -90,7 +91,13 @@ impl SteppedProducer {
         seed: u64,
     ) -> Self {
         SteppedProducer {
-            accumulator: Accumulator::new(config, backoff, 1, Arc::default(), seed),
+            accumulator: Accumulator::new(
+                config,
+                Backoff::new(backoff.0, backoff.1),
+                1,
+                Arc::default(),
+                seed,
+            ),
             topic: topic.into(),
             partitions: Vec::new(),
             begun: clock::now(),

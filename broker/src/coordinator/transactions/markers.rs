@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::WriteTxnMarkersRequest;
 use varve_protocol::messages::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic};
@@ -26,8 +27,7 @@ use crate::transaction_markers::{MarkerWriter, PartitionName, group_by_topic};
 
 /// How long another broker may take to write markers. It waits for the in-sync replicas.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(20);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 /// After this many attempts, a warning names the partitions.
 const WARNING_ATTEMPTS: u32 = 12;
 
@@ -170,8 +170,7 @@ async fn write_markers(
     work: MarkerWork,
 ) {
     let mut partitions = work.partitions.clone();
-    let mut pause = RETRY_PAUSE_MIN;
-    let mut attempts = 0;
+    let mut backoff = BACKOFF;
     loop {
         partitions = attempt(&sender, &work, partitions).await;
         if partitions.is_empty() {
@@ -180,16 +179,15 @@ async fn write_markers(
                 runtime.step(&work.id, |machine, now| machine.on_markers_written(now, &work)).await;
             return;
         }
-        attempts += 1;
-        if attempts == WARNING_ATTEMPTS {
+        let delay = backoff.next(Jitter::NONE);
+        if backoff.failures() == WARNING_ATTEMPTS {
             tracing::warn!(
                 transactional_id = %work.id, ?partitions,
                 "failed to write transaction markers, retrying; consumers with read_committed \
                  wait for them"
             );
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_PAUSE_MAX);
+        tokio::time::sleep(delay).await;
         let is_needed = runtime.step(&work.id, |machine, _| machine.is_writing(&work)).await;
         if is_needed != Ok(true) {
             return;

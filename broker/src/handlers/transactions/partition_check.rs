@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::AddPartitionsToTxnRequest;
 use varve_protocol::messages::add_partitions_to_txn::{
@@ -23,8 +24,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request is repeated while the coordinator is not ready. Often, it is still writing
 /// the markers of the producer's previous transaction, which takes milliseconds.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
-const PAUSE_MIN: Duration = Duration::from_millis(2);
-const PAUSE_MAX: Duration = Duration::from_millis(64);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(64));
 
 /// A producer in its transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -149,24 +149,23 @@ async fn ask(
 #[derive(Debug)]
 pub(crate) struct CheckRetries {
     deadline: Instant,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl CheckRetries {
     pub(crate) fn start() -> CheckRetries {
         let deadline = Instant::from(clock::now()) + RETRY_TIMEOUT;
-        CheckRetries { deadline, pause: PAUSE_MIN }
+        CheckRetries { deadline, backoff: BACKOFF }
     }
 
     /// Waits until the next attempt. Returns whether there is one: not if all codes are final, or
     /// if the time is over.
     pub(crate) async fn next(&mut self, codes: &[ErrorCode]) -> bool {
-        let next = Instant::from(clock::now()) + self.pause;
+        let next = Instant::from(clock::now()) + self.backoff.next(Jitter::NONE);
         if !codes.iter().any(|code| is_not_ready(*code)) || next >= self.deadline {
             return false;
         }
         tokio::time::sleep_until(next).await;
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
         true
     }
 }

@@ -1,9 +1,8 @@
 //! Sends heartbeats during a stable generation, and detects its end.
 
-use super::{COORDINATOR_BACKOFF, COORDINATOR_BACKOFF_MAX, GroupMember, Step};
+use super::{COORDINATOR_BACKOFF, GroupMember, Step};
 use crate::clock::{self, Instant};
 use crate::error::{ConsumeError, ErrorContext};
-use crate::net::Backoff;
 use std::time::Duration;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::HeartbeatRequest;
@@ -16,7 +15,7 @@ impl GroupMember<'_> {
     /// Sends heartbeats until the generation ends.
     pub(super) async fn stay(&self) -> Step {
         let config = &self.shared.config;
-        let mut search = Backoff::new(COORDINATOR_BACKOFF, COORDINATOR_BACKOFF_MAX);
+        let mut search = COORDINATOR_BACKOFF;
         let mut metadata = self.shared.cluster.watch();
         let mut last_heartbeat_at = clock::now();
         let mut next_heartbeat_at = last_heartbeat_at + config.heartbeat_interval;

@@ -8,6 +8,7 @@ use crate::clock::Instant;
 use crate::error::{ConsumeError, ErrorContext};
 use std::sync::Arc;
 use std::time::Duration;
+use varve_protocol::backoff::Backoff;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::PartitionData;
 
@@ -24,7 +25,7 @@ pub(in crate::consumer) struct FetchContext {
     /// How long a preferred replica is used.
     pub(in crate::consumer) preference: Duration,
     /// The shortest and the longest wait after an error.
-    pub(in crate::consumer) backoff: (Duration, Duration),
+    pub(in crate::consumer) backoff: Backoff,
 }
 
 impl State {
@@ -66,7 +67,7 @@ impl State {
                     partition.progress_at = now;
                 }
                 match self.add_records(asked, data, is_read_committed, now) {
-                    Err(_) if is_ahead => self.retry_later(asked, backoff.0, now),
+                    Err(_) if is_ahead => self.retry_later(asked, backoff.initial(), now),
                     Err(reason) => {
                         let error = ConsumeError::Corrupt { reason, context: context() };
                         self.fail(at, asked.token, error);
@@ -76,7 +77,7 @@ impl State {
             }
             // A follower may lag. The leader knows the range of offsets.
             ErrorCode::OffsetOutOfRange if !is_leader => {
-                self.on_wrong_broker(asked, backoff.0, now);
+                self.on_wrong_broker(asked, backoff.initial(), now);
             }
             ErrorCode::OffsetOutOfRange if partition.fetch_offset != asked.offset => {}
             ErrorCode::OffsetOutOfRange
@@ -84,7 +85,7 @@ impl State {
             | ErrorCode::CorruptMessage
                 if is_ahead =>
             {
-                self.retry_later(asked, backoff.0, now);
+                self.retry_later(asked, backoff.initial(), now);
             }
             ErrorCode::OffsetOutOfRange => {
                 self.on_out_of_range(at, asked.token);
@@ -99,10 +100,10 @@ impl State {
                 let error = ConsumeError::Corrupt { reason, context: context() };
                 self.fail(at, asked.token, error);
             }
-            code if code.is_retriable() => self.on_wrong_broker(asked, backoff.0, now),
+            code if code.is_retriable() => self.on_wrong_broker(asked, backoff.initial(), now),
             code => {
                 self.report_error(ConsumeError::Refused { code, context: context() });
-                self.retry_later(asked, backoff.1, now);
+                self.retry_later(asked, backoff.max(), now);
             }
         }
     }

@@ -13,6 +13,7 @@ use crate::record::TopicPartition;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
+use varve_protocol::backoff::Backoff;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::PartitionData;
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
@@ -20,7 +21,7 @@ use varve_protocol::vocabulary::{Offset, TopicId};
 
 const LEADER: i32 = 1;
 const NEARER: i32 = 2;
-const RETRY_PAUSE: Duration = Duration::from_millis(10);
+const RETRY_BACKOFF: Duration = Duration::from_millis(10);
 const POLLED: CommitPolicy = CommitPolicy::Polled { every: Duration::ZERO };
 
 /// A consumer of one partition.
@@ -79,7 +80,7 @@ impl World {
             is_leader: broker == LEADER,
             is_read_committed: false,
             preference: Duration::ZERO,
-            backoff: (RETRY_PAUSE, Duration::ZERO),
+            backoff: Backoff::new(RETRY_BACKOFF, RETRY_BACKOFF),
         };
         let asked = self.request().unwrap();
         self.state.lock().on_fetch_response(&asked, data, answering, self.now);
@@ -158,7 +159,7 @@ fn fetched_records_are_returned_before_a_later_error() {
         for _ in 0..4 {
             assert_eq!(world.phase(), Phase::Fetching, "{returned:?}");
             world.fetch(LEADER, data.clone());
-            world.now += RETRY_PAUSE;
+            world.now += RETRY_BACKOFF;
             returned.push(world.recv());
         }
         assert_eq!(returned, [Some(10), Some(11), Some(12), None]);
@@ -194,7 +195,7 @@ fn only_the_leader_has_a_position_reset() {
     assert_eq!(world.phase(), Phase::Fetching);
     assert!(std::mem::take(&mut world.state.lock().must_refresh), "it asks who leads");
     assert_eq!(world.plan(), None, "not at once");
-    let later = World { now: world.now + RETRY_PAUSE, ..world };
+    let later = World { now: world.now + RETRY_BACKOFF, ..world };
     assert_eq!(later.plan(), Some(10));
     later.fetch(LEADER, refused(ErrorCode::OffsetOutOfRange));
     assert!(matches!(later.phase(), Phase::Reset(_)));

@@ -1,7 +1,6 @@
 //! Opening connections when they are needed, and again after failures.
 
 use super::super::address::Address;
-use super::super::backoff::Backoff;
 use super::super::connection::Connection;
 use super::slot::{Slot, SlotState};
 use super::{Cluster, Lane, Peer, cluster_id};
@@ -9,6 +8,7 @@ use crate::clock;
 use crate::error::ConnectError;
 use crate::spawn::spawn;
 use std::sync::Arc;
+use varve_protocol::backoff::Backoff;
 
 impl Cluster {
     /// An open connection to a broker.

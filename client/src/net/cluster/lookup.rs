@@ -1,7 +1,6 @@
 //! Requests for leaders and coordinators.
 
 use super::super::address::Address;
-use super::super::backoff::Backoff;
 use super::super::connection::Connection;
 use super::super::metadata::{Broker, MetadataCache, TopicMetadata};
 use super::{Cluster, cluster_id};
@@ -51,7 +50,7 @@ impl Cluster {
             return Ok(*coordinator);
         }
         let deadline = clock::now() + self.config.api_timeout;
-        let mut backoff = Backoff::new(self.config.retry_backoff, self.config.retry_backoff_max);
+        let mut backoff = self.config.backoff();
         loop {
             let build = |version: i16| {
                 let key_type = kind as i8;

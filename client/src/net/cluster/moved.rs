@@ -1,11 +1,11 @@
 //! Requests to the controller, a coordinator or a leader, whose role another broker may take over
 //! while the request waits.
 
-use super::super::backoff::Backoff;
 use super::{Cluster, Target};
 use crate::error::RequestError;
 use std::collections::BTreeSet;
 use std::time::Duration;
+use varve_protocol::backoff::Backoff;
 
 /// How long a response may take before other brokers are asked who serves the target, and the pause
 /// until they are asked again. With jitter, because all members of a group wait for the same

@@ -1,9 +1,9 @@
 //! One connection of a client, which may have to be opened again.
 
-use super::super::backoff::Backoff;
 use super::super::connection::Connection;
 use crate::clock::Instant;
 use std::sync::Arc;
+use varve_protocol::backoff::Backoff;
 
 /// The connection to one broker for one lane. The lock is held while connecting, so that concurrent
 /// callers make one attempt.

@@ -6,12 +6,12 @@ use super::super::schedule::QueueKey;
 use super::{Accumulator, BatchReference};
 use crate::clock::Instant;
 use crate::error::{ProduceError, RequestError};
-use crate::net::{Backoff, Jitter};
 use crate::sabotage::{self, Sabotage};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
 
 /// The first wait before a retry if the cause ends soon: the leader may have changed, or another
@@ -272,17 +272,15 @@ impl Accumulator {
             self.queue(key).put_back(batch);
             return 0;
         }
-        let first = match reason {
+        let configured = &self.options.retry_backoff;
+        let initial = match reason {
             RetryReason::LeaderMoved | RetryReason::PreviousTransaction => {
-                SHORT_BACKOFF.min(self.options.retry_backoff)
+                SHORT_BACKOFF.min(configured.initial())
             }
-            RetryReason::Other => self.options.retry_backoff,
+            RetryReason::Other => configured.initial(),
         };
-        let mut backoff = Backoff::new(first, self.options.retry_backoff_max);
-        for _ in 1..batch.attempts.min(16) {
-            backoff.next(jitter);
-        }
-        let retry_at = now + backoff.next(jitter);
+        let retry_at =
+            now + Backoff::new(initial, configured.max()).delay_after(batch.attempts, jitter);
         self.queue(key).retry(batch, retry_at);
         0
     }

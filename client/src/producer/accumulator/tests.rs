@@ -7,14 +7,15 @@ mod transactions;
 use super::*;
 use crate::clock;
 use crate::error::RequestError;
-use crate::net::{Jitter, test_topic};
+use crate::net::test_topic;
 use crate::producer::schedule::BrokerLane;
 use std::collections::BTreeSet;
+use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::records::BatchHeader;
 
 fn accumulator(config: &ProducerConfig) -> Accumulator {
-    let backoff = (Duration::from_millis(100), Duration::from_secs(1));
+    let backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
     let mut accumulator = Accumulator::new(config, backoff, 1, Arc::default(), 7);
     accumulator.set_identity(Identity { id: 1, epoch: 0 });
     accumulator.set_topic(&Arc::new(test_topic("t", &[Some(1), Some(2)])));
@@ -106,7 +107,7 @@ fn a_timed_out_record_reports_whether_it_may_be_written() {
     assert!(matches!(error, ProduceError::TimedOut { possibly_written: true, .. }), "{error}");
     // Its response releases the memory, and nothing is counted twice.
     let acknowledged = SendResult::Acknowledged { base_offset: 0, append_time_ms: None, size: 9 };
-    let follow_up = accumulator.on_response(&due[0].reference, acknowledged, Jitter(0.5), late);
+    let follow_up = accumulator.on_response(&due[0].reference, acknowledged, Jitter::NONE, late);
     assert!(follow_up.released_bytes > 0 && accumulator.is_empty());
     assert_eq!(accumulator.signal.outstanding.load(Ordering::Relaxed), 0);
     assert_eq!(accumulator.stats.records_failed, 2);
@@ -123,7 +124,7 @@ fn give_up_after(code: ErrorCode) -> (bool, Option<i32>) {
     let due = check_drain(&mut accumulator, true, start, "1: 0×1").pop().unwrap();
     let bytes = due.outgoing.build().unwrap();
     let refused = SendResult::Refused { code, message: None, names_leader: false, bytes };
-    accumulator.on_response(&due.reference, refused, Jitter(0.5), start);
+    accumulator.on_response(&due.reference, refused, Jitter::NONE, start);
     check_drain(&mut accumulator, true, late, "");
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let error = runtime.block_on(delivery).unwrap_err();
@@ -181,7 +182,7 @@ fn a_fenced_producer_fails_everything_and_takes_nothing() {
         names_leader: false,
         bytes,
     };
-    let follow_up = accumulator.on_response(&due.reference, refused, Jitter(0.5), now);
+    let follow_up = accumulator.on_response(&due.reference, refused, Jitter::NONE, now);
     assert!(follow_up.released_bytes > 0 && accumulator.is_empty());
     let record = ProducerRecord::new("t", "c").partition(0);
     assert!(accumulator.append(&record, 9, 0, now).unwrap_err().is_fatal());
@@ -238,7 +239,7 @@ fn answer(accumulator: &mut Accumulator, due: ReadyBatch, code: ErrorCode, now: 
         }
         code => SendResult::Refused { code, message: None, names_leader: false, bytes },
     };
-    accumulator.on_response(&due.reference, answer, Jitter(0.5), now);
+    accumulator.on_response(&due.reference, answer, Jitter::NONE, now);
 }
 
 /// With the first batch acknowledged, so that several may be in flight.
@@ -302,7 +303,7 @@ fn a_possibly_written_batch_is_not_sent_under_another_epoch() {
         let error =
             Arc::new(RequestError::Disconnected { address: "b".into(), reason: "cut".into() });
         let failed = SendResult::Failed { error, bytes };
-        accumulator.on_response(&due.reference, failed, Jitter(0.5), later);
+        accumulator.on_response(&due.reference, failed, Jitter::NONE, later);
     }
     let late = now + ProducerConfig::default().delivery_timeout;
     let due = check_drain(&mut accumulator, true, late, "1: 0×1").pop().unwrap();
@@ -327,7 +328,7 @@ fn sequences_restart_under_a_new_producer_id_in_a_recreated_topic() {
         append(&mut accumulator, 0, "written", now);
         let due = check_drain(&mut accumulator, true, now, "1: 0×1");
         let written = SendResult::Acknowledged { base_offset: 0, append_time_ms: None, size: 9 };
-        accumulator.on_response(&due[0].reference, written, Jitter(0.5), now);
+        accumulator.on_response(&due[0].reference, written, Jitter::NONE, now);
         append(&mut accumulator, 0, "refused", now);
         let lost = append(&mut accumulator, 1, "lost", now).delivery;
         let due = check_drain(&mut accumulator, true, now, "1: 0×1; 2: 1×1");
@@ -337,7 +338,7 @@ fn sequences_restart_under_a_new_producer_id_in_a_recreated_topic() {
         for (due, code) in due.into_iter().zip(codes) {
             let bytes = due.outgoing.build().unwrap();
             let refused = SendResult::Refused { code, message: None, names_leader: false, bytes };
-            accumulator.on_response(&due.reference, refused, Jitter(0.5), now);
+            accumulator.on_response(&due.reference, refused, Jitter::NONE, now);
         }
         let later = now + Duration::from_secs(1);
         check_drain(&mut accumulator, true, later, "");

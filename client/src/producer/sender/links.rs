@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn a_late_response_is_given_up_once_another_broker_leads() {
-        let backoff = (Duration::ZERO, Duration::ZERO);
+        let backoff = varve_protocol::backoff::Backoff::new(Duration::ZERO, Duration::ZERO);
         let config = ProducerConfig::default();
         let mut accumulator = Accumulator::new(&config, backoff, 1, Arc::default(), 7);
         accumulator.set_topic(&Arc::new(test_topic("t", &[Some(1), Some(1)])));
@@ -195,7 +195,7 @@ mod tests {
         link.on_sent(1, vec![(0, 0)], start);
         link.on_sent(2, vec![(0, 1)], start);
         link.on_answered(1, after(900));
-        let backoff = (Duration::ZERO, Duration::ZERO);
+        let backoff = varve_protocol::backoff::Backoff::new(Duration::ZERO, Duration::ZERO);
         let accumulator =
             Accumulator::new(&ProducerConfig::default(), backoff, 1, Arc::default(), 7);
         let check = link.check_response(1, false, &accumulator, after(1_000));

@@ -3,10 +3,11 @@
 use crate::admin::is_target_unavailable;
 use crate::clock;
 use crate::error::{ConnectError, RequestError, TransactionError};
-use crate::net::{Backoff, Cluster, Connection, Target};
+use crate::net::{Cluster, Connection, Target};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
+use varve_protocol::backoff::Backoff;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::wire::Request;
 

@@ -148,7 +148,7 @@ proptest! {
                 let is_late = broker != leader && round % 16 != 0;
                 while in_flight[broker].len() > lag * usize::from(pace.is_some() || is_late) {
                     let (reference, answer, _) = in_flight[broker].pop_front().unwrap();
-                    let follow_up = accumulator.on_response(&reference, answer, Jitter(0.5), now);
+                    let follow_up = accumulator.on_response(&reference, answer, Jitter::NONE, now);
                     released += follow_up.released_bytes;
                 }
             }
