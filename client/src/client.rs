@@ -1,9 +1,8 @@
 //! The client: one handle on a cluster, from which producers, consumers and admins are made.
 
 use crate::config::{ClientConfig, ConfigError};
-use crate::environment::Environment;
 use crate::error::ConnectError;
-use crate::net::{Cluster, Dial};
+use crate::net::{Cluster, Dial, Environment};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;

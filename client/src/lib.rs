@@ -123,16 +123,18 @@ mod client;
 mod clock;
 mod config;
 mod consumer;
-mod environment;
+mod consumer_protocol;
 mod error;
 mod exactly_once;
 #[cfg(feature = "metrics")]
 mod metrics;
+mod murmur2;
 mod net;
 mod producer;
 mod record;
 mod sabotage;
 mod spawn;
+mod stats;
 #[cfg(feature = "opentelemetry")]
 mod trace_context;
 mod watch;
@@ -165,8 +167,7 @@ pub use config::{
     OffsetReset, Partitioner, ProducerConfig, TlsConfig, Transport,
 };
 pub use consumer::{
-    CommitReport, Concurrency, Consumer, ConsumerBuilder, ConsumerHandle, ConsumerStats, Event,
-    Events, RunError,
+    CommitReport, Concurrency, Consumer, ConsumerBuilder, ConsumerHandle, Event, Events, RunError,
 };
 pub use error::{
     AdminError, CommitError, ConnectError, ConsumeError, ErrorContext, FenceReason, ProduceError,
@@ -174,10 +175,11 @@ pub use error::{
 };
 pub use exactly_once::{ExactlyOnce, ExactlyOnceError};
 pub use net::{Dial, Dialing, Stream};
-pub use producer::{Delivery, Producer, ProducerBuilder, ProducerStats, Reservation, Transaction};
+pub use producer::{Delivery, Producer, ProducerBuilder, Reservation, Transaction};
 pub use record::{
     ConsumerRecord, PartitionBounds, ProducerRecord, RecordMetadata, Topic, TopicPartition,
 };
+pub use stats::{ConsumerStats, ProducerStats};
 pub use varve_protocol::ErrorCode;
 pub use varve_protocol::records::{Attributes, Compression, Header, TimestampType};
 pub use varve_protocol::vocabulary::{Acks, TopicId};

@@ -3,8 +3,7 @@
 //! The background task of each producer and consumer exports them once a second and when it ends.
 //! Producers and consumers with the same labels are added up.
 
-use crate::consumer::ConsumerStats;
-use crate::producer::ProducerStats;
+use crate::stats::{ConsumerStats, ProducerStats};
 use ::metrics::{LabelSet, counter, gauge, histogram, labels};
 use std::future::Future;
 use std::pin::pin;

@@ -2,7 +2,7 @@
 
 use super::call::{ResponseOutcome, check, is_target_unavailable};
 use super::{Admin, PerSubject, only};
-use crate::consumer::protocol::Assignment;
+use crate::consumer_protocol::Assignment;
 use crate::error::{AdminError, ErrorContext};
 use crate::net::Target;
 use crate::record::TopicPartition;

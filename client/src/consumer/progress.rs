@@ -1,8 +1,8 @@
 //! The assignment of a consumer, its positions and its committed offsets.
 
 use super::Consumer;
-use super::stats::ConsumerStats;
 use crate::record::{PartitionBounds, TopicPartition};
+use crate::stats::ConsumerStats;
 use std::collections::BTreeMap;
 
 impl Consumer {

@@ -4,7 +4,7 @@ use super::state::{Admission, ReturnedRecord};
 use super::{Consumer, Shared};
 use crate::clock;
 use crate::error::{CommitError, ConsumeError};
-use crate::producer::murmur2;
+use crate::murmur2::murmur2;
 use crate::record::ConsumerRecord;
 use crate::spawn::spawn_in;
 use std::future::Future;

@@ -26,6 +26,7 @@ mod cluster;
 mod connection;
 mod connector;
 mod dial;
+mod environment;
 mod handshake;
 mod metadata;
 #[cfg(feature = "quic")]
@@ -40,6 +41,7 @@ mod versions;
 pub(crate) use cluster::{Cluster, Lane, MISSING_TOPIC_TIMEOUT, Target};
 pub(crate) use connection::{Connection, PendingResponse, PendingWrite};
 pub use dial::{Dial, Dialing, Stream};
+pub(crate) use environment::Environment;
 #[cfg(feature = "simulation")]
 pub(crate) use metadata::PartitionMetadata;
 #[cfg(test)]

@@ -8,7 +8,6 @@ mod flush;
 mod identity;
 mod key_hash;
 mod memory;
-mod murmur2;
 mod partitioner;
 mod queue;
 mod request;
@@ -17,14 +16,10 @@ mod sender;
 mod shared;
 #[cfg(feature = "simulation")]
 pub(crate) mod simulation;
-mod stats;
 mod transaction;
-
-pub(crate) use murmur2::murmur2;
 
 pub use builder::ProducerBuilder;
 pub use delivery::Delivery;
-pub use stats::ProducerStats;
 pub use transaction::Transaction;
 
 use crate::client::Client;
@@ -33,6 +28,7 @@ use crate::config::{ProducerConfig, Transport};
 use crate::error::{ConnectError, ProduceError, TryEnqueueError};
 use crate::record::{ProducerRecord, RecordMetadata};
 use crate::spawn::spawn;
+use crate::stats::ProducerStats;
 use accumulator::Accumulator;
 use delivery::Signal;
 use flush::Flush;

@@ -4,8 +4,8 @@
 //! fill. Then another is drawn, less often one whose queue is long. A value: randomness is drawn from a seed.
 
 use super::key_hash::{crc32, fnv1a};
-use super::murmur2::partition_of_key;
 use crate::config::Partitioner;
+use crate::murmur2::partition_of_key;
 use crate::net::TopicMetadata;
 use varve_protocol::records::HEADER_BYTES;
 

@@ -3,7 +3,6 @@
 use super::accumulator::Accumulator;
 use super::delivery::{Delivery, Signal};
 use super::memory::{BufferMemory, BufferPermit};
-use super::stats::ProducerStats;
 use super::transaction::Transactions;
 use crate::clock::{self, Instant};
 use crate::config::ProducerConfig;
@@ -11,6 +10,7 @@ use crate::error::{ErrorContext, ProduceError};
 use crate::net::Cluster;
 use crate::record::ProducerRecord;
 use crate::spawn::spawn;
+use crate::stats::ProducerStats;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -2,13 +2,13 @@
 
 use super::super::assignor::{Group, Member};
 use super::super::events::Event;
-use super::super::protocol::{Assignment, Subscription};
 use super::super::state::Membership;
 use super::super::{assignor, sticky_data};
 use super::{Coordinator, GroupMember, JOIN_GRACE, Step};
 use crate::admin::is_target_unavailable;
 use crate::clock;
 use crate::config::AssignmentStrategy;
+use crate::consumer_protocol::{Assignment, Subscription};
 use crate::error::{ConsumeError, ErrorContext};
 use crate::record::TopicPartition;
 use bytes::Bytes;

@@ -1,8 +1,8 @@
 //! The environment of a client besides monotonic time: connections, randomness, the date. Tests can
 //! replace all three to make a run reproducible.
 
+use super::dial::Dial;
 use crate::clock;
-use crate::net::Dial;
 use parking_lot::Mutex;
 use std::fmt;
 use std::sync::Arc;
