@@ -84,8 +84,8 @@ impl ConnectionArgs {
         let mut named = self.properties()?;
         named.retain(|(key, _)| !is_broker_key(key));
         for (key, value) in &named {
-            let refusal = ClientConfig::from_properties([(key, value)]).err();
-            if let Some(error) = refusal.filter(is_unknown) {
+            let rejection = ClientConfig::from_properties([(key, value)]).err();
+            if let Some(error) = rejection.filter(is_unknown) {
                 return Err(CliError::usage(format!("-X {key}={value}: {error}")));
             }
         }

@@ -145,12 +145,12 @@ mod tests {
         };
         assert_eq!(exit_code(timed_out), EXIT_UNREACHABLE);
 
-        let refused = ConnectError::Refused {
+        let rejected = ConnectError::Rejected {
             what: "finding the group coordinator",
             code: ErrorCode::GroupAuthorizationFailed,
             message: None,
         };
-        assert_eq!(exit_code(refused), EXIT_FAILED);
+        assert_eq!(exit_code(rejected), EXIT_FAILED);
         let unsupported = RequestError::Unsupported {
             address: address.clone(),
             api: api.clone(),

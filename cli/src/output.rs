@@ -69,9 +69,9 @@ pub(crate) fn confirm(question: &str, is_confirmed: bool, wide: bool) -> Result<
     }
     eprint!("{question} [y/N] ");
     std::io::stderr().flush()?;
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+    let mut line = String::new();
+    std::io::stdin().read_line(&mut line)?;
+    if matches!(line.trim().to_lowercase().as_str(), "y" | "yes") {
         return Ok(());
     }
     Err(CliError::failed("cancelled, nothing was changed"))

@@ -112,7 +112,7 @@ pub(crate) async fn run(
             }
             // Prints acknowledgements while it waits for input, so that a user who types sees them
             // at once.
-            () = acknowledged.next_answer() => continue,
+            () = acknowledged.next_outcome() => continue,
             record = records.recv(), if acknowledged.has_room() => record,
         };
         let record = match record {
@@ -134,7 +134,7 @@ pub(crate) async fn run(
         match producer.enqueue(record).await {
             Ok(delivery) => acknowledged.await_later(delivery),
             Err(error) => {
-                acknowledged.refused(&error);
+                acknowledged.rejected(&error);
                 break;
             }
         }
@@ -313,7 +313,7 @@ impl Acknowledged {
 
     /// Waits until at least one delivery has completed, and handles it. Waits forever if there is
     /// none. This is cancel safe, because a delivery is removed only after it has completed.
-    async fn next_answer(&mut self) {
+    async fn next_outcome(&mut self) {
         let has_settled = self.settle_all();
         if !self.settled.is_empty() {
             return self.print_settled().await;
@@ -326,7 +326,7 @@ impl Acknowledged {
         let Some(delivery) = self.waiting.front_mut() else { return std::future::pending().await };
         let outcome = delivery.await;
         self.waiting.pop_front();
-        self.on_answer(outcome);
+        self.on_outcome(outcome);
     }
 
     /// Handles all completed deliveries. Returns whether there were any.
@@ -337,18 +337,18 @@ impl Acknowledged {
             && let Poll::Ready(outcome) = Pin::new(delivery).poll(&mut context)
         {
             self.waiting.pop_front();
-            self.on_answer(outcome);
+            self.on_outcome(outcome);
         }
         self.waiting.len() < before
     }
 
-    fn on_answer(&mut self, outcome: Result<RecordMetadata, ProduceError>) {
+    fn on_outcome(&mut self, outcome: Result<RecordMetadata, ProduceError>) {
         match outcome {
             Ok(metadata) if self.output.as_ref().is_some_and(Format::has_receipt) => {
                 self.settled.push(metadata);
             }
             Ok(metadata) => self.print(&metadata, None),
-            Err(error) => self.refused(&error),
+            Err(error) => self.rejected(&error),
         }
     }
 
@@ -396,14 +396,14 @@ impl Acknowledged {
         self.printed.clear();
     }
 
-    fn refused(&mut self, error: &ProduceError) {
+    fn rejected(&mut self, error: &ProduceError) {
         self.failures += 1;
         self.first_failure.get_or_insert_with(|| error.to_string());
     }
 
     async fn finish(&mut self) {
         while !self.waiting.is_empty() || !self.settled.is_empty() {
-            self.next_answer().await;
+            self.next_outcome().await;
         }
         self.flush();
     }

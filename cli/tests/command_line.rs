@@ -297,8 +297,8 @@ fn a_first_hour() {
     assert_eq!(dev.says(&["consume", "orders", "-o", ":end", "-f", "%v\\n"], ""), "3\n");
     dev.says(&["topic", "add-partitions", "orders", "-n", "2"], "");
     dev.says(&["topic", "alter-config", "orders", "--set", "write.caching=true"], "");
-    let refused = dev.varve(&["topic", "alter-config", "orders", "--set", "retenton.ms=1"], "");
-    assert_eq!(refused.status.code(), Some(1));
+    let rejected = dev.varve(&["topic", "alter-config", "orders", "--set", "retenton.ms=1"], "");
+    assert_eq!(rejected.status.code(), Some(1));
     let unknown = dev.varve(&["produce", "orders", "-p", "9"], "x\n");
     assert_eq!(unknown.status.code(), Some(1));
     dev.says(&["topic", "delete", "orders"], "");
@@ -457,8 +457,8 @@ fn dev_removes_what_it_made() {
     let mut dev = Dev::start(&[]);
     let profile = dev.home.path().join(".config/varve/profile.toml");
     assert!(std::fs::read_to_string(&profile).expect("written").contains(&dev.address));
-    let refused = dev.varve(&["dev", "revive", "1"], "");
-    let reported = String::from_utf8_lossy(&refused.stderr);
+    let rejected = dev.varve(&["dev", "revive", "1"], "");
+    let reported = String::from_utf8_lossy(&rejected.stderr);
     assert!(reported.contains("broker 1 is already running"), "{reported}");
     dev.signal(Signal::INT);
     assert!(dev.child.wait().expect("it ends").success());

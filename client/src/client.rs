@@ -16,10 +16,10 @@ pub struct Client {
 impl Client {
     /// Connects to a cluster by the address of one or more of its brokers: `host:port[,host:port]`,
     /// in plain text; `tls://host:port` with TLS; `quic://host:port` over QUIC. On return a broker
-    /// has answered. An address that does not answer delays the next one by a quarter of a second.
+    /// has responded. An address that does not respond delays the next one by a quarter of a second.
     ///
     /// # Errors
-    /// [`ConnectError`] if an address cannot be read, or no broker answers.
+    /// [`ConnectError`] if an address cannot be read, or no broker responds.
     pub async fn connect(bootstrap_servers: &str) -> Result<Self, ConnectError> {
         Client::builder(bootstrap_servers).build().await
     }
@@ -36,7 +36,7 @@ impl Client {
     /// Connects with the settings in `config`.
     ///
     /// # Errors
-    /// [`ConnectError`] if the configuration is not valid, or no broker answers.
+    /// [`ConnectError`] if the configuration is not valid, or no broker responds.
     pub async fn with_config(config: ClientConfig) -> Result<Self, ConnectError> {
         Client::connect_in(config, Environment::default()).await
     }
@@ -137,7 +137,7 @@ impl ClientBuilder {
     /// Connects.
     ///
     /// # Errors
-    /// [`ConnectError`] if the configuration is not valid, or no broker answers.
+    /// [`ConnectError`] if the configuration is not valid, or no broker responds.
     pub async fn build(self) -> Result<Client, ConnectError> {
         match self.error {
             Some(error) => Err(error.into()),

@@ -24,8 +24,8 @@ const RECEIVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a run with assigned partitions commits while no records arrive, so that its offsets do
 /// not expire. Kafka keeps offsets for at least a minute.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(30);
-/// Transactions in a row that may be refused or too slow before [`ExactlyOnce::run`] fails.
-const REFUSED_MAX: u32 = 10;
+/// Transactions in a row that may be rejected or too slow before [`ExactlyOnce::run`] fails.
+const REJECTED_MAX: u32 = 10;
 
 /// Reads records, and commits their offsets in the same transaction as the records that the
 /// application writes. Made by [`Client::exactly_once`](crate::Client::exactly_once).
@@ -53,7 +53,7 @@ pub enum ExactlyOnceError {
     /// [`Consumer::recv`](crate::Consumer::recv) failed.
     #[error(transparent)]
     Consume(#[from] ConsumeError),
-    /// The producer cannot continue, or brokers have refused several transactions in a row.
+    /// The producer cannot continue, or brokers have rejected several transactions in a row.
     #[error(transparent)]
     Transaction(#[from] TransactionError),
     /// As [`Transaction`](Self::Transaction), and the handler took longer than a transaction may.
@@ -304,8 +304,8 @@ struct Attempts<'a> {
     settings: &'a ExactlyOnce,
     cluster: &'a Cluster,
     backoff: Backoff,
-    /// The transactions in a row that brokers have refused, or that were too slow.
-    refused: u32,
+    /// The transactions in a row that brokers have rejected, or that were too slow.
+    rejected: u32,
 }
 
 impl<'a> Attempts<'a> {
@@ -313,13 +313,13 @@ impl<'a> Attempts<'a> {
         let cluster = settings.client.cluster();
         let config = cluster.config();
         let backoff = config.backoff();
-        Attempts { settings, cluster, backoff, refused: 0 }
+        Attempts { settings, cluster, backoff, rejected: 0 }
     }
 
     /// A transaction is committed.
     fn reset(&mut self) {
         self.backoff.reset();
-        self.refused = 0;
+        self.rejected = 0;
     }
 
     async fn pause(&mut self) {
@@ -381,10 +381,10 @@ impl<'a> Attempts<'a> {
             return Err(error.into());
         }
         if is_too_slow || error.code().is_some_and(|code| !code.is_retriable()) {
-            if self.refused == REFUSED_MAX {
+            if self.rejected == REJECTED_MAX {
                 return Err(error.into());
             }
-            self.refused += 1;
+            self.rejected += 1;
         }
         tracing::warn!(%error, "transaction not committed, processing its records again");
         self.pause().await;

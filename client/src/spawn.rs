@@ -9,7 +9,7 @@
 //! | connecting to a leader, and reporting the end of the connection | producer sender | the attempt has failed, or the connection closes |
 //! | adding partitions to a transaction | producer sender | the coordinator has responded, or after `api_timeout` |
 //! | abort of a dropped transaction | producer sender | the coordinator has responded, or after `api_timeout` |
-//! | topic look-up for `try_enqueue` | `Producer` | its answer, or after 5 seconds |
+//! | topic look-up for `try_enqueue` | `Producer` | its response, or after 5 seconds |
 //! | consumer driver (membership, commits, positions) | `Consumer` | closed or dropped, after a best-effort leave |
 //! | one fetcher for each broker | consumer driver | the driver ends, or the broker leads no assigned partition |
 //! | record handlers of `Consumer::run` | `consumer::run` | the run ends |

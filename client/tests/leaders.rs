@@ -106,9 +106,9 @@ async fn converse(id: i32, mut stream: TcpStream, script: Arc<Mutex<Script>>) {
         }
         let slowness = script.lock().slowness;
         tokio::time::sleep(slowness).await;
-        let answer = script.lock().answer(id, frame.into());
-        if let Some(answer) = answer
-            && stream.write_all(&answer).await.is_err()
+        let response = script.lock().respond(id, frame.into());
+        if let Some(response) = response
+            && stream.write_all(&response).await.is_err()
         {
             return;
         }
@@ -117,7 +117,7 @@ async fn converse(id: i32, mut stream: TcpStream, script: Arc<Mutex<Script>>) {
 
 impl Script {
     /// Returns `None` if the broker does not respond.
-    fn answer(&mut self, id: i32, frame: Bytes) -> Option<Vec<u8>> {
+    fn respond(&mut self, id: i32, frame: Bytes) -> Option<Vec<u8>> {
         let mut reader = Reader::new(frame);
         let header = RequestHeader::decode(&mut reader).unwrap();
         let api = ApiKey::from_code(header.api_key).unwrap();
@@ -272,7 +272,7 @@ async fn a_silent_leader_is_abandoned_once_another_leads() {
 
 /// The process is paused. Its operating system accepts connections, but no request gets a response.
 #[tokio::test]
-async fn a_leader_that_accepts_connections_and_never_answers_is_abandoned_once_another_leads() {
+async fn a_leader_that_accepts_connections_and_never_responds_is_abandoned_once_another_leads() {
     let mut brokers = Brokers::start().await;
     let producer = brokers.producer().await;
     send(&producer, "first").await;
@@ -342,7 +342,7 @@ async fn a_consumer_retries_a_topic_that_cannot_be_created_yet() {
 }
 
 #[tokio::test]
-async fn a_bootstrap_broker_that_refuses_is_passed_over() {
+async fn a_bootstrap_broker_that_rejects_is_passed_over() {
     let mut brokers = Brokers::start().await;
     brokers.move_leader();
     brokers.kill(1).await;

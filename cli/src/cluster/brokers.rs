@@ -185,12 +185,12 @@ async fn drain(connection: &ConnectionArgs, arguments: &DrainArgs) -> Result<(),
         .collect();
     let results = admin.alter_reassignments(&reassignments).await?;
     table.print(&arguments.output)?;
-    let refused: Vec<String> = results
+    let rejected: Vec<String> = results
         .iter()
         .filter_map(|(at, result)| Some(format!("{at}: {}", result.as_ref().err()?)))
         .collect();
-    if !refused.is_empty() {
-        return Err(CliError::failed(refused.join("\n")));
+    if !rejected.is_empty() {
+        return Err(CliError::failed(rejected.join("\n")));
     }
     if arguments.no_wait {
         return Ok(());

@@ -41,7 +41,7 @@ pub(super) async fn gather(admin: &Admin) -> Result<Gathered, CliError> {
     Ok(Gathered { overview, cluster })
 }
 
-/// Sends a request to all unfenced brokers in parallel. Brokers that do not answer within `timeout`
+/// Sends a request to all unfenced brokers in parallel. Brokers that do not respond within `timeout`
 /// count as fenced. This also finds dead brokers when there is no controller that could fence them.
 pub(super) async fn describe_brokers(
     admin: &Admin,
@@ -80,7 +80,7 @@ async fn all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> 
     futures.into_iter().filter_map(|(_, done)| done).collect()
 }
 
-/// Whether a broker is in maintenance. The broker itself answers this request, so it must be alive.
+/// Whether a broker is in maintenance. The broker itself handles this request, so it must be alive.
 pub(super) async fn is_in_maintenance(admin: &Admin, id: i32) -> Result<bool, CliError> {
     let entries = admin.describe_config(&ConfigResource::Broker(id)).await?;
     Ok(value(&entries, MAINTENANCE) == Some("true"))

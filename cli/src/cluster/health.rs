@@ -146,7 +146,7 @@ pub(super) fn unknown_broker(id: i32) -> CliError {
         .help("list the registered brokers: varve cluster brokers")
 }
 
-/// Returns an error for a quorum without a leader. It names the brokers that do not answer, because
+/// Returns an error for a quorum without a leader. It names the brokers that do not respond, because
 /// the operator has to start them.
 async fn leaderless(admin: &Admin) -> CliError {
     let silent = async {
@@ -158,7 +158,7 @@ async fn leaderless(admin: &Admin) -> CliError {
     let silent = tokio::time::timeout(2 * RESPONSE_TIMEOUT, silent).await;
     let who = match silent.ok().flatten().unwrap_or_default() {
         silent if silent.is_empty() => String::new(),
-        silent => format!("; brokers {} do not answer", silent.join(", ")),
+        silent => format!("; brokers {} do not respond", silent.join(", ")),
     };
     CliError::failed(format!("the metadata quorum has no leader, so nothing can be changed{who}"))
         .help(

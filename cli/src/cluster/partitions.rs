@@ -292,8 +292,8 @@ async fn transfer(admin: &Admin, arguments: &TransferArgs) -> Result<(), CliErro
         reassignments.push((TopicPartition::new(name, number), Some(replicas)));
     }
     let results = admin.alter_reassignments(&reassignments).await?;
-    let refused = results.iter().any(|(_, result)| result.is_err());
-    if refused {
+    let rejected = results.iter().any(|(_, result)| result.is_err());
+    if rejected {
         return print_results(results, "ELECTED", &arguments.output);
     }
     let partitions: Vec<_> = reassignments.into_iter().map(|(at, _)| at).collect();

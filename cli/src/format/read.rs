@@ -355,7 +355,7 @@ fn decode_hex(bytes: &[u8]) -> Option<Vec<u8>> {
 
 /// Rejects formats that can be printed but not read.
 fn check_readable(pieces: &[Piece]) -> Result<(), ReadError> {
-    let refuse = |message: &str| Err(ReadError::Format(message.to_owned()));
+    let reject = |message: &str| Err(ReadError::Format(message.to_owned()));
     for (index, piece) in pieces.iter().enumerate() {
         match piece {
             Piece::Number(
@@ -369,20 +369,20 @@ fn check_readable(pieces: &[Piece]) -> Result<(), ReadError> {
                 | NumberField::Number,
                 _,
             ) => {
-                return refuse(
+                return reject(
                     "the broker sets offsets, epochs and ids; use only %t %T %p %k %K %v %V %h %H \
                      %d",
                 );
             }
             Piece::Attributes(_) => {
-                return refuse("%a cannot be used for input; choose the compression with -z");
+                return reject("%a cannot be used for input; choose the compression with -z");
             }
-            Piece::Receipt(_) => return refuse("%b and %r can only be used for output"),
+            Piece::Receipt(_) => return reject("%b and %r can only be used for output"),
             Piece::Timestamp(TimestampForm::Iso | TimestampForm::Strftime(_)) => {
-                return refuse("for timestamps, use %d (milliseconds) or %d{unix}");
+                return reject("for timestamps, use %d (milliseconds) or %d{unix}");
             }
             Piece::Text(_, TextForm::Unpack(_)) => {
-                return refuse("{unpack[…]} cannot be used for input");
+                return reject("{unpack[…]} cannot be used for input");
             }
             Piece::Text(field, form) if *form != TextForm::Json => {
                 let sized = pieces[..index].iter().any(|before| {
@@ -395,7 +395,7 @@ fn check_readable(pieces: &[Piece]) -> Result<(), ReadError> {
                 });
                 let next = pieces.get(index + 1);
                 if !sized && next.is_some() && !matches!(next, Some(Piece::Literal(_))) {
-                    return refuse("a text without a length must be followed by a separator");
+                    return reject("a text without a length must be followed by a separator");
                 }
             }
             Piece::Headers(inner) => check_readable(inner)?,

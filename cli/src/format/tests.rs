@@ -31,8 +31,8 @@ fn printed(format: &str) -> String {
 }
 
 #[track_caller]
-fn refused(format: &str) -> String {
-    Format::parse(format).expect_err("must be refused").to_string()
+fn rejected(format: &str) -> String {
+    Format::parse(format).expect_err("must be rejected").to_string()
 }
 
 #[track_caller]
@@ -86,14 +86,14 @@ fn timestamps_are_utc() {
 
 #[test]
 fn invalid_formats_report_position_and_cause() {
-    assert!(refused("%q").contains("unknown verb `%q`"), "{}", refused("%q"));
-    assert!(refused("%v{rot13}").contains("unknown text format; use {hex}"));
-    assert!(refused("%o{big24}").contains("unknown number format"));
-    assert!(refused("%d{strftime[%F %!]}").contains("%!"), "{}", refused("%d{strftime[%!]}"));
-    assert!(refused("%h").contains("%h needs a format in braces"));
-    assert!(refused("%h{%o}").contains("inside %h{…}"));
-    assert!(refused("%h{%k").contains("has no `}`"));
-    assert!(refused("abc%").contains("at character 4"), "{}", refused("abc%"));
+    assert!(rejected("%q").contains("unknown verb `%q`"), "{}", rejected("%q"));
+    assert!(rejected("%v{rot13}").contains("unknown text format; use {hex}"));
+    assert!(rejected("%o{big24}").contains("unknown number format"));
+    assert!(rejected("%d{strftime[%F %!]}").contains("%!"), "{}", rejected("%d{strftime[%!]}"));
+    assert!(rejected("%h").contains("%h needs a format in braces"));
+    assert!(rejected("%h{%o}").contains("inside %h{…}"));
+    assert!(rejected("%h{%k").contains("has no `}`"));
+    assert!(rejected("abc%").contains("at character 4"), "{}", rejected("abc%"));
 }
 
 #[test]

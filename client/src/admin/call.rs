@@ -37,7 +37,7 @@ impl Attempt {
 /// What a response means for the call.
 #[derive(Debug)]
 pub(super) enum ResponseOutcome<T> {
-    /// It is the answer.
+    /// The call ends with this result.
     Done(T),
     /// The broker is the wrong one, or cannot serve the request now. The call is repeated, and
     /// returns this error after the timeout.
@@ -54,7 +54,7 @@ pub(super) enum Repetition {
 }
 
 impl Admin {
-    /// Sends a request to `target` until `on_response` takes the answer, or `api_timeout` has
+    /// Sends a request to `target` until `on_response` accepts the response, or `api_timeout` has
     /// passed. A request that changes something must not have the target [`Target::Any`], and
     /// `on_response` must expect that an earlier attempt has made the change: see
     /// [`Attempt::change_result`].
@@ -96,7 +96,7 @@ impl Admin {
                 Ok((response, connection, version)) => {
                     let attempt = Attempt { connection, version, is_repeated };
                     match on_response(response, &attempt)? {
-                        ResponseOutcome::Done(answer) => return Ok(answer),
+                        ResponseOutcome::Done(result) => return Ok(result),
                         ResponseOutcome::Retry(error) => {
                             if let (Target::Any, Some(broker)) =
                                 (target, attempt.connection.broker())
@@ -166,7 +166,7 @@ impl Admin {
     }
 }
 
-/// A refusal, or nothing for code 0.
+/// A rejection, or nothing for code 0.
 pub(super) fn check(
     what: &'static str,
     code: i16,
@@ -175,18 +175,18 @@ pub(super) fn check(
 ) -> Result<(), AdminError> {
     match ErrorCode::from_code(code) {
         ErrorCode::None => Ok(()),
-        code => Err(refused(what, code, message, context)),
+        code => Err(rejected(what, code, message, context)),
     }
 }
 
 /// The error for a code that a broker returned.
-pub(super) fn refused(
+pub(super) fn rejected(
     what: &'static str,
     code: ErrorCode,
     message: Option<&str>,
     context: ErrorContext,
 ) -> AdminError {
-    AdminError::Refused {
+    AdminError::Rejected {
         what,
         code,
         message: message.filter(|m| !m.is_empty()).map(str::to_owned),

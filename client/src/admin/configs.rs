@@ -251,7 +251,7 @@ impl Admin {
     /// All settings of the resources, with their synonyms and documentation.
     ///
     /// # Errors
-    /// The call as a whole; each resource's own refusal is in the result.
+    /// The call as a whole; each resource's own rejection is in the result.
     pub async fn describe_configs(
         &self,
         resources: &[ConfigResource],
@@ -266,7 +266,7 @@ impl Admin {
     /// All settings of one resource, with their synonyms and documentation.
     ///
     /// # Errors
-    /// The broker's refusal, or a failed request.
+    /// The broker's rejection, or a failed request.
     pub async fn describe_config(
         &self,
         resource: &ConfigResource,
@@ -300,7 +300,7 @@ impl Admin {
     /// One setting of many topics; none where a topic has no such key.
     ///
     /// # Errors
-    /// The call as a whole; each topic's own refusal is in the result.
+    /// The call as a whole; each topic's own rejection is in the result.
     pub async fn describe_topic_setting(
         &self,
         names: &[&str],
@@ -336,7 +336,7 @@ impl Admin {
     /// Changes the given settings and keeps all others. With `validate_only`, only checks.
     ///
     /// # Errors
-    /// The call as a whole; each resource's own refusal is in the result.
+    /// The call as a whole; each resource's own rejection is in the result.
     pub async fn alter_configs(
         &self,
         changes: &[(ConfigResource, Vec<ConfigChange>)],
@@ -355,7 +355,7 @@ impl Admin {
     /// Changes single settings of one resource. With `validate_only`, only checks.
     ///
     /// # Errors
-    /// The broker's refusal, or a failed request.
+    /// The broker's rejection, or a failed request.
     pub async fn alter_config(
         &self,
         resource: &ConfigResource,

@@ -25,7 +25,7 @@ impl Admin {
     /// retry, because the name may belong to a new topic by then.
     ///
     /// # Errors
-    /// The call as a whole; each topic's own refusal is in the result.
+    /// The call as a whole; each topic's own rejection is in the result.
     pub async fn delete_topics(
         &self,
         names: &[&str],
@@ -56,7 +56,7 @@ impl Admin {
     /// Deletes one topic.
     ///
     /// # Errors
-    /// The broker's refusal, or a failed request.
+    /// The broker's rejection, or a failed request.
     pub async fn delete_topic(&self, name: &str) -> Result<(), AdminError> {
         only("deleting a topic", self.delete_topics(&[name]).await?)
     }

@@ -36,7 +36,7 @@ impl Admin {
     /// partition without an offset is `None`.
     ///
     /// # Errors
-    /// The call as a whole; each partition's own refusal is in the result.
+    /// The call as a whole; each partition's own rejection is in the result.
     pub async fn list_group_offsets(
         &self,
         group: &str,
@@ -49,15 +49,15 @@ impl Admin {
             Target::GroupCoordinator(group),
             |version| fetch_request(group, asked.as_ref(), version),
             |response, attempt| {
-                let answer = FetchedOffsets::from_wire(response, attempt.version);
-                match check(WHAT, answer.error_code, None, ErrorContext::group(group)) {
-                    Err(error) if is_target_unavailable(answer.error_code) => {
+                let fetched = FetchedOffsets::from_wire(response, attempt.version);
+                match check(WHAT, fetched.error_code, None, ErrorContext::group(group)) {
+                    Err(error) if is_target_unavailable(fetched.error_code) => {
                         return Ok(ResponseOutcome::Retry(error));
                     }
                     Err(error) => return Err(error),
                     Ok(()) => {}
                 }
-                let results = answer.partitions.into_iter().filter_map(|(at, code, committed)| {
+                let results = fetched.partitions.into_iter().filter_map(|(at, code, committed)| {
                     let context = ErrorContext::partition(&at.topic, at.partition);
                     let result = check(WHAT, code, None, context)
                         .map(|()| Some(committed).filter(|committed| committed.offset >= 0));
@@ -72,7 +72,7 @@ impl Admin {
     /// Sets the committed offsets of a group. The group must not have members.
     ///
     /// # Errors
-    /// The call as a whole; each partition's own refusal is in the result.
+    /// The call as a whole; each partition's own rejection is in the result.
     pub async fn alter_group_offsets(
         &self,
         group: &str,
@@ -130,7 +130,7 @@ impl Admin {
     /// Deletes committed offsets of a group. The group must not be subscribed to the topics.
     ///
     /// # Errors
-    /// The call as a whole; each partition's own refusal is in the result.
+    /// The call as a whole; each partition's own rejection is in the result.
     pub async fn delete_group_offsets(
         &self,
         group: &str,
@@ -231,7 +231,7 @@ pub(crate) fn fetch_request(
     OffsetFetchRequest { group_id: group.to_owned(), topics, ..Default::default() }
 }
 
-/// An OffsetFetch answer about one group, whatever its version.
+/// An OffsetFetch response about one group, whatever its version.
 #[derive(Debug)]
 pub(crate) struct FetchedOffsets {
     pub(crate) error_code: i16,

@@ -72,7 +72,7 @@ impl Admin {
     /// all.
     ///
     /// # Errors
-    /// A broker's refusal, or a failed request.
+    /// A broker's rejection, or a failed request.
     pub async fn list_groups(
         &self,
         states: &[&str],
@@ -122,11 +122,11 @@ impl Admin {
         Ok(groups)
     }
 
-    /// Groups with their members. A group that does not exist is `Dead`, or refused with
+    /// Groups with their members. A group that does not exist is `Dead`, or rejected with
     /// `GroupIdNotFound` by newer brokers.
     ///
     /// # Errors
-    /// The call as a whole; each group's own refusal is in the result.
+    /// The call as a whole; each group's own rejection is in the result.
     pub async fn describe_groups(
         &self,
         groups: &[&str],
@@ -141,7 +141,7 @@ impl Admin {
     /// One group with its members.
     ///
     /// # Errors
-    /// The broker's refusal, or a failed request.
+    /// The broker's rejection, or a failed request.
     pub async fn describe_group(&self, group: &str) -> Result<GroupDescription, AdminError> {
         const WHAT: &str = "describing a group";
         self.call(
@@ -173,10 +173,10 @@ impl Admin {
         .await
     }
 
-    /// Deletes groups with their offsets. Groups with members are refused.
+    /// Deletes groups with their offsets. Groups with members are rejected.
     ///
     /// # Errors
-    /// The call as a whole; each group's own refusal is in the result.
+    /// The call as a whole; each group's own rejection is in the result.
     pub async fn delete_groups(
         &self,
         groups: &[&str],
@@ -191,7 +191,7 @@ impl Admin {
     /// Deletes one group with its offsets.
     ///
     /// # Errors
-    /// The broker's refusal, or a failed request.
+    /// The broker's rejection, or a failed request.
     pub async fn delete_group(&self, group: &str) -> Result<(), AdminError> {
         const WHAT: &str = "deleting a group";
         let results: PerSubject<(), ()> = self

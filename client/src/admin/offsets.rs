@@ -1,6 +1,6 @@
 //! Offsets of partitions: the first, the last, and those at a timestamp.
 
-use super::call::{check, refused};
+use super::call::{check, rejected};
 use super::{Admin, PerSubject};
 use crate::clock::{self, Instant};
 use crate::config::IsolationLevel;
@@ -69,7 +69,7 @@ impl Admin {
     /// exist fails after a few seconds, because it may be new and not yet known to all brokers.
     ///
     /// # Errors
-    /// The call as a whole; each partition's own refusal is in the result.
+    /// The call as a whole; each partition's own rejection is in the result.
     pub async fn list_offsets(
         &self,
         partitions: &[(TopicPartition, OffsetSpec)],
@@ -146,12 +146,12 @@ impl Admin {
         for (indexes, result) in join_all(by_leader.into_values().map(ask)).await {
             match result {
                 Ok((response, _, _)) => {
-                    let answers = answers_from_wire(response);
+                    let offsets = offsets_from_wire(response);
                     for index in indexes {
                         let at = &asked[index].0;
                         let missing =
                             || AdminError::Missing { what: WHAT, subject: at.to_string() };
-                        results[index] = answers.get(at).cloned().unwrap_or_else(|| Err(missing()));
+                        results[index] = offsets.get(at).cloned().unwrap_or_else(|| Err(missing()));
                     }
                 }
                 Err(error) => {
@@ -186,13 +186,13 @@ fn no_leader(metadata: &MetadataCache, at: &TopicPartition) -> AdminError {
         Some(topic) => topic.error.unwrap_or(ErrorCode::UnknownTopicOrPartition),
         None => ErrorCode::UnknownTopicOrPartition,
     };
-    refused(WHAT, code, None, ErrorContext::partition(&at.topic, at.partition))
+    rejected(WHAT, code, None, ErrorContext::partition(&at.topic, at.partition))
 }
 
-fn answers_from_wire(
+fn offsets_from_wire(
     response: ListOffsetsResponse,
 ) -> BTreeMap<TopicPartition, Result<ListedOffset, AdminError>> {
-    let mut answers = BTreeMap::new();
+    let mut offsets = BTreeMap::new();
     for topic in response.topics {
         for partition in topic.partitions {
             let at = TopicPartition::new(topic.name.as_str(), partition.partition_index);
@@ -203,10 +203,10 @@ fn answers_from_wire(
                 leader_epoch: partition.leader_epoch,
             };
             let result = check(WHAT, partition.error_code, None, context).map(|()| listed);
-            answers.insert(at, result);
+            offsets.insert(at, result);
         }
     }
-    answers
+    offsets
 }
 
 fn request(

@@ -51,7 +51,7 @@ impl Admin {
     /// The metadata quorum, as its leader sees it.
     ///
     /// # Errors
-    /// The broker's refusal, or a failed request.
+    /// The broker's rejection, or a failed request.
     pub async fn describe_quorum(&self) -> Result<QuorumDescription, AdminError> {
         const WHAT: &str = "describing the metadata quorum";
         const LOG: &str = "__cluster_metadata";
@@ -87,7 +87,7 @@ impl Admin {
     /// Returns the cluster's ID, controller and brokers, including fenced ones.
     ///
     /// # Errors
-    /// The broker's refusal, or a failed request.
+    /// The broker's rejection, or a failed request.
     pub async fn describe_all_brokers(&self) -> Result<ClusterDescription, AdminError> {
         const WHAT: &str = "describing the brokers";
         let request = |_version| DescribeClusterRequest {
@@ -118,7 +118,7 @@ impl Admin {
     /// Takes out a broker that never comes back.
     ///
     /// # Errors
-    /// The broker's refusal, or a failed request.
+    /// The broker's rejection, or a failed request.
     pub async fn unregister_broker(&self, broker_id: i32) -> Result<(), AdminError> {
         const WHAT: &str = "unregistering a broker";
         let request = |_version| UnregisterBrokerRequest { broker_id };

@@ -15,7 +15,7 @@ impl Admin {
     /// high watermark. Returns the new first offset of each partition.
     ///
     /// # Errors
-    /// The call as a whole; each partition's own refusal is in the result.
+    /// The call as a whole; each partition's own rejection is in the result.
     pub async fn delete_records(
         &self,
         before: &[(TopicPartition, i64)],

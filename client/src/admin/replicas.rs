@@ -102,7 +102,7 @@ impl Admin {
     /// those that needed an election.
     ///
     /// # Errors
-    /// The call as a whole; each partition's own refusal is in the result.
+    /// The call as a whole; each partition's own rejection is in the result.
     pub async fn elect_leaders(
         &self,
         election: ElectionType,
@@ -150,7 +150,7 @@ impl Admin {
     /// for its progress.
     ///
     /// # Errors
-    /// The call as a whole; each partition's own refusal is in the result.
+    /// The call as a whole; each partition's own rejection is in the result.
     pub async fn alter_reassignments(
         &self,
         reassignments: &[(TopicPartition, Option<Vec<i32>>)],
@@ -199,7 +199,7 @@ impl Admin {
     /// All moves of replicas that are under way, by partition.
     ///
     /// # Errors
-    /// The broker's refusal, or a failed request.
+    /// The broker's rejection, or a failed request.
     pub async fn list_reassignments(&self) -> Result<Vec<Reassignment>, AdminError> {
         const WHAT: &str = "listing partition reassignments";
         let timeout_ms = self.client.cluster().timeout_ms();

@@ -35,7 +35,7 @@ impl Admin {
     /// Creates topics. With `validate_only`, only checks whether that would work.
     ///
     /// # Errors
-    /// The call as a whole; each topic's own refusal is in the result.
+    /// The call as a whole; each topic's own rejection is in the result.
     pub async fn create_topics(
         &self,
         topics: &[NewTopic],
@@ -76,7 +76,7 @@ impl Admin {
     /// Creates one topic.
     ///
     /// # Errors
-    /// The broker's refusal, or a failed request.
+    /// The broker's rejection, or a failed request.
     pub async fn create_topic(&self, topic: NewTopic) -> Result<CreatedTopic, AdminError> {
         only("creating a topic", self.create_topics(&[topic], false).await?)
     }
@@ -84,7 +84,7 @@ impl Admin {
     /// Adds partitions to topics. With `validate_only`, only checks whether that would work.
     ///
     /// # Errors
-    /// The call as a whole; each topic's own refusal is in the result.
+    /// The call as a whole; each topic's own rejection is in the result.
     pub async fn create_partitions(
         &self,
         topics: &[NewPartitions],
@@ -188,7 +188,7 @@ impl Admin {
     /// One topic with its partitions.
     ///
     /// # Errors
-    /// The broker's refusal, or a failed request.
+    /// The broker's rejection, or a failed request.
     pub async fn describe_topic(&self, name: &str) -> Result<TopicDescription, AdminError> {
         only("describing a topic", self.describe_topics(&[name]).await?)
     }

@@ -74,7 +74,7 @@ impl Admin {
     /// `producer_ids` by producer; empty means all.
     ///
     /// # Errors
-    /// A broker's refusal, or a failed request.
+    /// A broker's rejection, or a failed request.
     pub async fn list_transactions(
         &self,
         states: &[&str],
@@ -120,7 +120,7 @@ impl Admin {
     /// The last transaction of a transactional ID.
     ///
     /// # Errors
-    /// The coordinator's refusal, or a failed request.
+    /// The coordinator's rejection, or a failed request.
     pub async fn describe_transaction(
         &self,
         transactional_id: &str,
@@ -152,7 +152,7 @@ impl Admin {
     /// Returns when the abort is complete.
     ///
     /// # Errors
-    /// The coordinator's refusal, or a failed request.
+    /// The coordinator's rejection, or a failed request.
     pub async fn fence_producer(&self, transactional_id: &str) -> Result<(), AdminError> {
         const WHAT: &str = "fencing a producer";
         let target = Target::TransactionCoordinator(transactional_id);
@@ -176,7 +176,7 @@ impl Admin {
     /// The producers that have written to a partition lately, from its leader.
     ///
     /// # Errors
-    /// The leader's refusal, or a failed request.
+    /// The leader's rejection, or a failed request.
     pub async fn describe_producers(
         &self,
         partition: &TopicPartition,
@@ -213,7 +213,7 @@ impl Admin {
     /// the others of the transaction. Use [`fence_producer`](Self::fence_producer) for all others.
     ///
     /// # Errors
-    /// The leader's refusal, or a failed request.
+    /// The leader's rejection, or a failed request.
     pub async fn abort_hanging_transaction(
         &self,
         partition: &TopicPartition,

@@ -20,7 +20,7 @@ impl Admin {
     /// Creates one topic.
     ///
     /// # Errors
-    /// The broker's refusal, or a failed request.
+    /// The broker's rejection, or a failed request.
     pub fn create_topic(&self, topic: NewTopic) -> Result<CreatedTopic, AdminError> {
         self.runtime.block_on(self.admin.create_topic(topic))
     }
@@ -28,7 +28,7 @@ impl Admin {
     /// Deletes one topic, with all its records.
     ///
     /// # Errors
-    /// The broker's refusal, or a failed request.
+    /// The broker's rejection, or a failed request.
     pub fn delete_topic(&self, name: &str) -> Result<(), AdminError> {
         self.runtime.block_on(self.admin.delete_topic(name))
     }

@@ -23,7 +23,7 @@ impl Client {
     /// As [`crate::Client::connect`].
     ///
     /// # Errors
-    /// [`ConnectError`] if an address cannot be read, or no broker answers.
+    /// [`ConnectError`] if an address cannot be read, or no broker responds.
     #[track_caller]
     pub fn connect(bootstrap_servers: &str) -> Result<Self, ConnectError> {
         Client::build(crate::Client::builder(bootstrap_servers))
@@ -32,7 +32,7 @@ impl Client {
     /// Connects with the settings of `builder`, which [`crate::Client::builder`] returns.
     ///
     /// # Errors
-    /// [`ConnectError`] if the configuration is not valid, or no broker answers.
+    /// [`ConnectError`] if the configuration is not valid, or no broker responds.
     #[track_caller]
     pub fn build(builder: ClientBuilder) -> Result<Self, ConnectError> {
         Client::start(builder.build())
@@ -41,7 +41,7 @@ impl Client {
     /// As [`crate::Client::with_config`].
     ///
     /// # Errors
-    /// [`ConnectError`] if the configuration is not valid, or no broker answers.
+    /// [`ConnectError`] if the configuration is not valid, or no broker responds.
     #[track_caller]
     pub fn with_config(config: ClientConfig) -> Result<Self, ConnectError> {
         Client::start(crate::Client::with_config(config))

@@ -40,8 +40,8 @@ enum Effect<C> {
     Ignored(&'static str),
     /// Only this value is accepted, for this reason.
     Only(&'static str, &'static str),
-    /// Refused unless it is empty. The text says what to do instead.
-    Refused(&'static str),
+    /// Rejected unless it is empty. The text says what to do instead.
+    Rejected(&'static str),
 }
 
 /// A name with its value, without surrounding white space.
@@ -96,7 +96,7 @@ read_properties! {
 }
 
 /// Reads properties. Those of other configuration structs are skipped, except for what a client
-/// refuses: the same file would not work for it.
+/// rejects: the same file would not work for it.
 fn read<C, K, V>(properties: impl IntoIterator<Item = (K, V)>) -> Result<C, ConfigError>
 where
     C: Properties,
@@ -141,7 +141,7 @@ pub(super) fn suggestion(name: &str, nearest: &str) -> String {
 /// Checks a property that this kind of configuration does not have.
 fn check_other(property: Property<'_>) -> Result<(), ConfigError> {
     match row::<ClientConfig>(property.name) {
-        Some(Row(_, effect)) => effect.refusal(property).map_or(Ok(()), Err),
+        Some(Row(_, effect)) => effect.rejection(property).map_or(Ok(()), Err),
         None if owner(property.name).is_some() => Ok(()),
         None => Err(unknown(property.name)),
     }
@@ -184,8 +184,8 @@ impl<C> Row<C> {
 
     fn apply(&self, config: &mut C, property: Property<'_>) -> Result<(), ConfigError> {
         let Row(_, effect) = self;
-        if let Some(refusal) = effect.refusal(property) {
-            return Err(refusal);
+        if let Some(rejection) = effect.rejection(property) {
+            return Err(rejection);
         }
         effect.store(config, property).ok_or_else(|| ConfigError::InvalidValue {
             name: property.name.to_owned(),
@@ -197,10 +197,10 @@ impl<C> Row<C> {
 
 impl<C> Effect<C> {
     /// Why the property is not supported with its value. Leaves out values that may be secret.
-    fn refusal(&self, property: Property<'_>) -> Option<ConfigError> {
+    fn rejection(&self, property: Property<'_>) -> Option<ConfigError> {
         let name = property.name.to_owned();
         match self {
-            Effect::Refused(reason) if !property.value.is_empty() => {
+            Effect::Rejected(reason) if !property.value.is_empty() => {
                 Some(ConfigError::UnsupportedProperty { name, reason })
             }
             Effect::Only(value, reason) if !property.value.eq_ignore_ascii_case(value) => {
@@ -230,7 +230,7 @@ impl<C> Effect<C> {
             Effect::Ignored(reason) => {
                 tracing::debug!(property = name, reason, "ignored property without effect");
             }
-            Effect::Only(..) | Effect::Refused(_) => {}
+            Effect::Only(..) | Effect::Rejected(_) => {}
         }
         Some(())
     }
@@ -244,7 +244,7 @@ impl<C> Effect<C> {
             Effect::Bytes32(min, _) => format!("bytes, {min} to {}", i32::MAX),
             Effect::Parsed(expected, _) | Effect::Only(expected, _) => (*expected).to_owned(),
             Effect::Ignored(_) => "any value".to_owned(),
-            Effect::Refused(_) => "no value".to_owned(),
+            Effect::Rejected(_) => "no value".to_owned(),
         }
     }
 }

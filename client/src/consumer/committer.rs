@@ -88,7 +88,7 @@ pub(super) fn partition_errors(
         let code = result.err()?;
         let mut context = ErrorContext::partition(&at.topic, at.partition);
         context.group.clone_from(&shared.group);
-        Some(CommitError::Refused { code, context: Box::new(context) })
+        Some(CommitError::Rejected { code, context: Box::new(context) })
     })
 }
 
@@ -165,7 +165,7 @@ async fn commit_until(
                 }
                 CommitOutcome::Retry(code) => {
                     shared.cluster.forget_coordinator(group);
-                    CommitError::Refused { code, context: context(attempts) }
+                    CommitError::Rejected { code, context: context(attempts) }
                 }
                 // The next generation has begun, and this member has not received its assignment yet.
                 CommitOutcome::Rebalancing if assignments.is_some() => {
@@ -177,8 +177,8 @@ async fn commit_until(
                 CommitOutcome::Fenced(code) => {
                     return Err(CommitError::Fenced { code, context: context(attempts) });
                 }
-                CommitOutcome::Refused(code) => {
-                    return Err(CommitError::Refused { code, context: context(attempts) });
+                CommitOutcome::Rejected(code) => {
+                    return Err(CommitError::Rejected { code, context: context(attempts) });
                 }
             },
             Err(error) => {
@@ -254,7 +254,7 @@ enum CommitOutcome {
     Retry(ErrorCode),
     Fenced(ErrorCode),
     Rebalancing,
-    Refused(ErrorCode),
+    Rejected(ErrorCode),
 }
 
 fn read_response(response: OffsetCommitResponse, offsets: &[Committable]) -> CommitOutcome {
@@ -278,7 +278,7 @@ fn read_response(response: OffsetCommitResponse, offsets: &[Committable]) -> Com
                     return CommitOutcome::Rebalancing;
                 }
                 ErrorCode::GroupAuthorizationFailed | ErrorCode::InvalidGroupId => {
-                    return CommitOutcome::Refused(code);
+                    return CommitOutcome::Rejected(code);
                 }
                 code if is_target_unavailable(partition.error_code)
                     || code == ErrorCode::RequestTimedOut =>

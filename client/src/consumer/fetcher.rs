@@ -196,14 +196,14 @@ impl Fetcher<'_> {
                 };
                 let endpoints = &response.node_endpoints;
                 hints.extend(leader_hint(&asked.at, &data.current_leader, endpoints));
-                let answering = FetchContext {
+                let context = FetchContext {
                     broker: self.broker,
                     is_leader: metadata.leader(name, data.partition_index) == Some(self.broker),
                     is_read_committed: shared.config.isolation_level.wire() == 1,
                     preference: config.metadata_max_age,
                     backoff: config.backoff(),
                 };
-                state.on_fetch_response(&asked, data, answering, now);
+                state.on_fetch_response(&asked, data, context, now);
             }
         }
         shared.cluster.apply_hints(&hints);

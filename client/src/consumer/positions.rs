@@ -116,16 +116,16 @@ async fn load_committed(shared: &Shared, work: Vec<PositionRequest>) -> bool {
         ..fetch_request(group, Some(&topics), version)
     };
     let target = Target::GroupCoordinator(group);
-    let answer = match shared.cluster.ask(target, build, deadline).await {
+    let fetched = match shared.cluster.ask(target, build, deadline).await {
         Ok((response, _, version)) => FetchedOffsets::from_wire(response, version),
         Err(error) => {
             shared.cluster.forget_coordinator(group);
             return shared.report_transport_error(error, ErrorContext::group(group));
         }
     };
-    match ErrorCode::from_code(answer.error_code) {
+    match ErrorCode::from_code(fetched.error_code) {
         ErrorCode::None => {}
-        code if is_target_unavailable(answer.error_code) || ConsumeError::is_transient(code) => {
+        code if is_target_unavailable(fetched.error_code) || ConsumeError::is_transient(code) => {
             tracing::debug!(group, error = %code, "failed to fetch committed offsets, retrying");
             shared.cluster.forget_coordinator(group);
             return false;
@@ -143,11 +143,11 @@ async fn load_committed(shared: &Shared, work: Vec<PositionRequest>) -> bool {
     let asked: BTreeMap<&TopicPartition, &PositionRequest> =
         work.iter().map(|one| (&one.at, one)).collect();
     // A partition that is missing in the response is requested again after a wait.
-    let found: BTreeSet<&TopicPartition> = answer.partitions.iter().map(|(at, ..)| at).collect();
+    let found: BTreeSet<&TopicPartition> = fetched.partitions.iter().map(|(at, ..)| at).collect();
     let mut is_settled = asked.keys().all(|at| found.contains(at));
     let now = clock::now();
     let mut state = shared.state.lock();
-    for (at, code, committed) in answer.partitions {
+    for (at, code, committed) in fetched.partitions {
         let Some(one) = asked.get(&at).copied() else { continue };
         match ErrorCode::from_code(code) {
             ErrorCode::None => {
@@ -217,7 +217,7 @@ async fn reset(shared: &Shared, work: Vec<PositionRequest>) -> bool {
                         ConsumeError::Unauthorised { code, context }
                     }
                     Some(code) if !ConsumeError::is_transient(code) => {
-                        ConsumeError::Refused { code, context }
+                        ConsumeError::Rejected { code, context }
                     }
                     _ => {
                         tracing::warn!(%error, "failed to list offsets, retrying");

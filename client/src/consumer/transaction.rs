@@ -75,7 +75,7 @@ impl TransactionOffsets {
         &self.group
     }
 
-    /// The request of a producer with this ID and epoch. The coordinator refuses it if the consumer is not a member of
+    /// The request of a producer with this ID and epoch. The coordinator rejects it if the consumer is not a member of
     /// the current generation.
     pub(crate) fn request(
         &self,

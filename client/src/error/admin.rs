@@ -8,10 +8,10 @@ use varve_protocol::error_code::ErrorCode;
 #[derive(Debug, Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
-    /// The broker refused.
+    /// The broker rejected.
     #[error("{what} failed: {code:?}{}{context}; {}",
             message.as_ref().map(|m| format!(" ({m})")).unwrap_or_default(), advice(*code))]
-    Refused {
+    Rejected {
         /// What was asked.
         what: &'static str,
         /// Kafka's code.
@@ -56,7 +56,7 @@ impl AdminError {
     /// Kafka's code, if a broker gave one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
-            AdminError::Refused { code, .. } => Some(*code),
+            AdminError::Rejected { code, .. } => Some(*code),
             AdminError::Transport { source, .. } => source.code(),
             _ => None,
         }
@@ -65,7 +65,7 @@ impl AdminError {
     /// Whether the same call may succeed later.
     pub fn is_retriable(&self) -> bool {
         match self {
-            AdminError::Refused { code, .. } => code.is_retriable(),
+            AdminError::Rejected { code, .. } => code.is_retriable(),
             AdminError::Transport { source, .. } => source.is_retriable(),
             _ => false,
         }
@@ -76,7 +76,7 @@ impl AdminError {
         !self.is_retriable()
     }
 
-    /// Whether the change may have taken effect although no answer came.
+    /// Whether the change may have taken effect although no response arrived.
     pub fn possibly_written(&self) -> bool {
         matches!(self, AdminError::Transport { source, .. } if source.possibly_written())
     }
@@ -84,7 +84,7 @@ impl AdminError {
     /// The context, if the variant has one.
     pub fn context(&self) -> Option<&ErrorContext> {
         match self {
-            AdminError::Refused { context, .. } | AdminError::Transport { context, .. } => {
+            AdminError::Rejected { context, .. } | AdminError::Transport { context, .. } => {
                 Some(context)
             }
             _ => None,
@@ -92,7 +92,7 @@ impl AdminError {
     }
 }
 
-/// What a user can do about a refusal.
+/// What a user can do about a rejection.
 fn advice(code: ErrorCode) -> &'static str {
     match code {
         ErrorCode::TopicAlreadyExists => "choose another name, or use the existing topic",

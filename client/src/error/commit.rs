@@ -28,15 +28,15 @@ pub enum CommitError {
         /// The group.
         context: Box<ErrorContext>,
     },
-    /// The coordinator refused.
+    /// The coordinator rejected.
     #[error("the coordinator rejected the commit: {code:?}{context}; see the broker's log")]
-    Refused {
+    Rejected {
         /// Kafka's code.
         code: ErrorCode,
-        /// The group, and the partition if the refusal is about one.
+        /// The group, and the partition if the rejection is about one.
         context: Box<ErrorContext>,
     },
-    /// No answer came; the offsets may have been committed.
+    /// No response arrived; the offsets may have been committed.
     #[error(
         "the commit request failed: {source}{context}; the offsets may have been committed, and \
          it is safe to commit again"
@@ -56,7 +56,7 @@ impl CommitError {
     /// Kafka's code, if a broker gave one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
-            CommitError::Fenced { code, .. } | CommitError::Refused { code, .. } => Some(*code),
+            CommitError::Fenced { code, .. } | CommitError::Rejected { code, .. } => Some(*code),
             CommitError::Rebalancing { .. } => Some(ErrorCode::RebalanceInProgress),
             CommitError::Transport { source, .. } => source.code(),
             CommitError::NoGroup | CommitError::Closed => None,
@@ -67,7 +67,7 @@ impl CommitError {
     pub fn is_retriable(&self) -> bool {
         match self {
             CommitError::Rebalancing { .. } => true,
-            CommitError::Refused { code, .. } => code.is_retriable(),
+            CommitError::Rejected { code, .. } => code.is_retriable(),
             CommitError::Transport { source, .. } => source.is_retriable(),
             CommitError::NoGroup | CommitError::Fenced { .. } | CommitError::Closed => false,
         }
@@ -78,7 +78,7 @@ impl CommitError {
         matches!(self, CommitError::NoGroup | CommitError::Closed)
     }
 
-    /// Whether the offsets may have been committed although no answer came.
+    /// Whether the offsets may have been committed although no response arrived.
     pub fn possibly_written(&self) -> bool {
         matches!(self, CommitError::Transport { source, .. } if source.possibly_written())
     }
@@ -88,7 +88,7 @@ impl CommitError {
         match self {
             CommitError::Fenced { context, .. }
             | CommitError::Rebalancing { context }
-            | CommitError::Refused { context, .. }
+            | CommitError::Rejected { context, .. }
             | CommitError::Transport { context, .. } => Some(context),
             CommitError::NoGroup | CommitError::Closed => None,
         }

@@ -92,11 +92,11 @@ pub enum ConnectError {
         /// Why it failed.
         source: Arc<RequestError>,
     },
-    /// The broker refused a first request.
+    /// The broker rejected a first request.
     #[error("{what} failed: {code:?}{}; check the broker's configuration and this client's \
              permissions",
             message.as_ref().map(|m| format!(" ({m})")).unwrap_or_default())]
-    Refused {
+    Rejected {
         /// What was being asked.
         what: &'static str,
         /// The broker's code.
@@ -114,7 +114,7 @@ impl ConnectError {
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             ConnectError::Handshake { code, .. } => *code,
-            ConnectError::Refused { code, .. } => Some(*code),
+            ConnectError::Rejected { code, .. } => Some(*code),
             ConnectError::Setup { source, .. } => source.code(),
             _ => None,
         }
@@ -127,7 +127,7 @@ impl ConnectError {
             | ConnectError::NoBroker { .. }
             | ConnectError::UnknownBroker { .. } => true,
             ConnectError::Setup { source, .. } => source.is_retriable(),
-            ConnectError::Refused { code, .. } => code.is_retriable(),
+            ConnectError::Rejected { code, .. } => code.is_retriable(),
             _ => false,
         }
     }
@@ -159,7 +159,7 @@ pub enum RequestError {
         reason: String,
     },
     /// The response timed out. The broker may have processed the request.
-    #[error("{address} did not answer {api} within {timeout:?}")]
+    #[error("{address} did not respond to {api} within {timeout:?}")]
     TimedOut {
         /// The broker's address.
         address: String,

@@ -112,7 +112,7 @@ pub enum ConsumeError {
         /// The partition and the position.
         context: Box<ErrorContext>,
     },
-    /// The group refused this member.
+    /// The group rejected this member.
     #[error("the group rejected this member: {code:?}{}{context}; check its configuration against \
              the other members",
             message.as_ref().map(|m| format!(" ({m})")).unwrap_or_default())]
@@ -124,9 +124,9 @@ pub enum ConsumeError {
         /// The group.
         context: Box<ErrorContext>,
     },
-    /// The broker refused a request, and retrying cannot help.
+    /// The broker rejected a request, and retrying cannot help.
     #[error("the broker rejected the request: {code:?}{context}; see the broker's log")]
-    Refused {
+    Rejected {
         /// Kafka's code.
         code: ErrorCode,
         /// Where.
@@ -194,7 +194,7 @@ impl ConsumeError {
             ConsumeError::Topic { code, .. }
             | ConsumeError::Unauthorised { code, .. }
             | ConsumeError::Group { code, .. }
-            | ConsumeError::Refused { code, .. } => Some(*code),
+            | ConsumeError::Rejected { code, .. } => Some(*code),
             ConsumeError::Transport { source, .. } => source.code(),
             _ => None,
         }
@@ -207,7 +207,7 @@ impl ConsumeError {
             ConsumeError::Fenced { .. } => true,
             // The cluster may lack brokers for a new topic, for example.
             ConsumeError::Topic { code, .. } => *code != ErrorCode::InvalidTopicException,
-            ConsumeError::Refused { code, .. } => Self::is_transient(*code),
+            ConsumeError::Rejected { code, .. } => Self::is_transient(*code),
             ConsumeError::Transport { source, .. } => is_recoverable(source),
             _ => false,
         }
@@ -250,7 +250,7 @@ impl ConsumeError {
             | ConsumeError::Unauthorised { context, .. }
             | ConsumeError::Corrupt { context, .. }
             | ConsumeError::Group { context, .. }
-            | ConsumeError::Refused { context, .. }
+            | ConsumeError::Rejected { context, .. }
             | ConsumeError::Transport { context, .. }
             | ConsumeError::NotAssigned { context } => Some(context),
             ConsumeError::Closed => None,
@@ -287,9 +287,9 @@ mod tests {
         let reason = || "connection reset".to_owned();
         check(ConnectError::Unreachable { address: address(), reason: reason() }, true);
         check(ConnectError::Handshake { address: address(), code: None, reason: reason() }, true);
-        let refused = |code| ConnectError::Refused { what: "the heartbeat", code, message: None };
-        check(refused(ErrorCode::UnknownServerError), true);
-        check(refused(ErrorCode::GroupAuthorizationFailed), false);
+        let rejected = |code| ConnectError::Rejected { what: "the heartbeat", code, message: None };
+        check(rejected(ErrorCode::UnknownServerError), true);
+        check(rejected(ErrorCode::GroupAuthorizationFailed), false);
         check(RequestError::Closed, false);
     }
 }

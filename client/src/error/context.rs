@@ -7,7 +7,7 @@ use std::time::Duration;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ErrorContext {
-    /// Broker that answered, or was asked.
+    /// Broker that responded, or received the request.
     pub broker: Option<i32>,
     /// Topic.
     pub topic: Option<String>,

@@ -53,7 +53,7 @@ pub enum ProduceError {
         waited: Duration,
         /// The last error.
         reason: String,
-        /// Kafka's code of the last answer.
+        /// Kafka's code of the last response.
         code: Option<ErrorCode>,
     },
     /// The topic has no such partition.
@@ -66,10 +66,10 @@ pub enum ProduceError {
         /// How many there are.
         count: i32,
     },
-    /// The broker refused the batch, and retrying cannot help or did not.
+    /// The broker rejected the batch, and retrying cannot help or did not.
     #[error("the broker rejected the record: {code:?}{}{context}; {}",
             message.as_ref().map(|m| format!(" ({m})")).unwrap_or_default(), advice(*code))]
-    Refused {
+    Rejected {
         /// Kafka's code.
         code: ErrorCode,
         /// The broker's error message.
@@ -146,7 +146,7 @@ impl ProduceError {
     /// Kafka's code, if a broker gave one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
-            ProduceError::Refused { code, .. } | ProduceError::Fenced { code, .. } => Some(*code),
+            ProduceError::Rejected { code, .. } | ProduceError::Fenced { code, .. } => Some(*code),
             ProduceError::TopicUnavailable { code, .. }
             | ProduceError::TransactionFailed { code, .. } => *code,
             ProduceError::Transport { source, .. } => source.code(),
@@ -162,7 +162,7 @@ impl ProduceError {
             ProduceError::TopicUnavailable { code, .. } => {
                 code.is_none_or(|code| code.is_retriable())
             }
-            ProduceError::Refused { code, .. } => code.is_retriable(),
+            ProduceError::Rejected { code, .. } => code.is_retriable(),
             ProduceError::Transport { source, .. } => source.is_retriable(),
             _ => false,
         }
@@ -175,7 +175,7 @@ impl ProduceError {
         matches!(
             self,
             ProduceError::TransactionFailed { .. }
-                | ProduceError::Refused { .. }
+                | ProduceError::Rejected { .. }
                 | ProduceError::TimedOut { .. }
                 | ProduceError::Transport { .. }
         ) && !self.is_fatal()
@@ -194,7 +194,7 @@ impl ProduceError {
     /// it again cannot duplicate it.
     pub fn possibly_written(&self) -> bool {
         match self {
-            ProduceError::Refused { possibly_written, .. }
+            ProduceError::Rejected { possibly_written, .. }
             | ProduceError::TimedOut { possibly_written, .. }
             | ProduceError::Transport { possibly_written, .. }
             | ProduceError::Fenced { possibly_written, .. }
@@ -207,7 +207,7 @@ impl ProduceError {
     pub fn context(&self) -> Option<&ErrorContext> {
         match self {
             ProduceError::RecordTooLarge { context, .. }
-            | ProduceError::Refused { context, .. }
+            | ProduceError::Rejected { context, .. }
             | ProduceError::TimedOut { context, .. }
             | ProduceError::Transport { context, .. }
             | ProduceError::Encode { context, .. }
@@ -227,7 +227,7 @@ fn missing_topic_advice(code: Option<ErrorCode>) -> &'static str {
     }
 }
 
-/// What a user can do about a refusal.
+/// What a user can do about a rejection.
 fn advice(code: ErrorCode) -> &'static str {
     match code {
         ErrorCode::MessageTooLarge => {
@@ -265,7 +265,7 @@ pub enum TryEnqueueError {
     TopicPending(crate::ProducerRecord),
     /// The record can never be taken.
     #[error("{error}")]
-    Refused {
+    Rejected {
         /// The record.
         record: crate::ProducerRecord,
         /// Why.
@@ -279,7 +279,7 @@ impl TryEnqueueError {
         match self {
             TryEnqueueError::Full(record)
             | TryEnqueueError::TopicPending(record)
-            | TryEnqueueError::Refused { record, .. } => record,
+            | TryEnqueueError::Rejected { record, .. } => record,
         }
     }
 
@@ -287,7 +287,7 @@ impl TryEnqueueError {
     pub fn is_retriable(&self) -> bool {
         match self {
             TryEnqueueError::Full(_) | TryEnqueueError::TopicPending(_) => true,
-            TryEnqueueError::Refused { error, .. } => error.is_retriable(),
+            TryEnqueueError::Rejected { error, .. } => error.is_retriable(),
         }
     }
 }

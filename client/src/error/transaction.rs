@@ -53,9 +53,9 @@ pub enum TransactionError {
         /// Kafka's code.
         code: ErrorCode,
     },
-    /// The coordinator refused.
+    /// The coordinator rejected.
     #[error("{what} failed: {code:?}; {}", advice(*code))]
-    Refused {
+    Rejected {
         /// What was asked.
         what: &'static str,
         /// Kafka's code.
@@ -84,7 +84,7 @@ impl TransactionError {
     /// Kafka's code, if a broker gave one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
-            TransactionError::Fenced { code, .. } | TransactionError::Refused { code, .. } => {
+            TransactionError::Fenced { code, .. } | TransactionError::Rejected { code, .. } => {
                 Some(*code)
             }
             TransactionError::Failed { code, .. } => *code,
@@ -98,7 +98,7 @@ impl TransactionError {
     pub fn is_retriable(&self) -> bool {
         match self {
             TransactionError::CommitPending { .. } => true,
-            TransactionError::Refused { code, .. } => code.is_retriable(),
+            TransactionError::Rejected { code, .. } => code.is_retriable(),
             TransactionError::Transport { source, .. } => source.is_retriable(),
             _ => false,
         }
@@ -122,7 +122,7 @@ impl TransactionError {
     }
 }
 
-/// What a user can do about a refusal.
+/// What a user can do about a rejection.
 fn advice(code: ErrorCode) -> &'static str {
     match code {
         ErrorCode::InvalidTransactionTimeout => {

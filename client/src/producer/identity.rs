@@ -33,7 +33,7 @@ pub(super) async fn new_identity(
                 code => {
                     // This broker may not reach the controller.
                     connection.broker().into_iter().for_each(|broker| cluster.suspect(broker));
-                    ConnectError::Refused { what: WHAT, code, message: None }
+                    ConnectError::Rejected { what: WHAT, code, message: None }
                 }
             },
             Err(error) => ConnectError::Setup { what: WHAT, source: Arc::new(error) },

@@ -163,7 +163,7 @@ impl Producer {
                 shared.signal.skip_linger();
                 Err(TryEnqueueError::Full(record))
             }
-            Err(error) => Err(TryEnqueueError::Refused { record, error }),
+            Err(error) => Err(TryEnqueueError::Rejected { record, error }),
         }
     }
 
@@ -278,7 +278,7 @@ impl Reservation {
         let shared = &self.producer.handle.shared;
         let bytes = match shared.record_bytes(&record) {
             Ok(bytes) => bytes,
-            Err(error) => return Err(TryEnqueueError::Refused { record, error }),
+            Err(error) => return Err(TryEnqueueError::Rejected { record, error }),
         };
         if !shared.knows(&record) {
             shared.fetch_topic_metadata_in_background(&record);
@@ -291,6 +291,6 @@ impl Reservation {
         }
         shared
             .append(&record, bytes, self.taken)
-            .map_err(|error| TryEnqueueError::Refused { record, error })
+            .map_err(|error| TryEnqueueError::Rejected { record, error })
     }
 }

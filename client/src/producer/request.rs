@@ -183,7 +183,7 @@ impl Sent {
         }
         cluster.apply_hints(&hints);
         for (reference, bytes) in batches.into_iter().filter(|(_, bytes)| !bytes.is_empty()) {
-            let result = SendResult::Refused {
+            let result = SendResult::Rejected {
                 code: ErrorCode::UnknownServerError,
                 message: Some("the response does not contain the partition".to_owned()),
                 names_leader: false,
@@ -236,7 +236,7 @@ fn partition_result(response: PartitionProduceResponse, bytes: Bytes) -> SendRes
             let names_leader = response.current_leader.leader_id >= 0;
             let first = response.record_errors.into_iter().next();
             let of_record = first.and_then(|first| first.batch_index_error_message);
-            SendResult::Refused {
+            SendResult::Rejected {
                 code,
                 message: of_record.or(response.error_message),
                 names_leader,

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A partition: its topic's place in the accumulator's table, and its number.
 pub(super) type QueueKey = (u32, i32);
 
-/// A lane to a broker. Requests in one lane are answered in order, and do not block other lanes.
+/// A lane to a broker. Requests in one lane get their responses in order, and do not block other lanes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct BrokerLane {
     pub(super) broker: i32,

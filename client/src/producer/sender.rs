@@ -206,16 +206,16 @@ impl Sender {
                     self.shared.accumulator.lock().note_broker(broker, Some(reason));
                 }
             }
-            Event::Answered { broker_lane, number, sent, result } => {
+            Event::Responded { broker_lane, number, sent, result } => {
                 if let Some(link) = self.links.get_mut(&broker_lane) {
-                    link.on_answered(number, clock::now());
+                    link.on_response(number, clock::now());
                 }
-                let answers = match result {
+                let responses = match result {
                     Ok(Some(response)) => sent.read(&self.shared.cluster, response),
                     Ok(None) => sent.assume_written(),
                     Err(error) => failed(sent.batches, error),
                 };
-                self.settle(answers);
+                self.settle(responses);
             }
             Event::Refreshed(result) => self.on_refreshed(result),
             Event::PartitionsAdded => self.is_adding_partitions = false,
@@ -224,7 +224,7 @@ impl Sender {
     }
 
     /// Passes the results of batches to the accumulator, and releases their memory.
-    fn settle(&mut self, answers: Vec<(BatchReference, SendResult)>) {
+    fn settle(&mut self, responses: Vec<(BatchReference, SendResult)>) {
         let now = clock::now();
         let mut released = 0;
         let requests_in_flight = self.requests_in_flight();
@@ -232,9 +232,9 @@ impl Sender {
         let jitter = self.shared.cluster.jitter();
         let mut accumulator = self.shared.accumulator.lock();
         accumulator.stats.requests_in_flight = requests_in_flight;
-        for (reference, answer) in answers {
+        for (reference, response) in responses {
             let SendFollowUp { released_bytes, must_refresh } =
-                accumulator.on_response(&reference, answer, jitter, now);
+                accumulator.on_response(&reference, response, jitter, now);
             released += released_bytes;
             self.must_refresh |= must_refresh;
         }
@@ -291,7 +291,7 @@ impl Sender {
                     if matches!(result, Ok(Some(_))) {
                         crate::metrics::record_produce_request(client_id, clock::now() - sent_at);
                     }
-                    Event::Answered { broker_lane, number, sent, result }
+                    Event::Responded { broker_lane, number, sent, result }
                 });
                 Vec::new()
             }

@@ -207,7 +207,7 @@ impl SteppedProducer {
                 SendResult::Acknowledged { base_offset, append_time_ms: None, size: bytes.len() }
             }
             Reply::Refused(code) => {
-                SendResult::Refused { code, message: None, names_leader: false, bytes }
+                SendResult::Rejected { code, message: None, names_leader: false, bytes }
             }
             Reply::Broken => {
                 let (address, reason) = ("simulated".to_owned(), "it broke".to_owned());

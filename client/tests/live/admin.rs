@@ -1,4 +1,4 @@
-//! Administrative calls, each answered by a real broker.
+//! Administrative calls, against a real broker.
 
 use super::{PATIENCE, client, unique};
 use varve_client::{

@@ -105,7 +105,7 @@ async fn a_batch_too_large_for_the_broker_is_divided() {
     assert_eq!(lone.code(), Some(ErrorCode::MessageTooLarge), "{lone}");
     assert!(!lone.possibly_written());
     let after = producer.send(ProducerRecord::new(&name, "small")).await.unwrap();
-    assert_eq!(after.offset, 100, "a refused batch does not break the sequence");
+    assert_eq!(after.offset, 100, "a rejected batch does not break the sequence");
 }
 
 #[tokio::test]

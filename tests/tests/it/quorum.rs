@@ -294,7 +294,7 @@ fn a_lost_quorum_is_reported_soon() {
         message.contains("the metadata quorum has no leader").then_some((message, took))
     });
     assert!(
-        message.contains("1, 2 do not answer") && message.contains("start brokers"),
+        message.contains("1, 2 do not respond") && message.contains("start brokers"),
         "{message}"
     );
     assert!(took < SOON, "{took:?}");

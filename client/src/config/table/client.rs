@@ -1,6 +1,6 @@
 //! The properties of a client, and those that only other clients have.
 
-use super::Effect::{Bytes, Ignored, Millis, Only, Parsed, Refused};
+use super::Effect::{Bytes, Ignored, Millis, Only, Parsed, Rejected};
 use super::{Properties, Row};
 use crate::config::property::{NO_LIMIT, parse_duration};
 use crate::config::{ClientConfig, Transport};
@@ -197,22 +197,22 @@ impl Properties for ClientConfig {
             Ignored("internal to other clients, or obsolete"),
         ),
         Row(&["ssl.truststore.type", "ssl.keystore.type"], Only("PEM", CONVERT_STORE)),
-        Row(&["ssl.truststore.password", "ssl.keystore.password"], Refused(CONVERT_STORE)),
+        Row(&["ssl.truststore.password", "ssl.keystore.password"], Rejected(CONVERT_STORE)),
         Row(
             &["ssl.key.password"],
-            Refused("encrypted private keys are not supported; decrypt the file: `openssl pkey`"),
+            Rejected("encrypted private keys are not supported; decrypt the file: `openssl pkey`"),
         ),
         Row(
             &["ssl.ca.pem", "ssl_ca", "ssl.truststore.certificates"],
-            Refused("write the certificates to a file and set `ssl.ca.location`"),
+            Rejected("write the certificates to a file and set `ssl.ca.location`"),
         ),
         Row(
             &["ssl.certificate.pem", "ssl_certificate", "ssl.keystore.certificate.chain"],
-            Refused("write the certificate to a file and set `ssl.certificate.location`"),
+            Rejected("write the certificate to a file and set `ssl.certificate.location`"),
         ),
         Row(
             &["ssl.key.pem", "ssl_key", "ssl.keystore.key"],
-            Refused("write the private key to a file and set `ssl.key.location`"),
+            Rejected("write the private key to a file and set `ssl.key.location`"),
         ),
         Row(
             &["ssl.endpoint.identification.algorithm"],
@@ -224,11 +224,11 @@ impl Properties for ClientConfig {
         ),
         Row(
             &["ssl.crl.location"],
-            Refused("revocation lists are not supported; use certificates with a short lifetime"),
+            Rejected("revocation lists are not supported; use certificates with a short lifetime"),
         ),
         Row(
             &["ssl.engine.location", "ssl.engine.factory.class", "ssl_engine_callback_data"],
-            Refused("private keys are read from files; set `ssl.key.location`"),
+            Rejected("private keys are read from files; set `ssl.key.location`"),
         ),
         Row(
             &[
@@ -238,23 +238,28 @@ impl Properties for ClientConfig {
                 "https.ca.location",
                 "https.ca.pem",
             ],
-            Refused(
+            Rejected(
                 "SASL is not supported; use `security.protocol=SSL` with a client certificate \
                  (`ssl.certificate.location` and `ssl.key.location`)",
             ),
         ),
         Row(
             &["interceptor.classes", "interceptors", "plugin.library.paths"],
-            Refused("interceptors are not supported; change records before `send` or after `recv`"),
+            Rejected(
+                "interceptors are not supported; change records before `send` or after `recv`",
+            ),
         ),
         Row(
             &["config.providers"],
-            Refused("references such as `${file:...}` are not resolved; write the values"),
+            Rejected("references such as `${file:...}` are not resolved; write the values"),
         ),
-        Row(&["bootstrap.controllers"], Refused("set `bootstrap.servers` to addresses of brokers")),
+        Row(
+            &["bootstrap.controllers"],
+            Rejected("set `bootstrap.servers` to addresses of brokers"),
+        ),
         Row(
             &["topic.blacklist"],
-            Refused("subscriptions by pattern are not supported; subscribe to topics by name"),
+            Rejected("subscriptions by pattern are not supported; subscribe to topics by name"),
         ),
         Row(
             &[
@@ -277,7 +282,7 @@ impl Properties for ClientConfig {
                 "stats_cb",
                 "throttle_cb",
             ],
-            Refused("callbacks do not exist; use `Consumer::events` and the result of `send`"),
+            Rejected("callbacks do not exist; use `Consumer::events` and the result of `send`"),
         ),
     ];
 }

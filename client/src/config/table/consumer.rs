@@ -1,6 +1,6 @@
 //! The properties of a consumer.
 
-use super::Effect::{Bytes32, Flag, Ignored, Millis, Only, Parsed, Refused};
+use super::Effect::{Bytes32, Flag, Ignored, Millis, Only, Parsed, Rejected};
 use super::{Properties, Row};
 use crate::config::consumer::COMMIT_INTERVAL;
 use crate::config::property::{parse_duration, parse_flag};
@@ -156,8 +156,8 @@ impl Properties for ConsumerConfig {
         ),
         Row(&["group.protocol"], Only("classic", "the protocol of KIP-848 is not supported")),
         Row(&["group.protocol.type"], Only("consumer", "other types of groups are not supported")),
-        Row(&["group.remote.assignor"], Refused("set `partition.assignment.strategy`")),
-        Row(&["share.*"], Refused("share groups are not supported; use a consumer group")),
+        Row(&["group.remote.assignor"], Rejected("set `partition.assignment.strategy`")),
+        Row(&["share.*"], Rejected("share groups are not supported; use a consumer group")),
     ];
 }
 

@@ -1,6 +1,6 @@
 //! The properties of a producer.
 
-use super::Effect::{Bytes, Flag, Ignored, Millis, Only, Parsed, Refused};
+use super::Effect::{Bytes, Flag, Ignored, Millis, Only, Parsed, Rejected};
 use super::{Properties, Row};
 use crate::config::producer::acks_from_text;
 use crate::config::property::{NO_LIMIT, parse_duration};
@@ -169,9 +169,9 @@ impl Properties for ProducerConfig {
         Row(&["queuing.strategy"], Only("fifo", "records of a partition keep their order")),
         Row(
             &["partitioner_cb"],
-            Refused("set the partition of each record: `ProducerRecord::partition`"),
+            Rejected("set the partition of each record: `ProducerRecord::partition`"),
         ),
-        Row(&["msg_order_cmp"], Refused("records of a partition keep their order")),
+        Row(&["msg_order_cmp"], Rejected("records of a partition keep their order")),
     ];
 }
 

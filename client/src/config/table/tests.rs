@@ -70,7 +70,7 @@ fn a_file_of_librdkafka_is_read() {
 }
 
 #[test]
-fn files_with_sasl_are_refused_by_every_configuration() {
+fn files_with_sasl_are_rejected_by_every_configuration() {
     check_error::<ClientConfig>(
         "security.protocol=SASL_SSL",
         "invalid value `SASL_SSL` of property `security.protocol`: expected PLAINTEXT, SSL or QUIC \
@@ -225,7 +225,7 @@ fn every_name_is_in_its_table_once() {
 struct Tables {
     used: String,
     ignored: String,
-    refused: String,
+    rejected: String,
 }
 
 impl Tables {
@@ -235,9 +235,9 @@ impl Tables {
             let names = names.join(", ");
             match effect {
                 Effect::Ignored(reason) => self.ignored += &format!("| {names} | {reason} |\n"),
-                Effect::Refused(reason) => self.refused += &format!("| {names} | {reason} |\n"),
+                Effect::Rejected(reason) => self.rejected += &format!("| {names} | {reason} |\n"),
                 Effect::Only(value, reason) => {
-                    self.refused += &format!("| {names}, except `{value}` | {reason} |\n");
+                    self.rejected += &format!("| {names}, except `{value}` | {reason} |\n");
                 }
                 _ => self.used += &format!("| {names} | {} | {owner} |\n", effect.expected()),
             }
@@ -250,12 +250,12 @@ fn the_documentation_has_the_same_tables() {
     let mut tables = Tables {
         used: "| property | value | set on |\n|---|---|---|\n".to_owned(),
         ignored: "| property | reason |\n|---|---|\n".to_owned(),
-        refused: "| property | reason, or what to do instead |\n|---|---|\n".to_owned(),
+        rejected: "| property | reason, or what to do instead |\n|---|---|\n".to_owned(),
     };
     tables.add::<ClientConfig>("client");
     tables.add::<ProducerConfig>("producer");
     tables.add::<ConsumerConfig>("consumer");
-    for table in [tables.used, tables.ignored, tables.refused] {
+    for table in [tables.used, tables.ignored, tables.rejected] {
         let is_contained = DOCUMENTATION.contains(&table);
         assert!(is_contained, "docs/client-properties.md needs this table:\n{table}");
     }

@@ -26,7 +26,7 @@ mod tests {
     use std::collections::BTreeSet;
     use std::sync::Arc;
 
-    /// `members` as `id: topic,topic` and `topics` as `name=count`; answers `id: a-0 a-1` by line.
+    /// `members` as `id: topic,topic` and `topics` as `name=count`; returns `id: a-0 a-1` by line.
     #[track_caller]
     pub(super) fn check(
         strategy: AssignmentStrategy,

@@ -130,12 +130,12 @@ impl GroupMember<'_> {
                 Err(Step::Fatal(ConsumeError::Unauthorised { code, context }))
             }
             _ => {
-                let refused = crate::error::ConnectError::Refused {
+                let rejected = crate::error::ConnectError::Rejected {
                     what: "the heartbeat",
                     code,
                     message: None,
                 };
-                Err(Step::Lost(refused.into()))
+                Err(Step::Lost(rejected.into()))
             }
         }
     }

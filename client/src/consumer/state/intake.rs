@@ -34,11 +34,11 @@ impl State {
         &mut self,
         asked: &RequestedPartition,
         data: PartitionData,
-        answering: FetchContext,
+        context: FetchContext,
         now: Instant,
     ) {
         let at = &asked.at;
-        let FetchContext { broker, is_leader, is_read_committed, preference, backoff } = answering;
+        let FetchContext { broker, is_leader, is_read_committed, preference, backoff } = context;
         let context = || {
             Box::new(ErrorContext {
                 broker: Some(broker),
@@ -102,7 +102,7 @@ impl State {
             }
             code if code.is_retriable() => self.on_wrong_broker(asked, backoff.initial(), now),
             code => {
-                self.report_error(ConsumeError::Refused { code, context: context() });
+                self.report_error(ConsumeError::Rejected { code, context: context() });
                 self.retry_later(asked, backoff.max(), now);
             }
         }

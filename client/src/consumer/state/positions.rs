@@ -50,7 +50,7 @@ impl State {
         self.partitions.get_mut(at).filter(|partition| partition.token == token)
     }
 
-    /// The partition, if it still waits for the answer to this request.
+    /// The partition, if it still waits for the response to this request.
     pub(in crate::consumer) fn awaiting(
         &mut self,
         request: &PositionRequest,

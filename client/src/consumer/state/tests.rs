@@ -75,7 +75,7 @@ impl World {
 
     /// Sends a fetch request, and receives this response from a broker.
     fn fetch(&self, broker: i32, data: PartitionData) {
-        let answering = FetchContext {
+        let context = FetchContext {
             broker,
             is_leader: broker == LEADER,
             is_read_committed: false,
@@ -83,7 +83,7 @@ impl World {
             backoff: Backoff::new(RETRY_BACKOFF, RETRY_BACKOFF),
         };
         let asked = self.request().unwrap();
-        self.state.lock().on_fetch_response(&asked, data, answering, self.now);
+        self.state.lock().on_fetch_response(&asked, data, context, self.now);
     }
 
     fn recv(&mut self) -> Option<i64> {
@@ -135,7 +135,7 @@ fn batch(base: i64, count: usize, epoch: i32) -> PartitionData {
     }
 }
 
-fn refused(code: ErrorCode) -> PartitionData {
+fn rejected(code: ErrorCode) -> PartitionData {
     PartitionData { error_code: code.code(), ..Default::default() }
 }
 
@@ -147,9 +147,9 @@ fn fetched_records_are_returned_before_a_later_error() {
         ..Default::default()
     };
     for data in [
-        refused(ErrorCode::OffsetOutOfRange),
-        refused(ErrorCode::TopicAuthorizationFailed),
-        refused(ErrorCode::CorruptMessage),
+        rejected(ErrorCode::OffsetOutOfRange),
+        rejected(ErrorCode::TopicAuthorizationFailed),
+        rejected(ErrorCode::CorruptMessage),
         corrupt,
     ] {
         let mut world = World::begun_at(10, OffsetReset::Error);
@@ -191,13 +191,13 @@ fn no_record_from_before_a_reset_is_returned() {
 #[test]
 fn only_the_leader_has_a_position_reset() {
     let world = World::begun_at(10, OffsetReset::Earliest);
-    world.fetch(NEARER, refused(ErrorCode::OffsetOutOfRange));
+    world.fetch(NEARER, rejected(ErrorCode::OffsetOutOfRange));
     assert_eq!(world.phase(), Phase::Fetching);
     assert!(std::mem::take(&mut world.state.lock().must_refresh), "it asks who leads");
     assert_eq!(world.plan(), None, "not at once");
     let later = World { now: world.now + RETRY_BACKOFF, ..world };
     assert_eq!(later.plan(), Some(10));
-    later.fetch(LEADER, refused(ErrorCode::OffsetOutOfRange));
+    later.fetch(LEADER, rejected(ErrorCode::OffsetOutOfRange));
     assert!(matches!(later.phase(), Phase::Reset(_)));
 }
 

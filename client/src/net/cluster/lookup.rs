@@ -175,7 +175,7 @@ impl Cluster {
 
 /// The error if a broker returns no coordinator.
 fn refused(kind: CoordinatorKind, connection: &Connection, code: ErrorCode) -> RequestError {
-    RequestError::Connect(ConnectError::Refused {
+    RequestError::Connect(ConnectError::Rejected {
         what: match kind {
             CoordinatorKind::Group => "finding the group coordinator",
             CoordinatorKind::Transaction => "finding the transaction coordinator",

@@ -143,7 +143,7 @@ impl Accumulator {
         let mut released = 0;
         for key in std::mem::take(&mut self.recreated) {
             while let Some(batch) = self.queue(key).remove_possibly_written() {
-                let error = ProduceError::Refused {
+                let error = ProduceError::Rejected {
                     code: ErrorCode::UnknownTopicId,
                     message: Some("the topic was deleted and created again".to_owned()),
                     possibly_written: true,

@@ -36,7 +36,7 @@ pub(in crate::producer) enum SendResult {
         append_time_ms: Option<i64>,
         size: usize,
     },
-    Refused {
+    Rejected {
         code: ErrorCode,
         message: Option<String>,
         /// The response contains the new leader, so no metadata request is necessary.
@@ -67,7 +67,7 @@ impl Accumulator {
     pub(in crate::producer) fn on_response(
         &mut self,
         reference: &BatchReference,
-        answer: SendResult,
+        response: SendResult,
         jitter: Jitter,
         now: Instant,
     ) -> SendFollowUp {
@@ -77,7 +77,7 @@ impl Accumulator {
         let Some(mut batch) = queue.remove_in_flight(reference.id) else {
             return SendFollowUp::default();
         };
-        let mut follow_up = match answer {
+        let mut follow_up = match response {
             SendResult::Acknowledged { base_offset, append_time_ms, size } => {
                 queue.on_acknowledged(&batch);
                 self.acknowledge(batch, base_offset, append_time_ms, size)
@@ -112,9 +112,9 @@ impl Accumulator {
                     }
                 }
             }
-            SendResult::Refused { code, message, names_leader, bytes } => {
+            SendResult::Rejected { code, message, names_leader, bytes } => {
                 batch.restore_body(bytes);
-                let mut follow_up = self.on_refused(key, batch, code, message, jitter, now);
+                let mut follow_up = self.on_rejected(key, batch, code, message, jitter, now);
                 follow_up.must_refresh &= !names_leader;
                 follow_up
             }
@@ -149,7 +149,7 @@ impl Accumulator {
         SendFollowUp { released_bytes: batch.memory_bytes, must_refresh: false }
     }
 
-    fn on_refused(
+    fn on_rejected(
         &mut self,
         key: QueueKey,
         batch: Batch,
@@ -241,7 +241,7 @@ impl Accumulator {
             ErrorCode::ProducerFenced | ErrorCode::ClusterAuthorizationFailed => {
                 ProduceError::Fenced { code, possibly_written, context }
             }
-            code => ProduceError::Refused { code, message, possibly_written, context },
+            code => ProduceError::Rejected { code, message, possibly_written, context },
         };
         let is_fatal = error.is_fatal();
         let mut released_bytes = self.fail_batch(key, batch, error.clone());

@@ -123,8 +123,8 @@ fn give_up_after(code: ErrorCode) -> (bool, Option<i32>) {
     let delivery = append(&mut accumulator, 0, "a", start).delivery;
     let due = check_drain(&mut accumulator, true, start, "1: 0×1").pop().unwrap();
     let bytes = due.outgoing.build().unwrap();
-    let refused = SendResult::Refused { code, message: None, names_leader: false, bytes };
-    accumulator.on_response(&due.reference, refused, Jitter::NONE, start);
+    let rejected = SendResult::Rejected { code, message: None, names_leader: false, bytes };
+    accumulator.on_response(&due.reference, rejected, Jitter::NONE, start);
     check_drain(&mut accumulator, true, late, "");
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let error = runtime.block_on(delivery).unwrap_err();
@@ -143,7 +143,7 @@ fn a_batch_after_an_expired_retry_wakes_the_sender() {
     let mut accumulator = accumulator(&config);
     append(&mut accumulator, 0, "a", start);
     let due = check_drain(&mut accumulator, true, start, "1: 0×1").pop().unwrap();
-    answer(&mut accumulator, due, ErrorCode::NotEnoughReplicas, start);
+    respond(&mut accumulator, due, ErrorCode::NotEnoughReplicas, start);
     check_drain(&mut accumulator, false, late, "");
     assert!(accumulator.is_empty());
     assert!(append(&mut accumulator, 0, "b", late).must_wake);
@@ -176,13 +176,13 @@ fn a_fenced_producer_fails_everything_and_takes_nothing() {
     let mut due = check_drain(&mut accumulator, true, now, "1: 0×1");
     let due = due.pop().unwrap();
     let bytes = due.outgoing.build().unwrap();
-    let refused = SendResult::Refused {
+    let rejected = SendResult::Rejected {
         code: ErrorCode::ProducerFenced,
         message: None,
         names_leader: false,
         bytes,
     };
-    let follow_up = accumulator.on_response(&due.reference, refused, Jitter::NONE, now);
+    let follow_up = accumulator.on_response(&due.reference, rejected, Jitter::NONE, now);
     assert!(follow_up.released_bytes > 0 && accumulator.is_empty());
     let record = ProducerRecord::new("t", "c").partition(0);
     assert!(accumulator.append(&record, 9, 0, now).unwrap_err().is_fatal());
@@ -195,14 +195,14 @@ fn a_fenced_producer_retries_nothing() {
     let delivery = append(&mut accumulator, 0, "a", now).delivery;
     append(&mut accumulator, 1, "b", now);
     let mut due = check_drain(&mut accumulator, true, now, "1: 0×1; 2: 1×1");
-    answer(&mut accumulator, due.pop().unwrap(), ErrorCode::ProducerFenced, now);
-    answer(&mut accumulator, due.pop().unwrap(), ErrorCode::NotLeaderOrFollower, now);
+    respond(&mut accumulator, due.pop().unwrap(), ErrorCode::ProducerFenced, now);
+    respond(&mut accumulator, due.pop().unwrap(), ErrorCode::NotLeaderOrFollower, now);
     assert!(accumulator.is_empty());
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     assert!(runtime.block_on(delivery).unwrap_err().is_fatal());
 }
 
-/// Kafka accepts any first sequence, so a second batch could overtake a refused first one.
+/// Kafka accepts any first sequence, so a second batch could overtake a rejected first one.
 #[test]
 fn the_first_batch_of_a_partition_is_in_flight_alone() {
     let now = clock::now();
@@ -211,7 +211,7 @@ fn the_first_batch_of_a_partition_is_in_flight_alone() {
     let due = check_drain(&mut accumulator, true, now, "1: 0×1").pop().unwrap();
     append(&mut accumulator, 0, "b", now);
     check_drain(&mut accumulator, true, now, "");
-    answer(&mut accumulator, due, ErrorCode::None, now);
+    respond(&mut accumulator, due, ErrorCode::None, now);
     check_drain(&mut accumulator, true, now, "1: 0×1");
 }
 
@@ -226,20 +226,20 @@ fn an_expired_batch_is_not_split() {
     append(&mut accumulator, 0, "b", start);
     let due = check_drain(&mut accumulator, true, start, "1: 0×2").pop().unwrap();
     check_drain(&mut accumulator, true, late, "");
-    answer(&mut accumulator, due, ErrorCode::MessageTooLarge, late);
+    respond(&mut accumulator, due, ErrorCode::MessageTooLarge, late);
     assert!(accumulator.is_empty());
     assert_eq!(accumulator.signal.outstanding.load(Ordering::Relaxed), 0);
 }
 
-fn answer(accumulator: &mut Accumulator, due: ReadyBatch, code: ErrorCode, now: Instant) {
+fn respond(accumulator: &mut Accumulator, due: ReadyBatch, code: ErrorCode, now: Instant) {
     let bytes = due.outgoing.build().unwrap();
-    let answer = match code {
+    let response = match code {
         ErrorCode::None => {
             SendResult::Acknowledged { base_offset: 0, append_time_ms: None, size: bytes.len() }
         }
-        code => SendResult::Refused { code, message: None, names_leader: false, bytes },
+        code => SendResult::Rejected { code, message: None, names_leader: false, bytes },
     };
-    accumulator.on_response(&due.reference, answer, Jitter::NONE, now);
+    accumulator.on_response(&due.reference, response, Jitter::NONE, now);
 }
 
 /// With the first batch acknowledged, so that several may be in flight.
@@ -248,7 +248,7 @@ fn established(now: Instant) -> Accumulator {
     let mut accumulator = accumulator(&config);
     append(&mut accumulator, 0, "first", now);
     let due = check_drain(&mut accumulator, true, now, "1: 0×1").pop().unwrap();
-    answer(&mut accumulator, due, ErrorCode::None, now);
+    respond(&mut accumulator, due, ErrorCode::None, now);
     accumulator
 }
 
@@ -263,11 +263,11 @@ fn new_batches_do_not_overtake_one_in_flight_to_the_previous_leader() {
     accumulator.set_topic(&Arc::new(test_topic("t", &[Some(2), Some(2)])));
     append(&mut accumulator, 0, "new", now);
     check_drain(&mut accumulator, true, now, "");
-    answer(&mut accumulator, old, ErrorCode::NotLeaderOrFollower, now);
+    respond(&mut accumulator, old, ErrorCode::NotLeaderOrFollower, now);
     let later = now + Duration::from_secs(1);
     let old = check_drain(&mut accumulator, true, later, "2: 0×1").pop().unwrap();
     check_drain(&mut accumulator, true, later, "");
-    answer(&mut accumulator, old, ErrorCode::None, later);
+    respond(&mut accumulator, old, ErrorCode::None, later);
     check_drain(&mut accumulator, true, later, "2: 0×1");
 }
 
@@ -280,8 +280,8 @@ fn an_overtaken_batch_that_is_rejected_as_out_of_order_may_be_written() {
     let old = check_drain(&mut accumulator, true, now, "1: 0×1").pop().unwrap();
     append(&mut accumulator, 0, "new", now);
     let new = check_drain(&mut accumulator, true, now, "1: 0×1").pop().unwrap();
-    answer(&mut accumulator, new, ErrorCode::None, now);
-    answer(&mut accumulator, old, ErrorCode::OutOfOrderSequenceNumber, now);
+    respond(&mut accumulator, new, ErrorCode::None, now);
+    respond(&mut accumulator, old, ErrorCode::OutOfOrderSequenceNumber, now);
     assert!(accumulator.is_empty());
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     assert!(runtime.block_on(delivery).unwrap_err().possibly_written());
@@ -307,7 +307,7 @@ fn a_possibly_written_batch_is_not_sent_under_another_epoch() {
     }
     let late = now + ProducerConfig::default().delivery_timeout;
     let due = check_drain(&mut accumulator, true, late, "1: 0×1").pop().unwrap();
-    answer(&mut accumulator, due, ErrorCode::OutOfOrderSequenceNumber, late);
+    respond(&mut accumulator, due, ErrorCode::OutOfOrderSequenceNumber, late);
     assert!(accumulator.is_empty());
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     for delivery in [lost, held] {
@@ -329,7 +329,7 @@ fn sequences_restart_under_a_new_producer_id_in_a_recreated_topic() {
         let due = check_drain(&mut accumulator, true, now, "1: 0×1");
         let written = SendResult::Acknowledged { base_offset: 0, append_time_ms: None, size: 9 };
         accumulator.on_response(&due[0].reference, written, Jitter::NONE, now);
-        append(&mut accumulator, 0, "refused", now);
+        append(&mut accumulator, 0, "rejected", now);
         let lost = append(&mut accumulator, 1, "lost", now).delivery;
         let due = check_drain(&mut accumulator, true, now, "1: 0×1; 2: 1×1");
         accumulator.set_topic(&topic(8));
@@ -337,8 +337,8 @@ fn sequences_restart_under_a_new_producer_id_in_a_recreated_topic() {
         let codes = [ErrorCode::UnknownTopicId, ErrorCode::RequestTimedOut];
         for (due, code) in due.into_iter().zip(codes) {
             let bytes = due.outgoing.build().unwrap();
-            let refused = SendResult::Refused { code, message: None, names_leader: false, bytes };
-            accumulator.on_response(&due.reference, refused, Jitter::NONE, now);
+            let rejected = SendResult::Rejected { code, message: None, names_leader: false, bytes };
+            accumulator.on_response(&due.reference, rejected, Jitter::NONE, now);
         }
         let later = now + Duration::from_secs(1);
         check_drain(&mut accumulator, true, later, "");

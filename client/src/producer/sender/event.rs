@@ -16,7 +16,7 @@ pub(super) enum Event {
     /// A connection of the lane has closed.
     Disconnected(BrokerLane),
     /// A request has ended. With `acks=0` there is no response.
-    Answered {
+    Responded {
         broker_lane: BrokerLane,
         /// Of the request.
         number: u64,

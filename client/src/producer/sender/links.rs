@@ -92,7 +92,7 @@ impl Link {
         self.in_flight.push_back(InFlight { number, since: now, keys });
     }
 
-    pub(super) fn on_answered(&mut self, number: u64, now: Instant) {
+    pub(super) fn on_response(&mut self, number: u64, now: Instant) {
         self.in_flight.retain(|request| request.number != number);
         // A slow broker that responds is not silent.
         for request in &mut self.in_flight {
@@ -194,7 +194,7 @@ mod tests {
         let mut link = Link::default();
         link.on_sent(1, vec![(0, 0)], start);
         link.on_sent(2, vec![(0, 1)], start);
-        link.on_answered(1, after(900));
+        link.on_response(1, after(900));
         let backoff = varve_protocol::backoff::Backoff::new(Duration::ZERO, Duration::ZERO);
         let accumulator =
             Accumulator::new(&ProducerConfig::default(), backoff, 1, Arc::default(), 7);

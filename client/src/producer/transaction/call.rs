@@ -38,8 +38,8 @@ impl Call<'_> {
         loop {
             let cause = match self.cluster.ask(self.target, &build, deadline).await {
                 Ok((response, connection, _)) => match read(response, &connection) {
-                    Ok(answer) => return Ok(answer),
-                    Err(code) => Cause::Refused(code),
+                    Ok(response) => return Ok(response),
+                    Err(code) => Cause::Rejected(code),
                 },
                 Err(error) => {
                     possibly_done |= error.possibly_written();
@@ -70,7 +70,7 @@ pub(in crate::producer) struct CallError {
 
 #[derive(Debug, Clone)]
 enum Cause {
-    Refused(ErrorCode),
+    Rejected(ErrorCode),
     Failed(Arc<RequestError>),
 }
 
@@ -104,7 +104,7 @@ impl Failure {
 impl Cause {
     fn code(&self) -> Option<ErrorCode> {
         match self {
-            Cause::Refused(code) => Some(*code),
+            Cause::Rejected(code) => Some(*code),
             Cause::Failed(error) => error.code(),
         }
     }
@@ -120,7 +120,7 @@ impl Cause {
     /// Whether another broker may be the coordinator.
     fn may_have_moved(&self) -> bool {
         match self {
-            Cause::Refused(code) => is_target_unavailable(code.code()),
+            Cause::Rejected(code) => is_target_unavailable(code.code()),
             Cause::Failed(_) => true,
         }
     }
@@ -129,7 +129,7 @@ impl Cause {
 impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.cause {
-            Cause::Refused(code) => write!(f, "{} failed: {code:?} ({code})", self.what),
+            Cause::Rejected(code) => write!(f, "{} failed: {code:?} ({code})", self.what),
             Cause::Failed(error) => write!(f, "{} failed: {error}", self.what),
         }
     }
@@ -164,7 +164,7 @@ impl CallError {
                 let code = cause.code().unwrap_or(ErrorCode::ProducerFenced);
                 TransactionError::Fenced { transactional_id, code }
             }
-            (_, Cause::Refused(code)) => TransactionError::Refused { what, code },
+            (_, Cause::Rejected(code)) => TransactionError::Rejected { what, code },
             (_, Cause::Failed(source)) => TransactionError::Transport { what, source },
         }
     }
@@ -174,7 +174,7 @@ impl From<CallError> for ConnectError {
     fn from(error: CallError) -> Self {
         let what = error.what;
         match error.cause {
-            Cause::Refused(code) => ConnectError::Refused { what, code, message: None },
+            Cause::Rejected(code) => ConnectError::Rejected { what, code, message: None },
             Cause::Failed(source) => ConnectError::Setup { what, source },
         }
     }
@@ -188,14 +188,14 @@ mod tests {
         CallError { what: "ending the transaction", cause, possibly_done }
     }
 
-    fn refused(code: ErrorCode) -> CallError {
-        error(Cause::Refused(code), false)
+    fn rejected(code: ErrorCode) -> CallError {
+        error(Cause::Rejected(code), false)
     }
 
     #[test]
     fn errors_are_retriable_abortable_or_fatal() {
         let kinds = |code| {
-            let error = refused(code).into_transaction_error("billing-1");
+            let error = rejected(code).into_transaction_error("billing-1");
             (error.is_retriable(), error.is_abortable(), error.is_fatal())
         };
         for code in [ErrorCode::ConcurrentTransactions, ErrorCode::NotCoordinator] {
@@ -214,10 +214,10 @@ mod tests {
     }
 
     #[test]
-    fn only_a_final_refusal_rules_out_an_effect() {
-        assert!(refused(ErrorCode::InvalidTxnState).is_surely_undone());
-        assert!(!refused(ErrorCode::ConcurrentTransactions).is_surely_undone());
-        assert!(!error(Cause::Refused(ErrorCode::ProducerFenced), true).is_surely_undone());
+    fn only_a_final_rejection_rules_out_an_effect() {
+        assert!(rejected(ErrorCode::InvalidTxnState).is_surely_undone());
+        assert!(!rejected(ErrorCode::ConcurrentTransactions).is_surely_undone());
+        assert!(!error(Cause::Rejected(ErrorCode::ProducerFenced), true).is_surely_undone());
         let timeout = Duration::from_secs(30);
         let (address, api) = ("localhost:9092".to_owned(), "EndTxn".to_owned());
         let late = RequestError::TimedOut { address, api, timeout };

@@ -152,7 +152,7 @@ fn check(code: i16) -> Result<(), ErrorCode> {
     }
 }
 
-/// The error that explains why partitions were not added. If one partition is refused, the others have the code
+/// The error that explains why partitions were not added. If one partition is rejected, the others have the code
 /// `OperationNotAttempted`.
 fn first_error(response: &AddPartitionsToTxnResponse) -> i16 {
     let topics = &response.results_by_topic_v3_and_below;
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cause_of_a_refusal_is_found() {
+    fn the_cause_of_a_rejection_is_found() {
         let (none, other) = (ErrorCode::None, ErrorCode::OperationNotAttempted);
         let denied = ErrorCode::TopicAuthorizationFailed;
         check_error(&[none, none], none);

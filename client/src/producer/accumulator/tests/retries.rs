@@ -69,13 +69,13 @@ fn fate(log: &mut Log, bytes: Bytes, fate: u8) -> SendResult {
             let _ = log.produce(&bytes);
             lost(bytes)
         }
-        2 => SendResult::Refused {
+        2 => SendResult::Rejected {
             code: ErrorCode::NotLeaderOrFollower,
             message: None,
             names_leader: false,
             bytes,
         },
-        3 if header.record_count > 1 && !is_known => SendResult::Refused {
+        3 if header.record_count > 1 && !is_known => SendResult::Rejected {
             code: ErrorCode::MessageTooLarge,
             message: None,
             names_leader: false,
@@ -89,7 +89,7 @@ fn fate(log: &mut Log, bytes: Bytes, fate: u8) -> SendResult {
             Ok(base_offset) => {
                 SendResult::Acknowledged { base_offset, append_time_ms: None, size: bytes.len() }
             }
-            Err(code) => SendResult::Refused { code, message: None, names_leader: false, bytes },
+            Err(code) => SendResult::Rejected { code, message: None, names_leader: false, bytes },
         },
     }
 }
@@ -127,14 +127,14 @@ proptest! {
                 for due in all {
                     let bytes = due.outgoing.build().unwrap();
                     let fate_drawn = fates.next().unwrap_or(u8::MAX);
-                    let answer = fate(&mut log, bytes.clone(), fate_drawn);
-                    in_flight[broker_lane.broker as usize - 1].push_back((due.reference, answer, bytes));
+                    let response = fate(&mut log, bytes.clone(), fate_drawn);
+                    in_flight[broker_lane.broker as usize - 1].push_back((due.reference, response, bytes));
                     if fate_drawn >= 230 && pace.is_some() {
                         // The response of the previous leader is lost.
-                        if let Some((_, answer, bytes)) = in_flight[leader].back_mut() {
+                        if let Some((_, response, bytes)) = in_flight[leader].back_mut() {
                             let (code, bytes) = (ErrorCode::NotLeaderOrFollower, bytes.clone());
-                            *answer =
-                                SendResult::Refused { code, message: None, names_leader: false, bytes };
+                            *response =
+                                SendResult::Rejected { code, message: None, names_leader: false, bytes };
                         }
                         leader = 1 - leader;
                         let leads = Some(leader as i32 + 1);
@@ -142,13 +142,13 @@ proptest! {
                     }
                 }
             }
-            // Answers lag behind, so that several batches are in flight.
+            // Responses lag behind, so that several batches are in flight.
             for broker in [0, 1] {
                 let lag = if broker == leader { round % 5 } else { 5 };
                 let is_late = broker != leader && round % 16 != 0;
                 while in_flight[broker].len() > lag * usize::from(pace.is_some() || is_late) {
-                    let (reference, answer, _) = in_flight[broker].pop_front().unwrap();
-                    let follow_up = accumulator.on_response(&reference, answer, Jitter::NONE, now);
+                    let (reference, response, _) = in_flight[broker].pop_front().unwrap();
+                    let follow_up = accumulator.on_response(&reference, response, Jitter::NONE, now);
                     released += follow_up.released_bytes;
                 }
             }

@@ -10,8 +10,8 @@ fn transactional() -> Accumulator {
 }
 
 /// Why a record is not accepted.
-fn refusal(accumulator: &mut Accumulator, now: Instant) -> Option<ProduceError> {
-    let record = ProducerRecord::new("t", "refused").partition(0);
+fn rejection(accumulator: &mut Accumulator, now: Instant) -> Option<ProduceError> {
+    let record = ProducerRecord::new("t", "rejected").partition(0);
     accumulator.append(&record, 27, 0, now).err()
 }
 
@@ -31,13 +31,13 @@ fn failure(delivery: Delivery) -> ProduceError {
 fn records_need_an_open_transaction() {
     let now = clock::now();
     let mut accumulator = transactional();
-    assert!(matches!(refusal(&mut accumulator, now), Some(ProduceError::NoTransaction)));
+    assert!(matches!(rejection(&mut accumulator, now), Some(ProduceError::NoTransaction)));
     accumulator.begin_transaction(false);
     assert!(accumulator.is_transaction_empty());
     append(&mut accumulator, 0, "a", now);
     assert!(!accumulator.is_transaction_empty());
     accumulator.close_transaction();
-    assert!(matches!(refusal(&mut accumulator, now), Some(ProduceError::NoTransaction)));
+    assert!(matches!(rejection(&mut accumulator, now), Some(ProduceError::NoTransaction)));
     assert!(send_header(&mut accumulator, now).attributes.is_transactional());
 }
 
@@ -54,11 +54,11 @@ fn partitions_are_added_before_their_first_batch() {
         assert_eq!(drained.partitions_to_add.keys, [(0, 0), (0, 1)]);
         accumulator.on_partitions_added(&drained.partitions_to_add);
         for due in check_drain(&mut accumulator, true, now, "1: 0×1; 2: 1×1") {
-            answer(&mut accumulator, due, ErrorCode::None, now);
+            respond(&mut accumulator, due, ErrorCode::None, now);
         }
         append(&mut accumulator, 1, "c", now);
         let due = check_drain(&mut accumulator, true, now, "2: 1×1").pop().unwrap();
-        answer(&mut accumulator, due, ErrorCode::None, now);
+        respond(&mut accumulator, due, ErrorCode::None, now);
         assert!(!accumulator.needs_epoch());
         let identity = accumulator.identity().unwrap();
         accumulator.finish_transaction(identity);
@@ -70,13 +70,13 @@ fn one_failed_batch_fails_the_transaction() {
     let now = clock::now();
     let mut accumulator = transactional();
     accumulator.begin_transaction(false);
-    let refused = append(&mut accumulator, 0, "a", now).delivery;
+    let rejected = append(&mut accumulator, 0, "a", now).delivery;
     let due = check_drain(&mut accumulator, true, now, "1: 0×1").pop().unwrap();
     let waiting = append(&mut accumulator, 1, "b", now).delivery;
-    answer(&mut accumulator, due, CODE, now);
-    assert!(matches!(failure(refused), ProduceError::Refused { code: CODE, .. }));
-    let refusal = refusal(&mut accumulator, now);
-    assert!(matches!(refusal, Some(ProduceError::TransactionFailed { code: Some(CODE), .. })));
+    respond(&mut accumulator, due, CODE, now);
+    assert!(matches!(failure(rejected), ProduceError::Rejected { code: CODE, .. }));
+    let rejection = rejection(&mut accumulator, now);
+    assert!(matches!(rejection, Some(ProduceError::TransactionFailed { code: Some(CODE), .. })));
     check_drain(&mut accumulator, true, now, "");
     assert!(failure(waiting).is_abortable());
     assert!(accumulator.is_empty());
@@ -106,7 +106,7 @@ fn a_batch_of_an_aborted_transaction_is_not_sent_again() {
         accumulator.begin_transaction(false);
         append(&mut accumulator, 0, "b", now);
         check_drain(&mut accumulator, true, now, "");
-        answer(&mut accumulator, due, code, now);
+        respond(&mut accumulator, due, code, now);
         assert!(accumulator.transaction_failure().is_none(), "{code:?}");
         assert_eq!(send_header(&mut accumulator, now).producer_epoch.0, 1);
     }
@@ -119,7 +119,7 @@ fn a_batch_waits_shortly_for_the_previous_transaction() {
     accumulator.begin_transaction(false);
     append(&mut accumulator, 0, "a", start);
     let due = check_drain(&mut accumulator, true, start, "1: 0×1").pop().unwrap();
-    answer(&mut accumulator, due, ErrorCode::ConcurrentTransactions, start);
+    respond(&mut accumulator, due, ErrorCode::ConcurrentTransactions, start);
     check_drain(&mut accumulator, true, start, "");
     check_drain(&mut accumulator, true, start + Duration::from_millis(11), "1: 0×1");
 }
