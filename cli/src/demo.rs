@@ -230,12 +230,12 @@ impl Demo {
         committed: &Committed,
         seen: &[ConsumerRecord],
     ) -> Result<(), CliError> {
-        let mut places: BTreeMap<u64, (i32, i64)> = committed.numbers.clone();
+        let mut positions: BTreeMap<u64, (i32, i64)> = committed.numbers.clone();
         let mut next = committed.next.clone();
         for record in seen {
             let number = number_of(record)?;
             if let Some((partition, offset)) =
-                places.insert(number, (record.partition, record.offset))
+                positions.insert(number, (record.partition, record.offset))
             {
                 return Err(CliError::failed(format!(
                     "duplicate record {number}: {partition}@{offset} and {}@{}",
@@ -251,20 +251,21 @@ impl Demo {
             }
             *expected += 1;
         }
-        let lost: Vec<u64> = (0..records).filter(|number| !places.contains_key(number)).collect();
+        let lost: Vec<u64> =
+            (0..records).filter(|number| !positions.contains_key(number)).collect();
         if let Some(first) = lost.first() {
             return Err(CliError::failed(format!(
                 "{} acknowledged records are lost, the first is {first}",
                 lost.len()
             )));
         }
-        for (number, place) in &ledger.offsets {
+        for (number, position) in &ledger.offsets {
             // If the broker recognises a retry as a duplicate, the acknowledgement may have no
             // offset.
-            if place.1 >= 0 && places.get(number) != Some(place) {
+            if position.1 >= 0 && positions.get(number) != Some(position) {
                 return Err(CliError::failed(format!(
-                    "record {number} was acknowledged at {place:?}, but is at {:?}",
-                    places.get(number)
+                    "record {number} was acknowledged at {position:?}, but is at {:?}",
+                    positions.get(number)
                 )));
             }
         }
@@ -367,14 +368,14 @@ impl Committed {
     }
 
     fn describe(&self) -> String {
-        let places: Vec<String> = self
+        let positions: Vec<String> = self
             .next
             .iter()
             .map(|(partition, offset)| {
                 TopicPartition::new(TOPIC, *partition).to_string() + &format!(": {offset}")
             })
             .collect();
-        places.join(", ")
+        positions.join(", ")
     }
 }
 

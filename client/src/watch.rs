@@ -9,13 +9,13 @@ use tokio::sync::Notify;
 /// Changes the value.
 #[derive(Debug)]
 pub(crate) struct Sender<T> {
-    shared: Arc<Shared<T>>,
+    channel: Arc<Channel<T>>,
 }
 
 /// Follows the value.
 #[derive(Debug)]
 pub(crate) struct Receiver<T> {
-    shared: Arc<Shared<T>>,
+    channel: Arc<Channel<T>>,
     /// The version that this receiver has seen.
     seen: u64,
 }
@@ -25,7 +25,7 @@ pub(crate) struct Receiver<T> {
 pub(crate) struct Closed;
 
 #[derive(Debug)]
-struct Shared<T> {
+struct Channel<T> {
     /// Read and written in passing, never across a wait.
     state: RwLock<State<T>>,
     changed: Notify,
@@ -41,18 +41,18 @@ struct State<T> {
 impl<T> Sender<T> {
     pub(crate) fn new(value: T) -> Self {
         let state = RwLock::new(State { value, version: 0, is_closed: false });
-        Sender { shared: Arc::new(Shared { state, changed: Notify::new() }) }
+        Sender { channel: Arc::new(Channel { state, changed: Notify::new() }) }
     }
 
     /// Follows the value from now on.
     pub(crate) fn subscribe(&self) -> Receiver<T> {
-        let seen = self.shared.state.read().version;
-        Receiver { shared: Arc::clone(&self.shared), seen }
+        let seen = self.channel.state.read().version;
+        Receiver { channel: Arc::clone(&self.channel), seen }
     }
 
     /// The value; not to be held for long.
     pub(crate) fn borrow(&self) -> MappedRwLockReadGuard<'_, T> {
-        RwLockReadGuard::map(self.shared.state.read(), |state| &state.value)
+        RwLockReadGuard::map(self.channel.state.read(), |state| &state.value)
     }
 
     /// Changes the value and notifies all receivers.
@@ -65,12 +65,12 @@ impl<T> Sender<T> {
 
     /// Changes the value, and notifies all receivers if `modify` returns true. Returns its result.
     pub(crate) fn send_if_modified(&self, modify: impl FnOnce(&mut T) -> bool) -> bool {
-        let mut state = self.shared.state.write();
+        let mut state = self.channel.state.write();
         let has_changed = modify(&mut state.value);
         if has_changed {
             state.version += 1;
             drop(state);
-            self.shared.changed.notify_waiters();
+            self.channel.changed.notify_waiters();
         }
         has_changed
     }
@@ -78,22 +78,22 @@ impl<T> Sender<T> {
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        self.shared.state.write().is_closed = true;
-        self.shared.changed.notify_waiters();
+        self.channel.state.write().is_closed = true;
+        self.channel.changed.notify_waiters();
     }
 }
 
 impl<T> Receiver<T> {
     /// The value, which counts as seen; not to be held for long.
     pub(crate) fn borrow_and_update(&mut self) -> MappedRwLockReadGuard<'_, T> {
-        let state = self.shared.state.read();
+        let state = self.channel.state.read();
         self.seen = state.version;
         RwLockReadGuard::map(state, |state| &state.value)
     }
 
     /// Counts the value as seen.
     pub(crate) fn mark_seen(&mut self) {
-        self.seen = self.shared.state.read().version;
+        self.seen = self.channel.state.read().version;
     }
 
     /// Waits until there is a value that was not seen, which counts as seen then. Cancel-safe.
@@ -103,9 +103,9 @@ impl<T> Receiver<T> {
     pub(crate) async fn changed(&mut self) -> Result<(), Closed> {
         loop {
             // It receives every change from here on, also before it is polled.
-            let changed = self.shared.changed.notified();
+            let changed = self.channel.changed.notified();
             {
-                let state = self.shared.state.read();
+                let state = self.channel.state.read();
                 if state.version != self.seen {
                     self.seen = state.version;
                     return Ok(());

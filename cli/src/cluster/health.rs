@@ -58,14 +58,14 @@ pub(super) async fn health(
     arguments: &HealthArgs,
 ) -> Result<(), CliError> {
     let admin = connection.admin().await?;
-    let mut shown: Option<ClusterHealth> = None;
+    let mut printed: Option<ClusterHealth> = None;
     loop {
         let health = gather(&admin).await?.overview.health();
-        if shown.as_ref() != Some(&health) {
+        if printed.as_ref() != Some(&health) {
             print_health(&health, &arguments.output)?;
         }
         let is_healthy = health.is_healthy();
-        shown = Some(health);
+        printed = Some(health);
         if is_healthy && (arguments.exit_when_healthy || !arguments.watch) {
             return Ok(());
         }
@@ -107,10 +107,10 @@ fn print_health(health: &ClusterHealth, output: &OutputArgs) -> Result<(), CliEr
 }
 
 fn names(partitions: &[String]) -> String {
-    let shown = partitions.iter().take(NAMES_MAX).cloned().collect::<Vec<_>>().join(" ");
+    let names = partitions.iter().take(NAMES_MAX).cloned().collect::<Vec<_>>().join(" ");
     match partitions.len() {
-        0..=NAMES_MAX => format!("[{shown}]"),
-        count => format!("[{shown} …] ({count})"),
+        0..=NAMES_MAX => format!("[{names}]"),
+        count => format!("[{names} …] ({count})"),
     }
 }
 

@@ -27,15 +27,15 @@ pub(super) fn relocations(
     let mut moves = Vec::new();
     for partition in &overview.partitions {
         let replicas: Vec<i32> = wanted(partition).collect();
-        let Some(place) = replicas.iter().position(|holder| *holder == id) else { continue };
+        let Some(index) = replicas.iter().position(|holder| *holder == id) else { continue };
         let others: BTreeSet<_> = replicas.iter().filter(|other| **other != id).copied().collect();
         let taken: BTreeSet<_> = others.iter().map(|other| rack_of(*other)).collect();
         let free = hosts.iter().filter(|host| !others.contains(&host.id));
-        let heir = free.min_by_key(|host| {
+        let target = free.min_by_key(|host| {
             let is_rack_taken = taken.contains(&rack_of(host.id));
             (is_rack_taken, loads.get(&host.id).copied().unwrap_or(0), host.id)
         });
-        let Some(heir) = heir else {
+        let Some(target) = target else {
             return Err(format!(
                 "failed to move {} with {} replicas: no other live broker can replace broker \
                  {id}; add a broker, or reduce the number of replicas of the topic",
@@ -43,9 +43,9 @@ pub(super) fn relocations(
                 replicas.len()
             ));
         };
-        loads.entry(heir.id).and_modify(|load| *load += 1);
+        loads.entry(target.id).and_modify(|load| *load += 1);
         let mut to = replicas;
-        to[place] = heir.id;
+        to[index] = target.id;
         moves.push((partition, to));
     }
     Ok(moves)

@@ -7,11 +7,11 @@ use tokio::runtime::{Builder, Handle};
 /// Runs the background tasks of one client on one thread, until the last clone is dropped.
 #[derive(Debug, Clone)]
 pub(super) struct Runtime {
-    shared: Arc<Shared>,
+    owned: Arc<OwnedRuntime>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct OwnedRuntime {
     handle: Handle,
     /// `None` only while this is being dropped.
     runtime: Option<tokio::runtime::Runtime>,
@@ -28,7 +28,7 @@ impl Runtime {
             .build()
             .unwrap_or_else(|error| panic!("failed to start the client's thread: {error}"));
         let handle = runtime.handle().clone();
-        Runtime { shared: Arc::new(Shared { handle, runtime: Some(runtime) }) }
+        Runtime { owned: Arc::new(OwnedRuntime { handle, runtime: Some(runtime) }) }
     }
 
     /// Blocks the calling thread until `future` has completed.
@@ -37,7 +37,7 @@ impl Runtime {
     /// In async code.
     #[track_caller]
     pub(super) fn block_on<F: Future>(&self, future: F) -> F::Output {
-        self.shared.handle.block_on(future)
+        self.owned.handle.block_on(future)
     }
 
     /// Whether the calling thread may run async code, which must not block.
@@ -51,7 +51,7 @@ impl Runtime {
         F: Future + Send + 'static,
     {
         let runtime = self.clone();
-        let _context = self.shared.handle.enter();
+        let _context = self.owned.handle.enter();
         crate::spawn::spawn(async move {
             let _ = future.await;
             // Until here, the clone keeps the runtime alive.
@@ -60,7 +60,7 @@ impl Runtime {
     }
 }
 
-impl Drop for Shared {
+impl Drop for OwnedRuntime {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             // A regular drop would wait for look-ups of host names, which can take many seconds.

@@ -1,6 +1,6 @@
 //! Committing offsets to the group's coordinator.
 
-use super::Shared;
+use super::ConsumerInner;
 use super::state::{Committable, Membership, State};
 use crate::admin::is_target_unavailable;
 use crate::clock::{self, Instant};
@@ -38,7 +38,7 @@ impl CommitReport {
 }
 
 /// Commits now, at the caller's request.
-pub(super) async fn commit_now(shared: &Shared) -> Result<CommitReport, CommitError> {
+pub(super) async fn commit_now(shared: &ConsumerInner) -> Result<CommitReport, CommitError> {
     if shared.is_closing() {
         return Err(CommitError::Closed);
     }
@@ -48,7 +48,7 @@ pub(super) async fn commit_now(shared: &Shared) -> Result<CommitReport, CommitEr
 
 /// Commits once according to the policy, and stores the result for `close`. Ends at the close deadline
 /// at the latest.
-pub(super) async fn commit_at_last(shared: &Shared) {
+pub(super) async fn commit_at_last(shared: &ConsumerInner) {
     let policy = shared.config.commit;
     if policy == CommitPolicy::Manual || shared.group.is_none() {
         return;
@@ -70,7 +70,11 @@ pub(super) async fn commit_at_last(shared: &Shared) {
 /// Brokers keep the offsets of a topic while a member of the group subscribes to it. All other
 /// offsets expire some time after their last commit (KIP-211). A consumer with assigned partitions
 /// therefore also commits offsets that have not changed.
-pub(super) fn due_offsets(shared: &Shared, state: &State, is_asked: bool) -> Vec<Committable> {
+pub(super) fn due_offsets(
+    shared: &ConsumerInner,
+    state: &State,
+    is_asked: bool,
+) -> Vec<Committable> {
     let policy = shared.config.commit;
     if shared.is_subscribed() {
         state.committable(policy, is_asked, None)
@@ -81,7 +85,7 @@ pub(super) fn due_offsets(shared: &Shared, state: &State, is_asked: bool) -> Vec
 
 /// The errors of single partitions.
 pub(super) fn partition_errors(
-    shared: &Shared,
+    shared: &ConsumerInner,
     report: &CommitReport,
 ) -> impl Iterator<Item = CommitError> {
     report.partitions.iter().filter_map(move |(at, result)| {
@@ -103,7 +107,7 @@ pub(super) fn timeout_error(timeout: Duration) -> RequestError {
 
 /// Commits the offsets that `choose` returns, within `api_timeout`.
 pub(super) async fn commit(
-    shared: &Shared,
+    shared: &ConsumerInner,
     choose: impl FnOnce(&State) -> Vec<Committable>,
 ) -> Result<CommitReport, CommitError> {
     let deadline = clock::now() + shared.cluster.config().api_timeout;
@@ -114,7 +118,7 @@ pub(super) async fn commit(
 /// later generation than the first one only if this member has kept the partitions: otherwise another
 /// member may own them.
 async fn commit_until(
-    shared: &Shared,
+    shared: &ConsumerInner,
     deadline: Instant,
     choose: impl FnOnce(&State) -> Vec<Committable>,
 ) -> Result<CommitReport, CommitError> {
@@ -194,7 +198,7 @@ async fn commit_until(
     }
 }
 
-fn on_committed(shared: &Shared, report: &CommitReport, has_kept: impl Fn(&State) -> bool) {
+fn on_committed(shared: &ConsumerInner, report: &CommitReport, has_kept: impl Fn(&State) -> bool) {
     let mut state = shared.state.lock();
     // After a seek, the records below the committed offset may have to be processed again.
     let is_processed = has_kept(&state);
@@ -212,7 +216,7 @@ fn on_committed(shared: &Shared, report: &CommitReport, has_kept: impl Fn(&State
 }
 
 fn commit_request(
-    shared: &Shared,
+    shared: &ConsumerInner,
     group: &str,
     membership: &Membership,
     offsets: &[Committable],

@@ -4,7 +4,7 @@
 use super::events::Event;
 use super::membership::GroupMember;
 use super::positions::PositionSource;
-use super::{Shared, committer, fetcher, metadata, positions};
+use super::{ConsumerInner, committer, fetcher, metadata, positions};
 use crate::clock;
 use crate::config::CommitPolicy;
 use crate::error::{CommitError, ErrorContext};
@@ -16,8 +16,8 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// Runs until the consumer is closed or dropped, and then at most until
-/// [`close_deadline`](Shared::close_deadline).
-pub(super) async fn run(shared: Arc<Shared>) {
+/// [`close_deadline`](ConsumerInner::close_deadline).
+pub(super) async fn run(shared: Arc<ConsumerInner>) {
     let mut fetchers: BTreeMap<i32, JoinHandle<()>> = BTreeMap::new();
     let committed = spawn(positions::run(Arc::clone(&shared), PositionSource::Coordinator));
     let mut membership = shared.group.clone().filter(|_| shared.is_subscribed()).map(|group| {
@@ -61,7 +61,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 }
 
 /// Reports that the last commit failed, unless it has completed.
-fn on_close_timeout(shared: &Shared) {
+fn on_close_timeout(shared: &ConsumerInner) {
     if shared.group.is_none() || shared.config.commit == CommitPolicy::Manual {
         return;
     }
@@ -75,7 +75,7 @@ fn on_close_timeout(shared: &Shared) {
 }
 
 /// Runs one task for each broker that serves an assigned partition. It fetches, and looks up positions.
-async fn run_fetchers(shared: &Arc<Shared>, fetchers: &mut BTreeMap<i32, JoinHandle<()>>) {
+async fn run_fetchers(shared: &Arc<ConsumerInner>, fetchers: &mut BTreeMap<i32, JoinHandle<()>>) {
     let mut changes = shared.changes.subscribe();
     let mut metadata = shared.cluster.watch();
     loop {
@@ -103,12 +103,12 @@ async fn run_fetchers(shared: &Arc<Shared>, fetchers: &mut BTreeMap<i32, JoinHan
     }
 }
 
-async fn run_at_broker(shared: Arc<Shared>, broker: i32) {
+async fn run_at_broker(shared: Arc<ConsumerInner>, broker: i32) {
     let source = PositionSource::Leader(broker);
     tokio::join!(fetcher::run(Arc::clone(&shared), broker), positions::run(shared, source));
 }
 
-async fn commit_regularly(shared: Arc<Shared>) {
+async fn commit_regularly(shared: Arc<ConsumerInner>) {
     let Some(every) = shared.config.commit.every().filter(|_| shared.group.is_some()) else {
         return std::future::pending().await;
     };
@@ -131,7 +131,7 @@ async fn commit_regularly(shared: Arc<Shared>) {
 }
 
 /// Emits an event if a partition has records but none arrive.
-async fn watch_for_stalls(shared: Arc<Shared>) {
+async fn watch_for_stalls(shared: Arc<ConsumerInner>) {
     let limit = shared.config.stall_timeout;
     if limit.is_zero() {
         return std::future::pending().await;

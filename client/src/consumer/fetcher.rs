@@ -3,7 +3,7 @@
 //! While some partitions are not requested because enough of their records are buffered, the broker waits only a few
 //! milliseconds for new records. Otherwise a partition without new records would delay the others by `fetch_max_wait`.
 
-use super::Shared;
+use super::ConsumerInner;
 use super::state::{FetchContext, FetchPlan};
 use crate::clock;
 use crate::error::{ErrorContext, RequestError};
@@ -31,7 +31,7 @@ const TOPIC_IDS_VERSION: i16 = 13;
 const VERSION_MAX: i16 = 17;
 
 /// Runs until it is aborted.
-pub(super) async fn run(shared: Arc<Shared>, broker: i32) {
+pub(super) async fn run(shared: Arc<ConsumerInner>, broker: i32) {
     let config = shared.cluster.config();
     let backoff = config.backoff();
     let plan = FetchPlan::new(broker, true);
@@ -39,7 +39,7 @@ pub(super) async fn run(shared: Arc<Shared>, broker: i32) {
 }
 
 struct Fetcher<'a> {
-    shared: &'a Shared,
+    shared: &'a ConsumerInner,
     broker: i32,
     plan: FetchPlan,
     backoff: Backoff,

@@ -1,7 +1,7 @@
 //! Controls a consumer from other tasks.
 
 use super::committer::{CommitReport, commit_now};
-use super::shared::Shared;
+use super::shared::ConsumerInner;
 use crate::error::CommitError;
 use crate::record::ConsumerRecord;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// Stops a consumer and marks its records from any task. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ConsumerHandle {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<ConsumerInner>,
 }
 
 impl ConsumerHandle {

@@ -20,7 +20,7 @@
 
 use super::events::Event;
 use super::state::State;
-use super::{Shared, committer};
+use super::{ConsumerInner, committer};
 use crate::admin::is_target_unavailable;
 use crate::clock::{self, Instant};
 use crate::config::{AssignmentStrategy, CommitPolicy};
@@ -49,7 +49,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The membership of one consumer in its group.
 pub(super) struct GroupMember<'a> {
-    shared: &'a Arc<Shared>,
+    shared: &'a Arc<ConsumerInner>,
     group: &'a str,
     member_id: String,
     generation: i32,
@@ -83,7 +83,7 @@ enum Step {
 }
 
 impl<'a> GroupMember<'a> {
-    pub(super) fn new(shared: &'a Arc<Shared>, group: &'a str) -> Self {
+    pub(super) fn new(shared: &'a Arc<ConsumerInner>, group: &'a str) -> Self {
         let config = shared.cluster.config();
         GroupMember {
             shared,

@@ -1,7 +1,7 @@
 //! Refreshes the metadata of the consumer's topics, and reports topics and partitions that do not
 //! exist.
 
-use super::Shared;
+use super::ConsumerInner;
 use super::events::Event;
 use super::partition::Phase;
 use super::state::State;
@@ -25,7 +25,7 @@ const MISSING_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Durati
 const MISSING_GRACE: Duration = Duration::from_secs(1);
 
 /// Refreshes metadata regularly, when a leader is wrong, and while a topic is missing. Never ends.
-pub(super) async fn refresh(shared: Arc<Shared>) {
+pub(super) async fn refresh(shared: Arc<ConsumerInner>) {
     let max_age = shared.cluster.config().metadata_max_age;
     let mut changes = shared.changes.subscribe();
     let mut backoff = LEADER_BACKOFF;
@@ -156,7 +156,7 @@ struct Reports {
 
 impl Reports {
     /// Reports what the latest metadata response did not contain.
-    fn send(&mut self, shared: &Shared, missing: &Missing, now: Instant) {
+    fn send(&mut self, shared: &ConsumerInner, missing: &Missing, now: Instant) {
         let subscription = shared.subscription();
         for (topic, code) in take_due(&mut self.topics, &missing.topics, now) {
             // The leader of a group also refreshes the topics of the other members.
@@ -173,7 +173,7 @@ impl Reports {
     }
 }
 
-fn report_topic(shared: &Shared, topic: Arc<str>, code: ErrorCode) {
+fn report_topic(shared: &ConsumerInner, topic: Arc<str>, code: ErrorCode) {
     let context = Box::new(ErrorContext::topic(&topic));
     match code {
         ErrorCode::InvalidTopicException => {
@@ -189,7 +189,7 @@ fn report_topic(shared: &Shared, topic: Arc<str>, code: ErrorCode) {
     }
 }
 
-fn report_partition(shared: &Shared, at: &TopicPartition, partition_count: i32) {
+fn report_partition(shared: &ConsumerInner, at: &TopicPartition, partition_count: i32) {
     let mut state = shared.state.lock();
     let Some(token) = state.partitions.get(at).map(|partition| partition.token) else { return };
     let context = Box::new(ErrorContext::partition(&at.topic, at.partition));

@@ -46,7 +46,7 @@ use crate::watch;
 use chunk::Reading;
 use events::EventSource;
 use parking_lot::Mutex;
-use shared::Shared;
+use shared::ConsumerInner;
 use state::{Committable, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -61,7 +61,7 @@ use tokio::task::JoinHandle;
 /// exists. [`close`](Self::close) waits for that.
 #[derive(Debug)]
 pub struct Consumer {
-    shared: Arc<Shared>,
+    shared: Arc<ConsumerInner>,
     reading: Option<Reading>,
     /// The current call of `recv` was counted.
     is_begun: bool,
@@ -92,7 +92,7 @@ impl Consumer {
             )?;
             state.add(&partitions, now);
         }
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ConsumerInner {
             lane: cluster.new_lane(),
             client,
             cluster,

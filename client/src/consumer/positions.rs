@@ -1,7 +1,7 @@
 //! Looks up positions: committed offsets and the offsets of `auto_offset_reset`. Also validates positions after a
 //! leader change (KIP-320).
 
-use super::Shared;
+use super::ConsumerInner;
 use super::events::Event;
 use super::partition::Phase;
 use super::state::PositionRequest;
@@ -33,7 +33,7 @@ pub(super) enum PositionSource {
 
 /// Looks up the positions that `source` has. Runs until it is aborted. Each source has a task, so
 /// that a broker that does not respond delays no partitions of other brokers.
-pub(super) async fn run(shared: Arc<Shared>, source: PositionSource) {
+pub(super) async fn run(shared: Arc<ConsumerInner>, source: PositionSource) {
     let mut changes = shared.changes.subscribe();
     let config = shared.cluster.config();
     let mut backoff = config.backoff();
@@ -62,7 +62,7 @@ pub(super) async fn run(shared: Arc<Shared>, source: PositionSource) {
     }
 }
 
-fn requests_for(shared: &Shared, source: PositionSource) -> Vec<PositionRequest> {
+fn requests_for(shared: &ConsumerInner, source: PositionSource) -> Vec<PositionRequest> {
     let metadata = shared.cluster.metadata();
     let mut work = shared.state.lock().partitions_without_position(clock::now());
     work.retain(|one| match source {
@@ -77,7 +77,7 @@ fn requests_for(shared: &Shared, source: PositionSource) -> Vec<PositionRequest>
 
 /// Requests offsets from the leader of the partitions. Returns false if it has to be repeated, also
 /// when the first partition has moved to another leader.
-async fn ask_leader(shared: &Shared, leader: i32, work: Vec<PositionRequest>) -> bool {
+async fn ask_leader(shared: &ConsumerInner, leader: i32, work: Vec<PositionRequest>) -> bool {
     let Some(first) = work.first().map(|one| one.at.clone()) else { return true };
     let (validating, resetting): (Vec<_>, Vec<_>) =
         work.into_iter().partition(|one| one.phase == Phase::Validating);
@@ -103,7 +103,7 @@ async fn ask_leader(shared: &Shared, leader: i32, work: Vec<PositionRequest>) ->
 }
 
 /// Requests committed offsets from the coordinator. Returns false if it has to be repeated.
-async fn load_committed(shared: &Shared, work: Vec<PositionRequest>) -> bool {
+async fn load_committed(shared: &ConsumerInner, work: Vec<PositionRequest>) -> bool {
     let Some(group) = &shared.group else { return true };
     let mut topics: BTreeMap<String, Vec<i32>> = BTreeMap::new();
     for one in &work {
@@ -173,7 +173,7 @@ async fn load_committed(shared: &Shared, work: Vec<PositionRequest>) -> bool {
 }
 
 /// Requests the offsets to begin at. Returns false if it has to be repeated.
-async fn reset(shared: &Shared, work: Vec<PositionRequest>) -> bool {
+async fn reset(shared: &ConsumerInner, work: Vec<PositionRequest>) -> bool {
     let asked: Vec<(TopicPartition, OffsetSpec)> = work
         .iter()
         .filter_map(|one| match one.phase {
@@ -241,7 +241,7 @@ async fn reset(shared: &Shared, work: Vec<PositionRequest>) -> bool {
 }
 
 /// Asks the leader whether positions are still in its log. Returns false if it has to be repeated.
-async fn validate(shared: &Shared, leader: i32, work: Vec<PositionRequest>) -> bool {
+async fn validate(shared: &ConsumerInner, leader: i32, work: Vec<PositionRequest>) -> bool {
     let metadata = shared.cluster.metadata();
     let leader_epoch = |at: &TopicPartition| {
         metadata.partition(&at.topic, at.partition).map_or(-1, |known| known.leader_epoch)
@@ -309,7 +309,7 @@ fn epoch_end_request(
 
 /// Processes the response for one partition. Returns false if it has to be requested again.
 fn on_epoch_end(
-    shared: &Shared,
+    shared: &ConsumerInner,
     one: &PositionRequest,
     leader_epoch: i32,
     end: &EpochEndOffset,

@@ -1,7 +1,7 @@
 //! Processes records concurrently, and keeps the order within a partition or a key.
 
 use super::state::{Admission, ReturnedRecord};
-use super::{Consumer, Shared};
+use super::{Consumer, ConsumerInner};
 use crate::clock;
 use crate::error::{CommitError, ConsumeError};
 use crate::murmur2::murmur2;
@@ -119,7 +119,7 @@ struct Job {
 
 /// The tasks that run handlers. A lane processes its records in order. Without an order, each record has a task.
 struct Workers<F, E> {
-    shared: Arc<Shared>,
+    shared: Arc<ConsumerInner>,
     handler: Arc<F>,
     tasks: JoinSet<Done<E>>,
     lanes: Vec<mpsc::Sender<Job>>,
@@ -134,7 +134,7 @@ where
     Fut: Future<Output = Result<(), E>> + Send + 'static,
     E: Send + 'static,
 {
-    fn new(concurrency: Concurrency, shared: Arc<Shared>, handler: Arc<F>) -> Self {
+    fn new(concurrency: Concurrency, shared: Arc<ConsumerInner>, handler: Arc<F>) -> Self {
         let (lane_count, by_key, permits) = match concurrency {
             Concurrency::Serial => (1, false, None),
             Concurrency::PerPartition(count) => (count.max(1), false, None),
@@ -214,7 +214,7 @@ fn hash_of_key(key: &[u8]) -> u32 {
 
 async fn run_lane<F, Fut, E>(
     mut jobs: mpsc::Receiver<Job>,
-    shared: Arc<Shared>,
+    shared: Arc<ConsumerInner>,
     handler: Arc<F>,
 ) -> Done<E>
 where
@@ -227,7 +227,7 @@ where
     Ok(())
 }
 
-async fn process<F, Fut, E>(shared: &Shared, handler: &F, job: Job) -> Done<E>
+async fn process<F, Fut, E>(shared: &ConsumerInner, handler: &F, job: Job) -> Done<E>
 where
     F: Fn(ConsumerRecord) -> Fut,
     Fut: Future<Output = Result<(), E>>,
@@ -242,14 +242,14 @@ where
 
 /// Delays the revocation of a partition until it is dropped, also by a panic of the handler.
 struct RunningHandler<'a> {
-    shared: &'a Shared,
+    shared: &'a ConsumerInner,
     record: ReturnedRecord,
     is_processed: bool,
 }
 
 impl<'a> RunningHandler<'a> {
     /// Returns `None` if the record is left to the next owner of its partition.
-    async fn begin(shared: &'a Shared, record: ReturnedRecord) -> Option<Self> {
+    async fn begin(shared: &'a ConsumerInner, record: ReturnedRecord) -> Option<Self> {
         let mut changes = shared.changes.subscribe();
         loop {
             let admission = shared.state.lock().begin_handler(record, clock::now());

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// The state that the caller of `recv` and the background tasks share.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct ConsumerInner {
     pub(super) client: Client,
     pub(super) cluster: Arc<Cluster>,
     pub(super) config: ConsumerConfig,
@@ -36,7 +36,7 @@ pub(crate) struct Shared {
     pub(super) last_commit: Mutex<Option<Result<(), CommitError>>>,
 }
 
-impl Shared {
+impl ConsumerInner {
     pub(super) fn is_subscribed(&self) -> bool {
         !self.subscription.lock().is_empty()
     }

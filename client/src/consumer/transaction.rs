@@ -2,7 +2,7 @@
 
 use super::committer::due_offsets;
 use super::state::Committable;
-use super::{Consumer, Shared};
+use super::{Consumer, ConsumerInner};
 use crate::clock;
 use crate::config::CommitPolicy;
 use crate::error::TransactionError;
@@ -16,7 +16,7 @@ use varve_protocol::messages::{
 /// The offsets of one consumer that a transaction commits.
 #[derive(Debug)]
 pub(crate) struct TransactionOffsets {
-    shared: Arc<Shared>,
+    shared: Arc<ConsumerInner>,
     group: String,
     /// With the token of each partition.
     offsets: Vec<(Committable, u64)>,

@@ -13,7 +13,7 @@ pub(super) use drain::{DrainResult, ReadyBatch};
 pub(super) use send_result::{SendFollowUp, SendResult};
 pub(super) use transaction::PartitionsToAdd;
 
-use super::batch::{Batch, BatchOptions, ID_SPAN, Identity};
+use super::batch::{Batch, BatchOptions, ID_SPAN, ProducerIdAndEpoch};
 use super::delivery::{Completion, Delivery, Signal};
 use super::partitioner::{Rng, StickyPartition, choose_by_key, draw_partition};
 use super::queue::PartitionQueue;
@@ -49,9 +49,9 @@ pub(super) struct Accumulator {
     /// When the sender drains next, unless an event wakes it earlier.
     next_drain_at: Option<Instant>,
     /// The identity of an idempotent producer; `None` until a broker has returned it.
-    identity: Option<Identity>,
+    identity: Option<ProducerIdAndEpoch>,
     /// A new producer ID is needed: all epochs are used up, or a topic has a new ID.
-    needs_identity: bool,
+    needs_producer_id: bool,
     /// Partitions of topics with a new ID, until their batches in flight have their results.
     recreated: Vec<QueueKey>,
     next_batch_id: u64,
@@ -150,7 +150,7 @@ impl Accumulator {
             next_expiry: None,
             next_drain_at: None,
             identity: None,
-            needs_identity: false,
+            needs_producer_id: false,
             recreated: Vec::new(),
             next_batch_id: 0,
             rng: Rng::new(seed),
@@ -233,7 +233,7 @@ impl Accumulator {
         if !self.options.is_idempotent || self.transaction.is_transactional {
             return;
         }
-        self.needs_identity = true;
+        self.needs_producer_id = true;
         for (partition, queue) in (0..).zip(&mut self.topics[index as usize].queues) {
             queue.forget_sequences();
             self.recreated.push((index, partition));
@@ -269,9 +269,9 @@ impl Accumulator {
         self.topics.iter().map(|topic| Arc::clone(&topic.metadata.name)).collect()
     }
 
-    pub(super) fn set_identity(&mut self, identity: Identity) {
+    pub(super) fn set_identity(&mut self, identity: ProducerIdAndEpoch) {
         self.identity = Some(identity);
-        self.needs_identity = false;
+        self.needs_producer_id = false;
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -18,7 +18,7 @@ pub(super) const ID_SPAN: u64 = 1 << 24;
 
 /// The identity of an idempotent producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Identity {
+pub(super) struct ProducerIdAndEpoch {
     pub(super) id: i64,
     pub(super) epoch: i16,
 }
@@ -26,7 +26,7 @@ pub(super) struct Identity {
 /// The number of a batch's first record in its partition, under an identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Sequence {
-    pub(super) identity: Identity,
+    pub(super) identity: ProducerIdAndEpoch,
     pub(super) first: i32,
 }
 
@@ -274,13 +274,14 @@ mod tests {
     #[test]
     fn an_identity_is_patched_into_a_built_batch() {
         let mut batch = batch(3);
-        let old = Identity { id: 7, epoch: 0 };
+        let old = ProducerIdAndEpoch { id: 7, epoch: 0 };
         batch.sequence = Some(Sequence { identity: old, first: 11 });
         let bytes = batch.begin_attempt().build().unwrap();
         batch.restore_body(bytes.clone());
         assert_eq!(batch.begin_attempt().build().unwrap(), bytes);
         batch.restore_body(bytes);
-        batch.sequence = Some(Sequence { identity: Identity { id: 7, epoch: 1 }, first: 0 });
+        batch.sequence =
+            Some(Sequence { identity: ProducerIdAndEpoch { id: 7, epoch: 1 }, first: 0 });
         let parsed = RecordBatch::parse(&batch.begin_attempt().build().unwrap()).unwrap();
         parsed.check_crc().unwrap();
         assert_eq!((parsed.header().producer_epoch.0, parsed.header().base_sequence), (1, 0));
@@ -289,7 +290,7 @@ mod tests {
     #[test]
     fn a_split_keeps_records_order_sequences_and_memory() {
         let mut whole = batch(5);
-        let identity = Identity { id: 7, epoch: 0 };
+        let identity = ProducerIdAndEpoch { id: 7, epoch: 0 };
         whole.sequence = Some(Sequence { identity, first: i32::MAX });
         let memory = whole.memory_bytes;
         let bytes = whole.begin_attempt().build().unwrap();

@@ -100,8 +100,8 @@ impl Completion {
         self.is_sent.store(true, Ordering::Relaxed);
     }
 
-    /// `place` is the index of the caller's waker in `wakers`. Before the first call, any value is valid.
-    fn poll_outcome(&self, place: &mut u32, context: &mut Context<'_>) -> Poll<&Outcome> {
+    /// `waker_index` is the index of the caller's waker in `wakers`. Before the first call, any value is valid.
+    fn poll_outcome(&self, waker_index: &mut u32, context: &mut Context<'_>) -> Poll<&Outcome> {
         if let Some(outcome) = self.outcome.get() {
             return Poll::Ready(outcome);
         }
@@ -112,13 +112,13 @@ impl Completion {
                 return Poll::Ready(outcome);
             }
             let will_wake = |waker: &Waker| waker.will_wake(context.waker());
-            if !wakers.get(*place as usize).is_some_and(will_wake) {
+            if !wakers.get(*waker_index as usize).is_some_and(will_wake) {
                 // One task often waits for all records of a batch.
                 if !wakers.last().is_some_and(will_wake) {
                     wakers.push(context.waker().clone());
                 }
-                // A batch has fewer than 2^31 records. A wrong place costs only another waker.
-                *place = (wakers.len() - 1) as u32;
+                // A batch has fewer than 2^31 records. A wrong index costs only another waker.
+                *waker_index = (wakers.len() - 1) as u32;
             }
         }
         if !self.is_sent.load(Ordering::Relaxed) {
@@ -132,10 +132,10 @@ impl Completion {
         self: &Arc<Self>,
         index: u32,
         timestamp_ms: i64,
-        place: &mut u32,
+        waker_index: &mut u32,
         context: &mut Context<'_>,
     ) -> Poll<Result<RecordMetadata, ProduceError>> {
-        match self.poll_outcome(place, context) {
+        match self.poll_outcome(waker_index, context) {
             Poll::Pending => Poll::Pending,
             Poll::Ready(Outcome::Acknowledged { base_offset, append_time_ms }) => {
                 let offset = if *base_offset < 0 { -1 } else { base_offset + i64::from(index) };
@@ -150,7 +150,7 @@ impl Completion {
             Poll::Ready(Outcome::Split(parts)) => {
                 let after = parts.partition_point(|(first, _)| *first <= index);
                 let (first, part) = &parts[after - 1];
-                part.poll_record(index - first, timestamp_ms, place, context)
+                part.poll_record(index - first, timestamp_ms, waker_index, context)
             }
         }
     }
@@ -160,9 +160,9 @@ impl Completion {
         let mut open = vec![Arc::clone(self)];
         let mut first_failure = Ok(());
         while let Some(completion) = open.pop() {
-            let mut place = 0;
+            let mut waker_index = 0;
             let outcome = std::future::poll_fn(|context| {
-                completion.poll_outcome(&mut place, context).map(|o| match o {
+                completion.poll_outcome(&mut waker_index, context).map(|o| match o {
                     Outcome::Acknowledged { .. } => Ok(Vec::new()),
                     Outcome::Failed(error) => Err(error.clone()),
                     Outcome::Split(parts) => {

@@ -1,6 +1,6 @@
 //! Requests the producer ID and epoch of an idempotent producer.
 
-use super::batch::Identity;
+use super::batch::ProducerIdAndEpoch;
 use crate::clock::{self, Instant};
 use crate::error::ConnectError;
 use crate::net::Cluster;
@@ -9,10 +9,10 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::InitProducerIdRequest;
 
 /// Requests a new producer ID from any broker.
-pub(super) async fn new_identity(
+pub(super) async fn init_producer_id(
     cluster: &Cluster,
     deadline: Instant,
-) -> Result<Identity, ConnectError> {
+) -> Result<ProducerIdAndEpoch, ConnectError> {
     const WHAT: &str = "getting a producer id";
     let config = cluster.config();
     let mut backoff = config.backoff();
@@ -25,7 +25,7 @@ pub(super) async fn new_identity(
         let error = match cluster.ask(crate::net::Target::Any, build, deadline).await {
             Ok((response, connection, _)) => match ErrorCode::from_code(response.error_code) {
                 ErrorCode::None => {
-                    return Ok(Identity {
+                    return Ok(ProducerIdAndEpoch {
                         id: response.producer_id,
                         epoch: response.producer_epoch,
                     });

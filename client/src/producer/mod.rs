@@ -34,7 +34,7 @@ use delivery::Signal;
 use flush::Flush;
 use memory::{BufferMemory, BufferPermit};
 use parking_lot::Mutex;
-use shared::{Shared, TryAppend};
+use shared::{ProducerInner, TryAppend};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use transaction::Transactions;
@@ -65,7 +65,7 @@ pub struct Producer {
 /// Ends the sender when the last producer is dropped.
 #[derive(Debug)]
 struct Handle {
-    shared: Arc<Shared>,
+    shared: Arc<ProducerInner>,
 }
 
 impl Producer {
@@ -87,9 +87,9 @@ impl Producer {
             accumulator.set_identity(transactions.initialize(&cluster, &config, None).await?);
         } else if config.idempotence {
             let deadline = clock::now() + cluster.config().api_timeout;
-            accumulator.set_identity(identity::new_identity(&cluster, deadline).await?);
+            accumulator.set_identity(identity::init_producer_id(&cluster, deadline).await?);
         }
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ProducerInner {
             lane: cluster.new_lane(),
             memory: BufferMemory::new(config.buffer_memory),
             accumulator: Mutex::new(accumulator),

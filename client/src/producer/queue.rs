@@ -11,7 +11,7 @@
 //! waits until nothing is in flight. Then its sequences restart at 0 under a higher epoch (KIP-360). Batches that may
 //! have been written under the old epoch fail, because a retry under the new one could duplicate them.
 
-use super::batch::{Batch, Identity, OutgoingBatch, Sequence, sequence_after};
+use super::batch::{Batch, OutgoingBatch, ProducerIdAndEpoch, Sequence, sequence_after};
 use super::schedule::Entry;
 use crate::clock::Instant;
 use std::collections::VecDeque;
@@ -27,14 +27,14 @@ pub(super) struct PartitionQueue {
     pub(super) in_flight: Vec<Batch>,
     /// After a failure, no batch is sent before this.
     pub(super) retry_at: Option<Instant>,
-    /// Its place in the schedule. None while nothing waits, or while only a response can make it ready.
+    /// Its entry in the schedule. None while nothing waits, or while only a response can make it ready.
     pub(super) entry: Option<Entry>,
     /// The number of the last transaction that the partition was added to; 0 for none.
     pub(super) added_to: u64,
     /// Size of the last batch that was sent: the next one is likely to need as much memory.
     batch_bytes: usize,
     /// The identity of the next sequence. Older than the producer's while batches under it are unresolved.
-    identity: Option<Identity>,
+    identity: Option<ProducerIdAndEpoch>,
     next_sequence: i32,
     /// The newest batch that was acknowledged under this identity.
     acknowledged: Option<u64>,
@@ -93,7 +93,7 @@ impl PartitionQueue {
     pub(super) fn is_ready_to_send(
         &mut self,
         broker: i32,
-        identity: Option<Identity>,
+        identity: Option<ProducerIdAndEpoch>,
         in_flight_max: usize,
     ) -> bool {
         if self.in_flight.len() >= in_flight_max {
@@ -122,7 +122,7 @@ impl PartitionQueue {
     }
 
     /// Counts from 0 under `identity`, if nothing binds the partition to the old one.
-    fn adopt_identity(&mut self, identity: Identity) {
+    fn adopt_identity(&mut self, identity: ProducerIdAndEpoch) {
         if self.identity == Some(identity) || !self.in_flight.is_empty() {
             return;
         }

@@ -1,7 +1,7 @@
 //! Produce requests and their responses.
 
 use super::accumulator::{BatchReference, SendResult};
-use super::shared::Shared;
+use super::shared::ProducerInner;
 use crate::error::RequestError;
 use crate::net::{Cluster, Connection, LeaderHint, PendingResponse, PendingWrite, TopicMetadata};
 use bytes::Bytes;
@@ -76,7 +76,7 @@ struct SentTopic {
 impl Sent {
     /// Queues a request with these batches on a connection.
     pub(super) fn submit(
-        shared: &Shared,
+        shared: &ProducerInner,
         connection: &Connection,
         mut batches: Vec<(BatchReference, Bytes)>,
     ) -> Result<Submitted, (Vec<(BatchReference, Bytes)>, RequestError)> {
@@ -88,7 +88,11 @@ impl Sent {
         }
     }
 
-    fn encode(&self, shared: &Shared, connection: &Connection) -> Result<Pending, RequestError> {
+    fn encode(
+        &self,
+        shared: &ProducerInner,
+        connection: &Connection,
+    ) -> Result<Pending, RequestError> {
         let config = &shared.config;
         let has_ids = self.topics.iter().all(|topic| topic.metadata.id != TopicId::ZERO);
         let mut highest = if has_ids { TOPIC_IDS_VERSION } else { TOPIC_IDS_VERSION - 1 };
@@ -172,8 +176,8 @@ impl Sent {
                 }
                 let found = batches
                     .binary_search_by_key(&partition.index, |(reference, _)| reference.key.1);
-                let Ok(place) = found else { continue };
-                let (reference, bytes) = &mut batches[place];
+                let Ok(index) = found else { continue };
+                let (reference, bytes) = &mut batches[index];
                 // Empty bytes mark a batch that has a result.
                 let bytes = std::mem::take(bytes);
                 if !bytes.is_empty() {
@@ -196,7 +200,7 @@ impl Sent {
 }
 
 /// Groups batches by topic.
-fn topics_of(shared: &Shared, batches: &[(BatchReference, Bytes)]) -> Vec<SentTopic> {
+fn topics_of(shared: &ProducerInner, batches: &[(BatchReference, Bytes)]) -> Vec<SentTopic> {
     let accumulator = shared.accumulator.lock();
     let mut topics = Vec::new();
     let mut start = 0;

@@ -8,7 +8,7 @@
 use crate::clock::Instant;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A partition: its topic's place in the accumulator's table, and its number.
+/// A partition: its topic's index in the accumulator's table, and its number.
 pub(super) type QueueKey = (u32, i32);
 
 /// A lane to a broker. Requests in one lane get their responses in order, and do not block other lanes.

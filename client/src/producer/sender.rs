@@ -16,7 +16,7 @@ mod transactions;
 use super::accumulator::{BatchReference, DrainResult, ReadyBatch, SendFollowUp, SendResult};
 use super::request::{Sent, Submitted};
 use super::schedule::BrokerLane;
-use super::shared::Shared;
+use super::shared::ProducerInner;
 use crate::clock::{self, Instant};
 use crate::error::{ProduceError, RequestError};
 use crate::net::Lane;
@@ -41,7 +41,7 @@ const REFRESH_BACKOFF: Backoff =
 
 /// The sender's own state.
 struct Sender {
-    shared: Arc<Shared>,
+    shared: Arc<ProducerInner>,
     links: BTreeMap<BrokerLane, Link>,
     /// The brokers that records without a key may go to.
     sticky_leaders: BTreeSet<i32>,
@@ -61,7 +61,7 @@ struct Sender {
 }
 
 /// Runs until the producer is closed and all batches have completed.
-pub(super) async fn run(shared: Arc<Shared>) {
+pub(super) async fn run(shared: Arc<ProducerInner>) {
     let (events, mut inbox) = mpsc::channel(EVENTS_MAX);
     let config = shared.cluster.config();
     let refresh_backoff = REFRESH_BACKOFF;
@@ -151,7 +151,7 @@ impl Sender {
                 leaderless,
                 next_at,
                 released_bytes,
-                needs_identity,
+                needs_producer_id,
                 partitions_to_add,
             } = drained;
             self.shared.memory.give_back(released_bytes);
@@ -162,7 +162,7 @@ impl Sender {
             let connect_at =
                 wanted.iter().filter_map(|broker_lane| self.connect(*broker_lane, now)).min();
             let reconnect_at = self.connect_sticky_leaders(sticky_leaders, now);
-            if needs_identity {
+            if needs_producer_id {
                 self.identify();
             }
             self.add_partitions(partitions_to_add);

@@ -26,7 +26,7 @@ const BACKGROUND_FETCHES_MAX: usize = 64;
 
 /// The state that the handle and the sender share.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct ProducerInner {
     pub(super) cluster: Arc<Cluster>,
     pub(super) config: ProducerConfig,
     /// Guards the batches. Held for one record, one drain or one response.
@@ -52,7 +52,7 @@ pub(super) enum TryAppend {
     Full,
 }
 
-impl Shared {
+impl ProducerInner {
     /// Bytes of buffer memory that a record takes.
     pub(super) fn record_bytes(&self, record: &ProducerRecord) -> Result<usize, ProduceError> {
         if self.is_closing.load(Ordering::Acquire) {

@@ -2,7 +2,7 @@
 //! connections, the network and the clock, and takes the place of the sender.
 
 use super::accumulator::{Accumulator, BatchReference, SendFollowUp, SendResult};
-use super::batch::Identity;
+use super::batch::ProducerIdAndEpoch;
 use super::delivery::Delivery;
 use crate::clock::{self, Instant};
 use crate::config::ProducerConfig;
@@ -56,7 +56,7 @@ pub struct DrainResult {
     /// A partition with due batches has no known leader, or its leader accepts no request.
     pub wants_leaders: bool,
     /// No batch can be sent before [`SteppedProducer::on_identity`].
-    pub needs_identity: bool,
+    pub needs_producer_id: bool,
     /// When something is due next.
     pub next_us: Option<u64>,
 }
@@ -141,7 +141,7 @@ impl SteppedProducer {
 
     /// Sets the producer id.
     pub fn on_identity(&mut self, id: i64) {
-        self.accumulator.set_identity(Identity { id, epoch: 0 });
+        self.accumulator.set_identity(ProducerIdAndEpoch { id, epoch: 0 });
     }
 
     /// Adds a record.
@@ -188,7 +188,7 @@ impl SteppedProducer {
         DrainResult {
             ready_batches,
             wants_leaders: !drained.leaderless.is_empty() || !drained.wanted.is_empty(),
-            needs_identity: drained.needs_identity,
+            needs_producer_id: drained.needs_producer_id,
             next_us,
         }
     }

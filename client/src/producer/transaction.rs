@@ -1,14 +1,14 @@
 //! Transactions: records to several partitions, and offsets of consumers, that become visible together or not at all.
 //!
-//! `session` has their state, and `lifecycle` begins and ends them. `coordinator` has the requests,
+//! `phase` has their state, and `lifecycle` begins and ends them. `coordinator` has the requests,
 //! and `call` repeats these and sorts their errors.
 
 mod call;
 mod coordinator;
 mod lifecycle;
-mod session;
+mod phase;
 
-pub(super) use session::Transactions;
+pub(super) use phase::Transactions;
 
 use super::Producer;
 use crate::consumer::Consumer;

@@ -25,7 +25,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(10);
 const POLLED: CommitPolicy = CommitPolicy::Polled { every: Duration::ZERO };
 
 /// A consumer of one partition.
-struct World {
+struct TestConsumer {
     state: Mutex<State>,
     /// What `recv` is decoding.
     begun: Option<Reading>,
@@ -37,14 +37,14 @@ struct World {
     now: Instant,
 }
 
-impl World {
+impl TestConsumer {
     fn begun_at(offset: i64, auto_offset_reset: OffsetReset) -> Self {
         let config = ConsumerConfig { auto_offset_reset, ..Default::default() };
         let now = clock::now();
         let mut state = State::new(&config, false, now);
         let at = TopicPartition::new("t", 0);
         state.add(std::slice::from_ref(&at), now);
-        let world = World {
+        let consumer = TestConsumer {
             state: Mutex::new(state),
             begun: None,
             plan: Mutex::new(FetchPlan::new(LEADER, false)),
@@ -53,8 +53,8 @@ impl World {
             at,
             now,
         };
-        world.go_on_at(offset);
-        world
+        consumer.go_on_at(offset);
+        consumer
     }
 
     fn go_on_at(&self, offset: i64) {
@@ -152,20 +152,20 @@ fn fetched_records_are_returned_before_a_later_error() {
         rejected(ErrorCode::CorruptMessage),
         corrupt,
     ] {
-        let mut world = World::begun_at(10, OffsetReset::Error);
-        world.fetch(LEADER, batch(10, 1, 0));
-        world.fetch(LEADER, batch(11, 2, 0));
+        let mut consumer = TestConsumer::begun_at(10, OffsetReset::Error);
+        consumer.fetch(LEADER, batch(10, 1, 0));
+        consumer.fetch(LEADER, batch(11, 2, 0));
         let mut returned = Vec::new();
         for _ in 0..4 {
-            assert_eq!(world.phase(), Phase::Fetching, "{returned:?}");
-            world.fetch(LEADER, data.clone());
-            world.now += RETRY_BACKOFF;
-            returned.push(world.recv());
+            assert_eq!(consumer.phase(), Phase::Fetching, "{returned:?}");
+            consumer.fetch(LEADER, data.clone());
+            consumer.now += RETRY_BACKOFF;
+            returned.push(consumer.recv());
         }
         assert_eq!(returned, [Some(10), Some(11), Some(12), None]);
-        assert_eq!(world.phase(), Phase::Failed);
-        assert_eq!(world.committable(POLLED), 13);
-        let reported = world.state.lock().next_error().expect("the error is reported");
+        assert_eq!(consumer.phase(), Phase::Failed);
+        assert_eq!(consumer.committable(POLLED), 13);
+        let reported = consumer.state.lock().next_error().expect("the error is reported");
         assert_eq!(reported.context().unwrap().offset, Some(13), "{reported:?}");
     }
 }
@@ -173,29 +173,29 @@ fn fetched_records_are_returned_before_a_later_error() {
 /// The records that `recv` is decoding belong to a log that no longer exists. After the reset they are dropped.
 #[test]
 fn no_record_from_before_a_reset_is_returned() {
-    let mut world = World::begun_at(10, OffsetReset::Earliest);
-    world.fetch(LEADER, batch(10, 5, 0));
-    assert_eq!((world.recv(), world.recv()), (Some(10), Some(11)));
-    let asked = world.elect();
+    let mut consumer = TestConsumer::begun_at(10, OffsetReset::Earliest);
+    consumer.fetch(LEADER, batch(10, 5, 0));
+    assert_eq!((consumer.recv(), consumer.recv()), (Some(10), Some(11)));
+    let asked = consumer.elect();
     // The leader does not know the epoch.
-    assert_eq!(world.confirm(&asked, (-1, -1)), None);
-    assert!(matches!(world.phase(), Phase::Reset(_)));
-    world.go_on_at(40);
-    assert_eq!(world.recv(), None);
-    world.fetch(LEADER, batch(40, 2, 1));
-    assert_eq!((world.recv(), world.recv(), world.recv()), (Some(40), Some(41), None));
-    assert_eq!(world.committable(POLLED), 42);
+    assert_eq!(consumer.confirm(&asked, (-1, -1)), None);
+    assert!(matches!(consumer.phase(), Phase::Reset(_)));
+    consumer.go_on_at(40);
+    assert_eq!(consumer.recv(), None);
+    consumer.fetch(LEADER, batch(40, 2, 1));
+    assert_eq!((consumer.recv(), consumer.recv(), consumer.recv()), (Some(40), Some(41), None));
+    assert_eq!(consumer.committable(POLLED), 42);
 }
 
 /// A follower may lag, so its OFFSET_OUT_OF_RANGE does not reset the position.
 #[test]
 fn only_the_leader_has_a_position_reset() {
-    let world = World::begun_at(10, OffsetReset::Earliest);
-    world.fetch(NEARER, rejected(ErrorCode::OffsetOutOfRange));
-    assert_eq!(world.phase(), Phase::Fetching);
-    assert!(std::mem::take(&mut world.state.lock().must_refresh), "it asks who leads");
-    assert_eq!(world.plan(), None, "not at once");
-    let later = World { now: world.now + RETRY_BACKOFF, ..world };
+    let consumer = TestConsumer::begun_at(10, OffsetReset::Earliest);
+    consumer.fetch(NEARER, rejected(ErrorCode::OffsetOutOfRange));
+    assert_eq!(consumer.phase(), Phase::Fetching);
+    assert!(std::mem::take(&mut consumer.state.lock().must_refresh), "it asks who leads");
+    assert_eq!(consumer.plan(), None, "not at once");
+    let later = TestConsumer { now: consumer.now + RETRY_BACKOFF, ..consumer };
     assert_eq!(later.plan(), Some(10));
     later.fetch(LEADER, rejected(ErrorCode::OffsetOutOfRange));
     assert!(matches!(later.phase(), Phase::Reset(_)));
@@ -206,24 +206,31 @@ fn only_the_leader_has_a_position_reset() {
 #[test]
 fn what_was_fetched_before_a_truncation_is_fetched_again() {
     for reset in [OffsetReset::Earliest, OffsetReset::Latest, OffsetReset::Error] {
-        let mut world = World::begun_at(10, reset);
-        world.fetch(LEADER, batch(10, 2, 0));
-        world.fetch(LEADER, batch(12, 3, 0));
-        assert_eq!((world.recv(), world.recv(), world.recv()), (Some(10), Some(11), Some(12)));
-        let asked = world.elect();
+        let mut consumer = TestConsumer::begun_at(10, reset);
+        consumer.fetch(LEADER, batch(10, 2, 0));
+        consumer.fetch(LEADER, batch(12, 3, 0));
+        assert_eq!(
+            (consumer.recv(), consumer.recv(), consumer.recv()),
+            (Some(10), Some(11), Some(12))
+        );
+        let asked = consumer.elect();
         assert_eq!((asked.offset, asked.epoch), (15, 0));
-        assert_eq!(world.confirm(&asked, (0, 13)), None);
-        assert_eq!(world.recv(), None, "that was of the old leader");
-        assert_eq!(world.committable(POLLED), 13);
-        let asked = world.state.lock().partitions_without_position(world.now).pop();
+        assert_eq!(consumer.confirm(&asked, (0, 13)), None);
+        assert_eq!(consumer.recv(), None, "that was of the old leader");
+        assert_eq!(consumer.committable(POLLED), 13);
+        let asked = consumer.state.lock().partitions_without_position(consumer.now).pop();
         assert_eq!(asked, None);
-        assert_eq!(world.plan(), None, "the position behind what was returned is confirmed, too");
-        let asked = world.state.lock().partitions_without_position(world.now).pop().unwrap();
+        assert_eq!(
+            consumer.plan(),
+            None,
+            "the position behind what was returned is confirmed, too"
+        );
+        let asked = consumer.state.lock().partitions_without_position(consumer.now).pop().unwrap();
         assert_eq!((asked.offset, asked.epoch), (13, 0));
-        assert_eq!(world.confirm(&asked, (0, 13)), None);
-        world.fetch(LEADER, batch(13, 1, 1));
-        assert_eq!((world.recv(), world.recv()), (Some(13), None));
-        assert_eq!(world.committable(POLLED), 14);
+        assert_eq!(consumer.confirm(&asked, (0, 13)), None);
+        consumer.fetch(LEADER, batch(13, 1, 1));
+        assert_eq!((consumer.recv(), consumer.recv()), (Some(13), None));
+        assert_eq!(consumer.committable(POLLED), 14);
     }
 }
 
@@ -231,18 +238,18 @@ fn what_was_fetched_before_a_truncation_is_fetched_again() {
 #[test]
 fn a_truncation_of_what_was_returned_sets_the_position_back() {
     for reset in [OffsetReset::Latest, OffsetReset::Error] {
-        let mut world = World::begun_at(10, reset);
-        world.fetch(LEADER, batch(10, 3, 0));
-        assert_eq!((world.recv(), world.recv()), (Some(10), Some(11)));
-        let asked = world.elect();
-        let was = world.confirm(&asked, (0, 11));
-        assert_eq!(world.recv(), None);
+        let mut consumer = TestConsumer::begun_at(10, reset);
+        consumer.fetch(LEADER, batch(10, 3, 0));
+        assert_eq!((consumer.recv(), consumer.recv()), (Some(10), Some(11)));
+        let asked = consumer.elect();
+        let was = consumer.confirm(&asked, (0, 11));
+        assert_eq!(consumer.recv(), None);
         if reset == OffsetReset::Latest {
-            assert_eq!((was, world.plan()), (Some(13), Some(11)));
+            assert_eq!((was, consumer.plan()), (Some(13), Some(11)));
             continue;
         }
-        assert_eq!((was, world.phase()), (None, Phase::Failed));
-        let reported = world.state.lock().next_error();
+        assert_eq!((was, consumer.phase()), (None, Phase::Failed));
+        let reported = consumer.state.lock().next_error();
         assert!(
             matches!(reported, Some(ConsumeError::Truncated { diverging_end: 11, .. })),
             "{reported:?}"
@@ -254,13 +261,13 @@ fn a_truncation_of_what_was_returned_sets_the_position_back() {
 /// wake-up.
 #[test]
 fn a_woken_caller_polls_again() {
-    let world = World::begun_at(10, OffsetReset::Earliest);
-    let mut state = world.state.lock();
+    let consumer = TestConsumer::begun_at(10, OffsetReset::Earliest);
+    let mut state = consumer.state.lock();
     let limit = Duration::from_secs(300);
-    assert_eq!(state.poll_due_at(limit), Some(world.now + limit));
+    assert_eq!(state.poll_due_at(limit), Some(consumer.now + limit));
     state.set_waker(std::task::Waker::noop());
     assert_eq!(state.poll_due_at(limit), None, "there is nothing to process");
-    let woken = world.now + Duration::from_secs(1_000);
+    let woken = consumer.now + Duration::from_secs(1_000);
     assert!(state.take_waker(woken).is_some());
     assert!(state.take_waker(woken + limit).is_none());
     assert_eq!(state.poll_due_at(limit), Some(woken + limit));
@@ -269,27 +276,27 @@ fn a_woken_caller_polls_again() {
 /// The application has received the error. The partition continues only after a seek.
 #[test]
 fn a_late_response_does_not_resume_a_failed_partition() {
-    let mut world = World::begun_at(10, OffsetReset::Earliest);
-    world.fetch(LEADER, batch(10, 3, 0));
-    let asked = world.elect();
-    let reading = world.state.lock().take_reading(true).unwrap();
-    world.state.lock().on_corrupt(&reading, "a bit turned over".to_owned());
-    assert_eq!(world.phase(), Phase::Failed);
-    assert_eq!(world.confirm(&asked, (0, 13)), None);
-    assert_eq!(world.confirm(&asked, (0, 11)), None);
-    assert_eq!((world.phase(), world.plan()), (Phase::Failed, None));
+    let mut consumer = TestConsumer::begun_at(10, OffsetReset::Earliest);
+    consumer.fetch(LEADER, batch(10, 3, 0));
+    let asked = consumer.elect();
+    let reading = consumer.state.lock().take_reading(true).unwrap();
+    consumer.state.lock().on_corrupt(&reading, "a bit turned over".to_owned());
+    assert_eq!(consumer.phase(), Phase::Failed);
+    assert_eq!(consumer.confirm(&asked, (0, 13)), None);
+    assert_eq!(consumer.confirm(&asked, (0, 11)), None);
+    assert_eq!((consumer.phase(), consumer.plan()), (Phase::Failed, None));
 }
 
 /// One response of a broker with old metadata made the consumer process the whole topic again.
 #[test]
 fn a_topic_id_that_returns_keeps_its_position() {
-    let world = World::begun_at(500, OffsetReset::Earliest);
-    let mut state = world.state.lock();
+    let consumer = TestConsumer::begun_at(500, OffsetReset::Earliest);
+    let mut state = consumer.state.lock();
     let mut phase_after = |id| {
         let topic =
-            TopicMetadata { id: TopicId(id), ..(**world.metadata.topic("t").unwrap()).clone() };
-        state.check_topic_ids(&Arc::new(MetadataCache::of(topic)), world.now);
-        let partition = state.partitions.get(&world.at).unwrap();
+            TopicMetadata { id: TopicId(id), ..(**consumer.metadata.topic("t").unwrap()).clone() };
+        state.check_topic_ids(&Arc::new(MetadataCache::of(topic)), consumer.now);
+        let partition = state.partitions.get(&consumer.at).unwrap();
         (partition.phase, partition.fetch_offset)
     };
     assert_eq!(phase_after(2), (Phase::Fetching, 500));

@@ -1,6 +1,6 @@
 //! Due batches: full ones, those whose linger time has passed, and expired ones.
 
-use super::super::batch::{Batch, Identity, OutgoingBatch};
+use super::super::batch::{Batch, OutgoingBatch, ProducerIdAndEpoch};
 use super::super::delivery::Outcome;
 use super::super::schedule::{BrokerLane, QueueKey};
 use super::{Accumulator, BatchReference, PartitionsToAdd};
@@ -33,7 +33,7 @@ pub(in crate::producer) struct DrainResult {
     /// Bytes of buffer memory to release, of expired batches.
     pub(in crate::producer) released_bytes: usize,
     /// A new producer ID is needed before any batch can be sent.
-    pub(in crate::producer) needs_identity: bool,
+    pub(in crate::producer) needs_producer_id: bool,
     /// Partitions with waiting batches that have to be added to the transaction first.
     pub(in crate::producer) partitions_to_add: PartitionsToAdd,
 }
@@ -56,14 +56,16 @@ impl Accumulator {
         {
             released_bytes += self.fail_all(error);
         }
-        let needs_identity = self.needs_identity && self.failure.is_none();
-        let mut drained = DrainResult { released_bytes, needs_identity, ..DrainResult::default() };
+        let needs_producer_id = self.needs_producer_id && self.failure.is_none();
+        let mut drained =
+            DrainResult { released_bytes, needs_producer_id, ..DrainResult::default() };
         while let Some(key) = self.schedule.first_retry(now) {
             self.queue(key).retry_at = None;
             self.reschedule(key);
         }
         let identity = self.identity.filter(|_| self.options.is_idempotent);
-        let can_send = !self.options.is_idempotent || (identity.is_some() && !self.needs_identity);
+        let can_send =
+            !self.options.is_idempotent || (identity.is_some() && !self.needs_producer_id);
         let is_linger_skipped = self.signal.is_linger_skipped.load(Ordering::Acquire);
         let must_flush = must_flush || is_linger_skipped || self.flushes > 0;
         let lanes = if can_send { self.schedule.due_lanes(must_flush, now) } else { Vec::new() };
@@ -98,7 +100,7 @@ impl Accumulator {
     fn drain_lane(
         &mut self,
         lane: BrokerLane,
-        identity: Option<Identity>,
+        identity: Option<ProducerIdAndEpoch>,
         must_flush: bool,
         now: Instant,
     ) -> Vec<ReadyBatch> {

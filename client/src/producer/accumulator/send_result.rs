@@ -311,7 +311,7 @@ impl Accumulator {
         self.stats.epoch_bumps += 1;
         match &mut self.identity {
             Some(identity) if identity.epoch < i16::MAX => identity.epoch += 1,
-            _ => self.needs_identity = true,
+            _ => self.needs_producer_id = true,
         }
     }
 

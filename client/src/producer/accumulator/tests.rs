@@ -17,7 +17,7 @@ use varve_protocol::records::BatchHeader;
 fn accumulator(config: &ProducerConfig) -> Accumulator {
     let backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
     let mut accumulator = Accumulator::new(config, backoff, 1, Arc::default(), 7);
-    accumulator.set_identity(Identity { id: 1, epoch: 0 });
+    accumulator.set_identity(ProducerIdAndEpoch { id: 1, epoch: 0 });
     accumulator.set_topic(&Arc::new(test_topic("t", &[Some(1), Some(2)])));
     accumulator
 }
@@ -333,7 +333,7 @@ fn sequences_restart_under_a_new_producer_id_in_a_recreated_topic() {
         let lost = append(&mut accumulator, 1, "lost", now).delivery;
         let due = check_drain(&mut accumulator, true, now, "1: 0×1; 2: 1×1");
         accumulator.set_topic(&topic(8));
-        assert!(accumulator.drain(true, |_| true, now).needs_identity);
+        assert!(accumulator.drain(true, |_| true, now).needs_producer_id);
         let codes = [ErrorCode::UnknownTopicId, ErrorCode::RequestTimedOut];
         for (due, code) in due.into_iter().zip(codes) {
             let bytes = due.outgoing.build().unwrap();
@@ -342,7 +342,7 @@ fn sequences_restart_under_a_new_producer_id_in_a_recreated_topic() {
         }
         let later = now + Duration::from_secs(1);
         check_drain(&mut accumulator, true, later, "");
-        accumulator.set_identity(Identity { id: next_id, epoch: 0 });
+        accumulator.set_identity(ProducerIdAndEpoch { id: next_id, epoch: 0 });
         let due = check_drain(&mut accumulator, true, later, "1: 0×1").remove(0);
         let header = BatchHeader::parse(&due.outgoing.build().unwrap()).unwrap();
         assert_eq!((header.producer_id.0, header.base_sequence), (next_id, 0));

@@ -1,7 +1,7 @@
 //! The transaction that records belong to: when it accepts them, which partitions have to be added to it, and what a
 //! failed batch means for it.
 
-use super::super::batch::{Batch, Identity};
+use super::super::batch::{Batch, ProducerIdAndEpoch};
 use super::super::delivery::Outcome;
 use super::super::schedule::QueueKey;
 use super::Accumulator;
@@ -19,7 +19,7 @@ pub(in crate::producer) struct PartitionsToAdd {
 }
 
 impl Accumulator {
-    pub(in crate::producer) fn identity(&self) -> Option<Identity> {
+    pub(in crate::producer) fn identity(&self) -> Option<ProducerIdAndEpoch> {
         self.identity
     }
 
@@ -131,7 +131,7 @@ impl Accumulator {
     }
 
     /// The transaction has ended, and the next one uses `identity`.
-    pub(in crate::producer) fn finish_transaction(&mut self, identity: Identity) {
+    pub(in crate::producer) fn finish_transaction(&mut self, identity: ProducerIdAndEpoch) {
         if self.failure.as_ref().is_some_and(|failure| !failure.is_fatal()) {
             self.failure = None;
         }

@@ -2,7 +2,7 @@
 
 use crate::error::{ConnectError, RequestError};
 use crate::net::Connection;
-use crate::producer::batch::Identity;
+use crate::producer::batch::ProducerIdAndEpoch;
 use crate::producer::request::Sent;
 use crate::producer::schedule::BrokerLane;
 use std::sync::Arc;
@@ -26,5 +26,5 @@ pub(super) enum Event {
     Refreshed(Result<(), RequestError>),
     /// A request to add partitions to the transaction has ended.
     PartitionsAdded,
-    Identified(Result<Identity, ConnectError>),
+    Identified(Result<ProducerIdAndEpoch, ConnectError>),
 }

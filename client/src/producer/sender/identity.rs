@@ -5,8 +5,8 @@ use super::Sender;
 use super::event::Event;
 use crate::clock;
 use crate::error::{ConnectError, ProduceError};
-use crate::producer::batch::Identity;
-use crate::producer::identity::new_identity;
+use crate::producer::batch::ProducerIdAndEpoch;
+use crate::producer::identity::init_producer_id;
 use crate::spawn::spawn;
 use std::sync::Arc;
 use varve_protocol::error_code::ErrorCode;
@@ -20,12 +20,12 @@ impl Sender {
         let events = self.events.clone();
         let deadline = clock::now() + self.shared.cluster.config().api_timeout;
         spawn(async move {
-            let result = new_identity(&cluster, deadline).await;
+            let result = init_producer_id(&cluster, deadline).await;
             let _ = events.send(Event::Identified(result)).await;
         });
     }
 
-    pub(super) fn on_identified(&mut self, result: Result<Identity, ConnectError>) {
+    pub(super) fn on_identified(&mut self, result: Result<ProducerIdAndEpoch, ConnectError>) {
         self.is_identifying = false;
         let mut accumulator = self.shared.accumulator.lock();
         match result {

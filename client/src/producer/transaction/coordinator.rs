@@ -1,11 +1,11 @@
 //! The requests of transactions: to the transaction coordinator, and to the coordinator of a consumer group.
 
 use super::call::{Call, CallError};
-use super::session::Transactions;
+use super::phase::Transactions;
 use crate::config::ProducerConfig;
 use crate::consumer::TransactionOffsets;
 use crate::net::{Cluster, Connection, Target};
-use crate::producer::batch::Identity;
+use crate::producer::batch::ProducerIdAndEpoch;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,10 +25,10 @@ impl Transactions {
         &self,
         cluster: &Cluster,
         config: &ProducerConfig,
-        previous: Option<Identity>,
-    ) -> Result<Identity, CallError> {
+        previous: Option<ProducerIdAndEpoch>,
+    ) -> Result<ProducerIdAndEpoch, CallError> {
         let timeout_ms = i32::try_from(config.transaction_timeout.as_millis()).unwrap_or(i32::MAX);
-        let previous = previous.unwrap_or(Identity { id: -1, epoch: -1 });
+        let previous = previous.unwrap_or(ProducerIdAndEpoch { id: -1, epoch: -1 });
         let build = |_version| InitProducerIdRequest {
             transactional_id: Some(self.id.clone()),
             transaction_timeout_ms: timeout_ms,
@@ -40,7 +40,7 @@ impl Transactions {
         call.send(build, |response, connection| {
             check(response.error_code)?;
             self.note_version(connection);
-            Ok(Identity { id: response.producer_id, epoch: response.producer_epoch })
+            Ok(ProducerIdAndEpoch { id: response.producer_id, epoch: response.producer_epoch })
         })
         .await
     }
@@ -49,7 +49,7 @@ impl Transactions {
     pub(super) async fn send_partitions(
         &self,
         cluster: &Cluster,
-        identity: Identity,
+        identity: ProducerIdAndEpoch,
         partitions: BTreeMap<Arc<str>, Vec<i32>>,
     ) -> Result<(), CallError> {
         let topics: Vec<AddPartitionsToTxnTopic> = partitions
@@ -76,7 +76,7 @@ impl Transactions {
     pub(super) async fn send_offsets(
         &self,
         cluster: &Cluster,
-        identity: Identity,
+        identity: ProducerIdAndEpoch,
         offsets: &TransactionOffsets,
     ) -> Result<(), CallError> {
         if !self.has_version_2() {
@@ -107,9 +107,9 @@ impl Transactions {
     pub(super) async fn send_end(
         &self,
         cluster: &Cluster,
-        identity: Identity,
+        identity: ProducerIdAndEpoch,
         is_commit: bool,
-    ) -> Result<Option<Identity>, CallError> {
+    ) -> Result<Option<ProducerIdAndEpoch>, CallError> {
         let build = |_version| EndTxnRequest {
             transactional_id: self.id.clone(),
             producer_id: identity.id,
@@ -123,7 +123,8 @@ impl Transactions {
             .send(build, |response, connection| {
                 check(response.error_code)?;
                 self.note_version(connection);
-                let next = Identity { id: response.producer_id, epoch: response.producer_epoch };
+                let next =
+                    ProducerIdAndEpoch { id: response.producer_id, epoch: response.producer_epoch };
                 Ok(Some(next).filter(|next| next.id >= 0))
             })
             .await

@@ -1,40 +1,40 @@
 //! Begins, commits and aborts the transactions of a producer.
 
 use super::call::{CallError, Failure};
-use super::session::{Session, Transactions};
+use super::phase::{TransactionPhase, Transactions};
 use crate::consumer::TransactionOffsets;
 use crate::error::{ErrorContext, ProduceError, TransactionError};
 use crate::producer::accumulator::PartitionsToAdd;
-use crate::producer::batch::Identity;
+use crate::producer::batch::ProducerIdAndEpoch;
 use crate::producer::flush::Flush;
-use crate::producer::shared::Shared;
+use crate::producer::shared::ProducerInner;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use varve_protocol::error_code::ErrorCode;
 
 impl Transactions {
     /// Begins a transaction, after the previous one has ended. Returns its number.
-    pub(super) async fn begin(&self, shared: &Shared) -> Result<u64, TransactionError> {
-        let mut session = self.session.lock().await;
-        self.complete(shared, &mut session).await?;
-        if let Session::Open(_) = *session {
+    pub(super) async fn begin(&self, shared: &ProducerInner) -> Result<u64, TransactionError> {
+        let mut phase = self.phase.lock().await;
+        self.complete(shared, &mut phase).await?;
+        if let TransactionPhase::Open(_) = *phase {
             return Err(TransactionError::AlreadyOpen);
         }
         if let Some(error) = self.failure(shared) {
             return Err(error);
         }
         let number = shared.accumulator.lock().begin_transaction(!self.has_version_2());
-        *session = Session::Open(number);
+        *phase = TransactionPhase::Open(number);
         Ok(number)
     }
 
     /// Aborts the transaction that was dropped last, unless that has happened already.
-    pub(in crate::producer) async fn abort_dropped(&self, shared: &Shared) {
-        let mut session = self.session.lock().await;
-        if matches!(*session, Session::Failed(_)) {
+    pub(in crate::producer) async fn abort_dropped(&self, shared: &ProducerInner) {
+        let mut phase = self.phase.lock().await;
+        if matches!(*phase, TransactionPhase::Failed(_)) {
             return;
         }
-        if let Err(error) = self.complete(shared, &mut session).await {
+        if let Err(error) = self.complete(shared, &mut phase).await {
             tracing::warn!(
                 transactional_id = self.id, %error,
                 "failed to abort dropped transaction"
@@ -45,22 +45,24 @@ impl Transactions {
     /// Ends a dropped transaction, and one whose end is not confirmed.
     async fn complete(
         &self,
-        shared: &Shared,
-        session: &mut Session,
+        shared: &ProducerInner,
+        phase: &mut TransactionPhase,
     ) -> Result<(), TransactionError> {
-        match session.clone() {
-            Session::Open(number) if number <= self.dropped() => self.stop(shared, session).await,
-            Session::Ending { is_commit: true } => self.finish_commit(shared, session).await,
-            Session::Ending { is_commit: false } => self.finish_abort(shared, session).await,
-            Session::Failed(error) => Err(error),
-            Session::Ready | Session::Open(_) => Ok(()),
+        match phase.clone() {
+            TransactionPhase::Open(number) if number <= self.dropped() => {
+                self.stop(shared, phase).await
+            }
+            TransactionPhase::Ending { is_commit: true } => self.finish_commit(shared, phase).await,
+            TransactionPhase::Ending { is_commit: false } => self.finish_abort(shared, phase).await,
+            TransactionPhase::Failed(error) => Err(error),
+            TransactionPhase::Ready | TransactionPhase::Open(_) => Ok(()),
         }
     }
 
     /// Adds offsets to the open transaction.
     pub(super) async fn commit_offsets(
         &self,
-        shared: &Shared,
+        shared: &ProducerInner,
         offsets: TransactionOffsets,
     ) -> Result<(), TransactionError> {
         if offsets.is_empty() {
@@ -84,53 +86,57 @@ impl Transactions {
     }
 
     /// Waits until all records are acknowledged, and commits.
-    pub(super) async fn commit(&self, shared: &Shared) -> Result<(), TransactionError> {
-        let mut session = self.session.lock().await;
+    pub(super) async fn commit(&self, shared: &ProducerInner) -> Result<(), TransactionError> {
+        let mut phase = self.phase.lock().await;
         flush(shared).await;
         if let Some(failure) = self.failure(shared) {
-            self.stop(shared, &mut session).await?;
+            self.stop(shared, &mut phase).await?;
             return Err(failure);
         }
         if shared.accumulator.lock().is_transaction_empty() {
-            self.prepare_next(shared, &mut session, None);
+            self.prepare_next(shared, &mut phase, None);
             return Ok(());
         }
-        self.finish_commit(shared, &mut session).await
+        self.finish_commit(shared, &mut phase).await
     }
 
-    pub(super) async fn abort(&self, shared: &Shared) -> Result<(), TransactionError> {
-        let mut session = self.session.lock().await;
-        self.stop(shared, &mut session).await
+    pub(super) async fn abort(&self, shared: &ProducerInner) -> Result<(), TransactionError> {
+        let mut phase = self.phase.lock().await;
+        self.stop(shared, &mut phase).await
     }
 
     async fn finish_commit(
         &self,
-        shared: &Shared,
-        session: &mut Session,
+        shared: &ProducerInner,
+        phase: &mut TransactionPhase,
     ) -> Result<(), TransactionError> {
-        *session = Session::Ending { is_commit: true };
+        *phase = TransactionPhase::Ending { is_commit: true };
         let identity = shared.accumulator.lock().identity().expect("it was set at the start");
         match self.send_end(&shared.cluster, identity, true).await {
             Ok(next) => {
                 for offsets in self.offsets.lock().drain(..) {
                     offsets.on_committed();
                 }
-                self.prepare_next(shared, session, next);
+                self.prepare_next(shared, phase, next);
                 Ok(())
             }
             Err(error) if !error.is_surely_undone() && error.failure() != Failure::Fenced => {
                 Err(TransactionError::CommitPending { reason: error.to_string() })
             }
             Err(error) if error.failure() == Failure::Abortable => {
-                self.stop(shared, session).await?;
+                self.stop(shared, phase).await?;
                 Err(error.into_transaction_error(&self.id))
             }
-            Err(error) => Err(self.fail(shared, session, error)),
+            Err(error) => Err(self.fail(shared, phase, error)),
         }
     }
 
     /// Drops the records that were not sent, and aborts.
-    async fn stop(&self, shared: &Shared, session: &mut Session) -> Result<(), TransactionError> {
+    async fn stop(
+        &self,
+        shared: &ProducerInner,
+        phase: &mut TransactionPhase,
+    ) -> Result<(), TransactionError> {
         let (released, completions) = {
             let mut accumulator = shared.accumulator.lock();
             (accumulator.abort_waiting(), accumulator.completions())
@@ -152,32 +158,35 @@ impl Transactions {
             accumulator.is_transaction_empty()
         };
         if is_empty {
-            self.prepare_next(shared, session, None);
+            self.prepare_next(shared, phase, None);
             return Ok(());
         }
-        self.finish_abort(shared, session).await
+        self.finish_abort(shared, phase).await
     }
 
     async fn finish_abort(
         &self,
-        shared: &Shared,
-        session: &mut Session,
+        shared: &ProducerInner,
+        phase: &mut TransactionPhase,
     ) -> Result<(), TransactionError> {
-        *session = Session::Ending { is_commit: false };
+        *phase = TransactionPhase::Ending { is_commit: false };
         match self.end_aborted(shared).await {
             Ok(next) => {
-                self.prepare_next(shared, session, next);
+                self.prepare_next(shared, phase, next);
                 Ok(())
             }
             Err(error) if error.failure() == Failure::Unavailable => {
                 Err(error.into_transaction_error(&self.id))
             }
-            Err(error) => Err(self.fail(shared, session, error)),
+            Err(error) => Err(self.fail(shared, phase, error)),
         }
     }
 
     /// Aborts at the coordinator. Returns the identity for the next transaction if it has changed.
-    async fn end_aborted(&self, shared: &Shared) -> Result<Option<Identity>, CallError> {
+    async fn end_aborted(
+        &self,
+        shared: &ProducerInner,
+    ) -> Result<Option<ProducerIdAndEpoch>, CallError> {
         let (identity, needs_epoch) = {
             let accumulator = shared.accumulator.lock();
             let identity = accumulator.identity().expect("it was set at the start");
@@ -194,17 +203,22 @@ impl Transactions {
     }
 
     /// The transaction has ended. `identity` is the one for the next transaction if it has changed.
-    fn prepare_next(&self, shared: &Shared, session: &mut Session, identity: Option<Identity>) {
+    fn prepare_next(
+        &self,
+        shared: &ProducerInner,
+        phase: &mut TransactionPhase,
+        identity: Option<ProducerIdAndEpoch>,
+    ) {
         let mut accumulator = shared.accumulator.lock();
         let identity = identity.or(accumulator.identity()).expect("it was set at the start");
         accumulator.finish_transaction(identity);
         // After an abort, the consumers return the records again.
         self.offsets.lock().clear();
-        *session = Session::Ready;
+        *phase = TransactionPhase::Ready;
     }
 
     /// Why the transaction has failed, or the producer.
-    fn failure(&self, shared: &Shared) -> Option<TransactionError> {
+    fn failure(&self, shared: &ProducerInner) -> Option<TransactionError> {
         let accumulator = shared.accumulator.lock();
         Some(match accumulator.transaction_failure()? {
             ProduceError::Fenced { code, .. } => {
@@ -221,21 +235,26 @@ impl Transactions {
     }
 
     /// The producer cannot continue.
-    fn fail(&self, shared: &Shared, session: &mut Session, error: CallError) -> TransactionError {
+    fn fail(
+        &self,
+        shared: &ProducerInner,
+        phase: &mut TransactionPhase,
+        error: CallError,
+    ) -> TransactionError {
         let code = error.code().unwrap_or(ErrorCode::UnknownServerError);
         let context = Box::new(ErrorContext::transactional_id(&self.id));
         let fenced = ProduceError::Fenced { code, possibly_written: false, context };
         let released = shared.accumulator.lock().fail_all(fenced);
         shared.memory.give_back(released);
         let error = error.into_fatal_error(&self.id);
-        *session = Session::Failed(error.clone());
+        *phase = TransactionPhase::Failed(error.clone());
         error
     }
 
     /// Adds the partitions of waiting batches to their transaction, unless it has ended or failed.
     pub(in crate::producer) async fn add_partitions(
         &self,
-        shared: &Shared,
+        shared: &ProducerInner,
         to_add: PartitionsToAdd,
     ) {
         let _adding = self.adding.lock().await;
@@ -261,7 +280,7 @@ impl Transactions {
 }
 
 /// Accepts no more records, and waits until the accepted ones are acknowledged, or one of them has failed.
-async fn flush(shared: &Shared) {
+async fn flush(shared: &ProducerInner) {
     shared.accumulator.lock().close_transaction();
     let (_flush, completions) = Flush::begin(shared);
     for completion in completions {

@@ -82,7 +82,7 @@ fn one_failed_batch_fails_the_transaction() {
     assert!(accumulator.is_empty());
 
     accumulator.abort_waiting();
-    accumulator.finish_transaction(Identity { id: 1, epoch: 1 });
+    accumulator.finish_transaction(ProducerIdAndEpoch { id: 1, epoch: 1 });
     accumulator.begin_transaction(false);
     append(&mut accumulator, 0, "c", now);
     let header = send_header(&mut accumulator, now);
@@ -101,7 +101,7 @@ fn a_batch_of_an_aborted_transaction_is_not_sent_again() {
         accumulator.abort_in_flight();
         assert!(failure(aborted).is_abortable());
         assert!(accumulator.needs_epoch(), "the batch may be written later");
-        accumulator.finish_transaction(Identity { id: 1, epoch: 1 });
+        accumulator.finish_transaction(ProducerIdAndEpoch { id: 1, epoch: 1 });
 
         accumulator.begin_transaction(false);
         append(&mut accumulator, 0, "b", now);

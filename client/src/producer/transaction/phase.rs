@@ -19,7 +19,7 @@ pub(in crate::producer) struct Transactions {
     pub(in crate::producer) id: String,
     pub(super) is_version_2: AtomicBool,
     /// Held while a transaction begins or ends.
-    pub(super) session: Mutex<Session>,
+    pub(super) phase: Mutex<TransactionPhase>,
     /// The offsets that the open transaction commits.
     pub(super) offsets: parking_lot::Mutex<Vec<TransactionOffsets>>,
     /// Held while partitions are added. Otherwise a late request could begin a transaction that nobody ends.
@@ -29,7 +29,7 @@ pub(in crate::producer) struct Transactions {
 }
 
 #[derive(Debug, Clone)]
-pub(super) enum Session {
+pub(super) enum TransactionPhase {
     Ready,
     /// With the number of the transaction.
     Open(u64),
@@ -46,7 +46,7 @@ impl Transactions {
         Transactions {
             id,
             is_version_2: AtomicBool::new(false),
-            session: Mutex::new(Session::Ready),
+            phase: Mutex::new(TransactionPhase::Ready),
             offsets: parking_lot::Mutex::default(),
             adding: Mutex::new(()),
             dropped: AtomicU64::new(0),
