@@ -84,7 +84,7 @@ impl DevCluster {
         for id in 1..=nodes {
             let kafka = SocketAddr::from((Ipv4Addr::LOCALHOST, nth_port(port, id)?));
             let config = folder.join(format!("broker-{id}.toml"));
-            let text = config_text(folder, id, kafka, (&voters, transport));
+            let text = config_text(folder, id, kafka, &voters, transport);
             std::fs::write(&config, text)
                 .map_err(|error| CliError::failed(format!("{}: {error}", config.display())))?;
             let log = folder.join(format!("broker-{id}.log"));
@@ -256,7 +256,8 @@ fn config_text(
     folder: &Path,
     id: u16,
     kafka: SocketAddr,
-    (voters, transport): (&[Voter], InternalTransport),
+    voters: &[Voter],
+    transport: InternalTransport,
 ) -> String {
     let data_dir = folder.join(format!("broker-{id}"));
     let mut config = BrokerConfig { data_dir, ..BrokerConfig::default() };

@@ -322,8 +322,7 @@ fn on_epoch_end(
     }
     match ErrorCode::from_code(end.error_code) {
         ErrorCode::None => {
-            let epoch_end = (end.leader_epoch, end.end_offset);
-            let set_back = state.on_epoch_end(one, leader_epoch, epoch_end, now);
+            let set_back = state.on_epoch_end(one, leader_epoch, end, now);
             drop(state);
             if let Some(position) = set_back {
                 let diverging_end = end.end_offset;

@@ -22,6 +22,7 @@ use varve_protocol::messages::fetch::{FetchPartition, PartitionData};
 use varve_protocol::messages::metadata::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
+use varve_protocol::messages::offset_for_leader_epoch::EpochEndOffset;
 use varve_protocol::messages::{FetchRequest, MetadataResponse};
 
 /// The shortest and the longest wait after an error, as in the client's default configuration.
@@ -230,7 +231,8 @@ impl SteppedConsumer {
         now_us: u64,
     ) -> Option<i64> {
         let now = self.at(now_us);
-        self.state.get_mut().on_epoch_end(&name.0, under, end, now)
+        let end = EpochEndOffset { leader_epoch: end.0, end_offset: end.1, ..Default::default() };
+        self.state.get_mut().on_epoch_end(&name.0, under, &end, now)
     }
 
     /// Returns the partitions to fetch from a broker.

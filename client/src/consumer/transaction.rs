@@ -80,7 +80,8 @@ impl TransactionOffsets {
     pub(crate) fn request(
         &self,
         transactional_id: &str,
-        (producer_id, producer_epoch): (i64, i16),
+        producer_id: i64,
+        producer_epoch: i16,
     ) -> TxnOffsetCommitRequest {
         let membership = self.shared.state.lock().membership.clone();
         let instance_id = self.shared.config.group_instance_id.clone();

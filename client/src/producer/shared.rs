@@ -42,6 +42,13 @@ pub(super) struct ProducerInner {
     pub(super) transactions: Option<Transactions>,
 }
 
+/// The clock readings for one record. They are taken before the accumulator is locked.
+#[derive(Debug, Clone, Copy)]
+struct AppendTimes {
+    timestamp_ms: i64,
+    now: Instant,
+}
+
 /// The result of an attempt to add a record without waiting.
 #[derive(Debug)]
 pub(super) enum TryAppend {
@@ -147,9 +154,9 @@ impl ProducerInner {
         Ok(delivery)
     }
 
-    /// The timestamp of a record, and the present. Clocks are read before the lock is taken.
-    fn times(&self, record: &ProducerRecord) -> (i64, Instant) {
-        (record.timestamp_ms.unwrap_or_else(|| self.cluster.wall_ms()), clock::now())
+    fn times(&self, record: &ProducerRecord) -> AppendTimes {
+        let timestamp_ms = record.timestamp_ms.unwrap_or_else(|| self.cluster.wall_ms());
+        AppendTimes { timestamp_ms, now: clock::now() }
     }
 
     fn append_locked(
@@ -157,13 +164,13 @@ impl ProducerInner {
         mut accumulator: MutexGuard<'_, Accumulator>,
         record: &ProducerRecord,
         bytes: usize,
-        (timestamp_ms, now): (i64, Instant),
+        times: AppendTimes,
     ) -> Result<Delivery, ProduceError> {
         if self.is_closing.load(Ordering::Acquire) {
             // Checked under the lock: a record that is in before the flag is set is part of the last flush.
             return Err(ProduceError::Closed { possibly_written: false });
         }
-        let appended = accumulator.append(record, bytes, timestamp_ms, now)?;
+        let appended = accumulator.append(record, bytes, times.timestamp_ms, times.now)?;
         drop(accumulator);
         if appended.must_wake {
             self.signal.wake.notify_one();

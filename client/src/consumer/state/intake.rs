@@ -11,6 +11,7 @@ use std::time::Duration;
 use varve_protocol::backoff::Backoff;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::PartitionData;
+use varve_protocol::messages::offset_for_leader_epoch::EpochEndOffset;
 
 /// The wait before a partition is fetched again whose leader may have changed. A new leader epoch ends it early.
 const LEADER_BACKOFF: Duration = Duration::from_millis(20);
@@ -173,21 +174,21 @@ impl State {
         }
     }
 
-    /// The leader of the epoch `under` has returned the end offset of the position's epoch (KIP-320). Returns the old
+    /// The leader of `leader_epoch` has returned the end offset of the position's epoch (KIP-320). Returns the old
     /// position if the log was truncated below it.
     pub(in crate::consumer) fn on_epoch_end(
         &mut self,
         one: &PositionRequest,
-        under: i32,
-        (epoch, end): (i32, i64),
+        leader_epoch: i32,
+        end: &EpochEndOffset,
         now: Instant,
     ) -> Option<i64> {
-        if epoch < 0 || end < one.offset {
-            return self.on_truncated(&one.at, one.token, end, now);
+        if end.leader_epoch < 0 || end.end_offset < one.offset {
+            return self.on_truncated(&one.at, one.token, end.end_offset, now);
         }
         let partition = self.current(&one.at, one.token)?;
         partition.phase = Phase::Fetching;
-        partition.validated_under = under;
+        partition.validated_under = leader_epoch;
         None
     }
 }

@@ -171,12 +171,12 @@ mod tests {
     fn table(names: &[(&str, i32)]) -> PartitionTable {
         let mut table = PartitionTable::default();
         for (token, name) in (1..).zip(names) {
-            insert(&mut table, *name, token);
+            insert(&mut table, name.0, name.1, token);
         }
         table
     }
 
-    fn insert(table: &mut PartitionTable, (topic, partition): (&str, i32), token: u64) {
+    fn insert(table: &mut PartitionTable, topic: &str, partition: i32, token: u64) {
         let partition_state = Partition::new(token, Phase::Committed, clock::now());
         table.insert(TopicPartition::new(topic, partition), partition_state);
     }
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(table.remove(&TopicPartition::new("a", 0)).unwrap().token, 1);
         assert!(table.remove(&TopicPartition::new("a", 0)).is_none());
         assert!(table.by_index(index).is_none());
-        insert(&mut table, ("c", 5), 7);
+        insert(&mut table, "c", 5, 7);
         assert_eq!(table.index_of("c", 5), Some(index));
         assert!(table.current_mut(index, 1).is_none());
         assert_eq!(names(&table), "b-0 c-5");

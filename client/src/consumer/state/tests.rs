@@ -16,6 +16,7 @@ use std::time::Duration;
 use varve_protocol::backoff::Backoff;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::PartitionData;
+use varve_protocol::messages::offset_for_leader_epoch::EpochEndOffset;
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::{Offset, TopicId};
 
@@ -100,8 +101,9 @@ impl TestConsumer {
     }
 
     /// The new leader returns the end offset of an epoch.
-    fn confirm(&self, one: &PositionRequest, end: (i32, i64)) -> Option<i64> {
-        self.state.lock().on_epoch_end(one, self.leader_epoch, end, self.now)
+    fn confirm(&self, one: &PositionRequest, leader_epoch: i32, end_offset: i64) -> Option<i64> {
+        let end = EpochEndOffset { leader_epoch, end_offset, ..Default::default() };
+        self.state.lock().on_epoch_end(one, self.leader_epoch, &end, self.now)
     }
 
     fn phase(&self) -> Phase {
@@ -178,7 +180,7 @@ fn no_record_from_before_a_reset_is_returned() {
     assert_eq!((consumer.recv(), consumer.recv()), (Some(10), Some(11)));
     let asked = consumer.elect();
     // The leader does not know the epoch.
-    assert_eq!(consumer.confirm(&asked, (-1, -1)), None);
+    assert_eq!(consumer.confirm(&asked, -1, -1), None);
     assert!(matches!(consumer.phase(), Phase::Reset(_)));
     consumer.go_on_at(40);
     assert_eq!(consumer.recv(), None);
@@ -215,7 +217,7 @@ fn what_was_fetched_before_a_truncation_is_fetched_again() {
         );
         let asked = consumer.elect();
         assert_eq!((asked.offset, asked.epoch), (15, 0));
-        assert_eq!(consumer.confirm(&asked, (0, 13)), None);
+        assert_eq!(consumer.confirm(&asked, 0, 13), None);
         assert_eq!(consumer.recv(), None, "that was of the old leader");
         assert_eq!(consumer.committable(POLLED), 13);
         let asked = consumer.state.lock().partitions_without_position(consumer.now).pop();
@@ -227,7 +229,7 @@ fn what_was_fetched_before_a_truncation_is_fetched_again() {
         );
         let asked = consumer.state.lock().partitions_without_position(consumer.now).pop().unwrap();
         assert_eq!((asked.offset, asked.epoch), (13, 0));
-        assert_eq!(consumer.confirm(&asked, (0, 13)), None);
+        assert_eq!(consumer.confirm(&asked, 0, 13), None);
         consumer.fetch(LEADER, batch(13, 1, 1));
         assert_eq!((consumer.recv(), consumer.recv()), (Some(13), None));
         assert_eq!(consumer.committable(POLLED), 14);
@@ -242,7 +244,7 @@ fn a_truncation_of_what_was_returned_sets_the_position_back() {
         consumer.fetch(LEADER, batch(10, 3, 0));
         assert_eq!((consumer.recv(), consumer.recv()), (Some(10), Some(11)));
         let asked = consumer.elect();
-        let was = consumer.confirm(&asked, (0, 11));
+        let was = consumer.confirm(&asked, 0, 11);
         assert_eq!(consumer.recv(), None);
         if reset == OffsetReset::Latest {
             assert_eq!((was, consumer.plan()), (Some(13), Some(11)));
@@ -282,8 +284,8 @@ fn a_late_response_does_not_resume_a_failed_partition() {
     let reading = consumer.state.lock().take_reading(true).unwrap();
     consumer.state.lock().on_corrupt(&reading, "a bit turned over".to_owned());
     assert_eq!(consumer.phase(), Phase::Failed);
-    assert_eq!(consumer.confirm(&asked, (0, 13)), None);
-    assert_eq!(consumer.confirm(&asked, (0, 11)), None);
+    assert_eq!(consumer.confirm(&asked, 0, 13), None);
+    assert_eq!(consumer.confirm(&asked, 0, 11), None);
     assert_eq!((consumer.phase(), consumer.plan()), (Phase::Failed, None));
 }
 

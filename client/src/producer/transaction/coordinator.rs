@@ -95,7 +95,7 @@ impl Transactions {
             what: "committing offsets in the transaction",
             target: Target::GroupCoordinator(offsets.group()),
         };
-        let build = |_version| offsets.request(&self.id, (identity.id, identity.epoch));
+        let build = |_version| offsets.request(&self.id, identity.id, identity.epoch);
         call.send(build, |response, _| {
             let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
             check(partitions.find(|one| one.error_code != 0).map_or(0, |one| one.error_code))
