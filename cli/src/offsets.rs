@@ -19,7 +19,6 @@ pub(crate) enum Position {
     Start,
     /// After the last record that exists when the command starts.
     End,
-    /// An offset.
     Exact(i64),
     /// This number of offsets after the start.
     AfterStart(i64),

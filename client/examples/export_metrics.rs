@@ -13,7 +13,6 @@ use varve_client::{Client, ProducerRecord};
 
 struct Printer;
 
-/// One metric.
 struct Line(String);
 
 #[tokio::main]

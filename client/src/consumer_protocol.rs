@@ -14,7 +14,7 @@ const ASSIGNMENT_VERSION: i16 = 3;
 /// The metadata with which a member joins.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Subscription {
-    /// Sorted.
+    /// In ascending order.
     pub(crate) topics: Vec<String>,
     pub(crate) user_data: Option<Bytes>,
     /// Its partitions, if its strategy keeps them during a rebalance.

@@ -68,7 +68,7 @@ pub enum ExactlyOnceError {
         took: Duration,
         /// The lower one of `transaction.timeout.ms` and `max.poll.interval.ms`.
         setting: &'static str,
-        /// Its value.
+        /// The configured value of that timeout.
         limit: Duration,
         /// How the transaction failed.
         source: Box<TransactionError>,

@@ -39,7 +39,6 @@ pub(crate) fn record_produce_request(client_id: String, duration: Duration) {
 
 #[derive(Debug, Clone, Copy)]
 enum Metric {
-    /// Only grows.
     Counter(&'static str, u64),
     Gauge(&'static str, u64),
 }

@@ -21,7 +21,7 @@ enum TopicText {
 }
 
 impl Topic {
-    /// The name.
+    /// Returns the name of the topic.
     pub fn as_str(&self) -> &str {
         match &self.0 {
             TopicText::Static(name) => name,
@@ -170,7 +170,7 @@ impl ProducerRecord {
         self
     }
 
-    /// The topic.
+    /// The name of the topic.
     pub fn topic(&self) -> &str {
         self.topic.as_str()
     }
@@ -180,9 +180,9 @@ impl ProducerRecord {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecordMetadata {
-    /// Its topic.
+    /// The name of the topic.
     pub topic: Arc<str>,
-    /// Its partition.
+    /// The index of the partition, from 0.
     pub partition: i32,
     /// Its offset. -1 with `acks=0`, and for a duplicate whose offset the broker has forgotten.
     pub offset: i64,
@@ -200,11 +200,11 @@ pub struct RecordMetadata {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConsumerRecord {
-    /// Its topic.
+    /// The name of the topic.
     pub topic: Arc<str>,
-    /// Its partition.
+    /// The index of the partition, from 0.
     pub partition: i32,
-    /// Its offset.
+    /// The offset of the record in its partition.
     pub offset: i64,
     /// The leader epoch under which it was written; -1 if unknown.
     pub leader_epoch: i32,
@@ -218,7 +218,7 @@ pub struct ConsumerRecord {
     pub producer_id: i64,
     /// That producer's epoch; -1 for none.
     pub producer_epoch: i16,
-    /// Its key.
+    /// `None` if the record has no key, which differs from an empty key.
     pub key: Option<Bytes>,
     /// Its value; `None` is a tombstone.
     pub value: Option<Bytes>,
@@ -280,9 +280,9 @@ pub struct PartitionBounds {
 /// A partition of a topic, by name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicPartition {
-    /// The topic.
+    /// The name of the topic.
     pub topic: Arc<str>,
-    /// The partition.
+    /// The index of the partition, from 0.
     pub partition: i32,
 }
 

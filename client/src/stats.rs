@@ -14,7 +14,7 @@ pub struct ProducerStats {
     pub records_outstanding: u64,
     /// Bytes of the buffer in use; at most [`buffer_memory`](crate::ProducerConfig::buffer_memory).
     pub buffer_bytes: usize,
-    /// Batches acknowledged.
+    /// Batches that brokers have acknowledged.
     pub batches_acknowledged: u64,
     /// Batches sent again.
     pub batches_retried: u64,

@@ -40,7 +40,6 @@ pub(crate) struct Receipt {
     pub(crate) racks: String,
 }
 
-/// Formatted records.
 pub(crate) type Printed = Vec<u8>;
 
 impl Format {

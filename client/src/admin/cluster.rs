@@ -18,17 +18,17 @@ pub struct ClusterDescription {
     pub brokers: Vec<BrokerDescription>,
 }
 
-/// One broker.
+/// A broker of the cluster, and its address for clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BrokerDescription {
-    /// Its number.
+    /// The broker's `node.id`.
     pub id: i32,
     /// The host that it advertises.
     pub host: String,
     /// The port that it advertises.
     pub port: i32,
-    /// Its rack.
+    /// The broker's `broker.rack`, if it is set.
     pub rack: Option<String>,
     /// Whether it is fenced. Only [`Admin::describe_all_brokers`] returns fenced brokers.
     pub is_fenced: bool,
@@ -38,7 +38,7 @@ pub struct BrokerDescription {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogDirDescription {
-    /// Its path.
+    /// The absolute path of the directory on the broker.
     pub path: String,
     /// The size of its file system in bytes, if the broker returns it.
     pub total_bytes: Option<i64>,
@@ -52,9 +52,9 @@ pub struct LogDirDescription {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogDirPartition {
-    /// Its topic.
+    /// The name of the topic.
     pub topic: String,
-    /// Its partition.
+    /// The index of the partition, from 0.
     pub partition: i32,
     /// Bytes of its log.
     pub size_bytes: i64,

@@ -19,15 +19,15 @@ const TOPICS_AT_ONCE: usize = 500;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum ConfigResource {
-    /// A topic.
+    /// The topic with this name.
     Topic(String),
-    /// One broker.
+    /// The broker with this ID.
     Broker(i32),
     /// All brokers: the cluster's dynamic defaults.
     Cluster,
     /// Log levels of one broker.
     BrokerLogger(i32),
-    /// A group.
+    /// The group with this ID.
     Group(String),
 }
 
@@ -82,7 +82,7 @@ pub enum ConfigSource {
     DynamicDefaultBroker,
     /// The broker's file.
     StaticBroker,
-    /// Built in.
+    /// The default that is built into the broker.
     Default,
     /// Set on a broker's loggers.
     DynamicBrokerLogger,
@@ -166,7 +166,7 @@ impl ConfigType {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConfigEntry {
-    /// Its name.
+    /// The configuration key, such as `retention.ms`.
     pub name: String,
     /// Its value; `None` if it is secret, or not set.
     pub value: Option<String>,
@@ -199,14 +199,14 @@ pub struct ConfigSynonym {
     pub name: String,
     /// The value there.
     pub value: Option<String>,
-    /// The place.
+    /// The level at which this value is set.
     pub source: ConfigSource,
 }
 
 /// One change to one setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigChange {
-    /// The setting.
+    /// The configuration key, such as `retention.ms`.
     pub name: String,
     /// What to do with it.
     pub operation: ConfigOperation,

@@ -16,7 +16,7 @@ use varve_protocol::messages::{
 /// An offset that a group committed: the next record it will read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommittedOffset {
-    /// The offset.
+    /// The offset of the next record to read.
     pub offset: i64,
     /// The leader epoch of the record before it; -1 if unknown.
     pub leader_epoch: i32,

@@ -17,7 +17,7 @@ use varve_protocol::messages::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupListing {
-    /// Its name.
+    /// The `group.id` of its members.
     pub group: String,
     /// The protocol type of its members: `consumer` for consumers.
     pub protocol_type: String,
@@ -35,7 +35,7 @@ pub struct GroupListing {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupDescription {
-    /// Its name.
+    /// The `group.id` of its members.
     pub group: String,
     /// Its state in Kafka's terms.
     pub state: String,
@@ -45,7 +45,7 @@ pub struct GroupDescription {
     pub protocol: String,
     /// The broker that coordinates it.
     pub coordinator: i32,
-    /// Its members.
+    /// The current members; none if the group is empty.
     pub members: Vec<MemberDescription>,
 }
 
@@ -59,7 +59,7 @@ pub struct MemberDescription {
     pub group_instance_id: Option<String>,
     /// Its client's id.
     pub client_id: String,
-    /// Its host.
+    /// The address from which the member connected.
     pub client_host: String,
     /// Its partitions; empty if they are not in a consumer's format.
     pub assignment: Vec<TopicPartition>,

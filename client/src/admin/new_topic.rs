@@ -24,7 +24,7 @@ impl NewTopic {
         NewTopic { name: name.into(), ..Default::default() }
     }
 
-    /// Its name.
+    /// The name of the topic.
     pub fn name(&self) -> &str {
         &self.name
     }

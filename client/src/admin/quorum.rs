@@ -31,7 +31,7 @@ pub struct QuorumDescription {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QuorumMember {
-    /// Its number.
+    /// The broker's `node.id`.
     pub id: i32,
     /// The end of its log; none if the leader does not know it.
     pub log_end: Option<i64>,

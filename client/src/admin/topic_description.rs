@@ -8,7 +8,7 @@ use varve_protocol::vocabulary::TopicId;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TopicDescription {
-    /// Its name.
+    /// The name of the topic.
     pub name: String,
     /// Its id; zero from brokers without topic ids.
     pub topic_id: TopicId,
@@ -22,7 +22,7 @@ pub struct TopicDescription {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PartitionDescription {
-    /// Its number.
+    /// The index of the partition, from 0.
     pub partition: i32,
     /// Its leader, if it has one.
     pub leader: Option<i32>,

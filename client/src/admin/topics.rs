@@ -19,7 +19,7 @@ use varve_protocol::vocabulary::TopicId;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TopicListing {
-    /// Its name.
+    /// The name of the topic.
     pub name: String,
     /// Its id; zero from brokers without topic ids.
     pub topic_id: TopicId,

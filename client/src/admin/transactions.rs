@@ -55,9 +55,9 @@ pub struct TransactionDescription {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ProducerDescription {
-    /// Its ID.
+    /// The ID that the cluster assigned to the producer.
     pub producer_id: i64,
-    /// Its epoch.
+    /// A higher epoch fences earlier producers with the same ID.
     pub producer_epoch: i32,
     /// The sequence of its last record.
     pub last_sequence: i32,

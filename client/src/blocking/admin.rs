@@ -1,4 +1,4 @@
-//! Administrative calls.
+//! The blocking version of the admin client.
 
 use super::runtime::Runtime;
 use crate::admin::{CreatedTopic, NewTopic};

@@ -1,4 +1,4 @@
-//! Consuming.
+//! The blocking version of the consumer.
 
 use super::runtime::Runtime;
 use crate::consumer::{CommitReport, ConsumerHandle};

@@ -1,4 +1,4 @@
-//! Producing.
+//! The blocking version of the producer.
 
 use super::runtime::Runtime;
 use crate::error::ProduceError;

@@ -57,7 +57,7 @@ pub enum CommitPolicy {
     /// Commits [marked](crate::Consumer::mark) records in the background. Records are processed at
     /// least once. A rebalance waits until all received records are marked.
     Marked {
-        /// How often.
+        /// The interval between commits.
         #[serde(with = "duration_serde")]
         every: Duration,
     },
@@ -65,7 +65,7 @@ pub enum CommitPolicy {
     /// auto-commit. [`Consumer::close`](crate::Consumer::close) also commits those of the last
     /// call. A rebalance waits for the next call.
     Polled {
-        /// How often.
+        /// The interval between commits.
         #[serde(with = "duration_serde")]
         every: Duration,
     },

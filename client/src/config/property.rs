@@ -24,7 +24,7 @@ pub enum ConfigError {
     /// The value does not fit the property.
     #[error("invalid value `{value}` of property `{name}`: expected {expected}")]
     InvalidValue {
-        /// The property.
+        /// The name of the property, such as `linger.ms`.
         name: String,
         /// The value as given.
         value: String,
@@ -34,7 +34,7 @@ pub enum ConfigError {
     /// The property exists, but this client does not support it.
     #[error("property `{name}` is not supported: {reason}")]
     UnsupportedProperty {
-        /// The property.
+        /// The name of the property, such as `linger.ms`.
         name: String,
         /// Why, or what to do instead.
         reason: &'static str,
@@ -42,7 +42,7 @@ pub enum ConfigError {
     /// This client supports the property, but not the value.
     #[error("property `{name}` = `{value}` is not supported: {reason}")]
     Unsupported {
-        /// The property.
+        /// The name of the property, such as `linger.ms`.
         name: String,
         /// The value as given.
         value: String,

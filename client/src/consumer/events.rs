@@ -24,7 +24,7 @@ pub enum Event {
     CommitFailed(CommitError),
     /// A partition has records to read, but the consumer received none for `stall_timeout`.
     Stalled {
-        /// The partition.
+        /// The affected topic and partition.
         partition: TopicPartition,
         /// The next offset to fetch.
         position: i64,
@@ -38,7 +38,7 @@ pub enum Event {
     /// The log was truncated below the position, for example after an unclean leader election. The
     /// consumer continues where the logs diverge.
     Truncated {
-        /// The partition.
+        /// The affected topic and partition.
         partition: TopicPartition,
         /// Its old position.
         position: i64,
@@ -51,7 +51,7 @@ pub enum Event {
     /// A topic does not exist, or has no partitions yet. The consumer reads it once it exists. Emitted
     /// once for each time that the topic is missing.
     TopicMissing {
-        /// The topic.
+        /// The name of the topic.
         topic: Arc<str>,
         /// Kafka's error code. If the topic cannot be created automatically, this is the reason.
         code: ErrorCode,

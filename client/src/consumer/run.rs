@@ -36,9 +36,9 @@ pub enum RunError<E> {
     Handler {
         /// The record's topic.
         topic: Arc<str>,
-        /// Its partition.
+        /// The index of the partition, from 0.
         partition: i32,
-        /// Its offset.
+        /// The offset of the record in its partition.
         offset: i64,
         /// The error of the handler.
         source: E,

@@ -14,11 +14,11 @@ pub enum AdminError {
     Rejected {
         /// What was asked.
         what: &'static str,
-        /// Kafka's code.
+        /// The error code that the broker returned.
         code: ErrorCode,
         /// The broker's error message.
         message: Option<String>,
-        /// About what.
+        /// The topic, partition, group or broker of the call.
         context: Box<ErrorContext>,
     },
     /// No response arrived. The request may still have taken effect.
@@ -29,9 +29,9 @@ pub enum AdminError {
     Transport {
         /// What was asked.
         what: &'static str,
-        /// The failure.
+        /// Why the request got no usable response.
         source: Arc<RequestError>,
-        /// About what.
+        /// The topic, partition, group or broker of the call.
         context: Box<ErrorContext>,
     },
     /// The argument cannot be right.

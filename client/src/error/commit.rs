@@ -17,21 +17,21 @@ pub enum CommitError {
          partitions receive the records since the last commit again"
     )]
     Fenced {
-        /// Kafka's code.
+        /// The error code that the broker returned.
         code: ErrorCode,
-        /// The group.
+        /// Names the consumer group.
         context: Box<ErrorContext>,
     },
     /// The group is in the middle of a rebalance.
     #[error("the group is rebalancing{context}; commit again after recv returns")]
     Rebalancing {
-        /// The group.
+        /// Names the consumer group.
         context: Box<ErrorContext>,
     },
     /// The coordinator rejected.
     #[error("the coordinator rejected the commit: {code:?}{context}; see the broker's log")]
     Rejected {
-        /// Kafka's code.
+        /// The error code that the broker returned.
         code: ErrorCode,
         /// The group, and the partition if the rejection is about one.
         context: Box<ErrorContext>,
@@ -42,9 +42,9 @@ pub enum CommitError {
          it is safe to commit again"
     )]
     Transport {
-        /// The failure.
+        /// Why the request got no usable response.
         source: Arc<RequestError>,
-        /// The group.
+        /// Names the consumer group.
         context: Box<ErrorContext>,
     },
     /// The consumer was closed.

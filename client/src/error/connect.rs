@@ -27,7 +27,7 @@ pub enum ConnectError {
          names in the broker's certificate, and that its listener uses TLS"
     )]
     Tls {
-        /// Its address.
+        /// The broker's address, as `host:port`.
         address: String,
         /// What was found.
         reason: String,
@@ -38,7 +38,7 @@ pub enum ConnectError {
          advertised listener can be reached from here"
     )]
     Unreachable {
-        /// Its address.
+        /// The broker's address, as `host:port`.
         address: String,
         /// Why, for example the error of the operating system.
         reason: String,
@@ -57,7 +57,7 @@ pub enum ConnectError {
          Kafka listener"
     )]
     Handshake {
-        /// Its address.
+        /// The broker's address, as `host:port`.
         address: String,
         /// The code that it gave, if it gave one.
         code: Option<ErrorCode>,
@@ -165,7 +165,7 @@ pub enum RequestError {
         address: String,
         /// The request's name.
         api: String,
-        /// The timeout.
+        /// How long the client waited for the response.
         timeout: Duration,
     },
     /// Another broker took over while the request waited for its response.
@@ -207,7 +207,7 @@ pub enum RequestError {
         address: String,
         /// The request's name.
         api: String,
-        /// Its version.
+        /// The API version of the request.
         version: i16,
         /// What was found, and where.
         reason: String,
@@ -217,7 +217,7 @@ pub enum RequestError {
     Unwritable {
         /// The request's name.
         api: String,
-        /// Its version.
+        /// The API version of the request.
         version: i16,
         /// What does not fit.
         reason: String,

@@ -24,9 +24,9 @@ pub enum ConsumeError {
          partitions now and receive the uncommitted records again; call recv to rejoin"
     )]
     Fenced {
-        /// Why.
+        /// The timeout or the response that ended the membership.
         reason: FenceReason,
-        /// The group.
+        /// Names the consumer group.
         context: Box<ErrorContext>,
     },
     /// Another member uses the same `group_instance_id`.
@@ -35,13 +35,13 @@ pub enum ConsumeError {
          its own id"
     )]
     InstanceFenced {
-        /// The group.
+        /// Names the consumer group.
         context: Box<ErrorContext>,
     },
     /// There is no committed offset, and `auto_offset_reset` is `Error`.
     #[error("no committed offset{context}; seek, or set auto_offset_reset to Earliest or Latest")]
     NoPosition {
-        /// The partition.
+        /// Names the topic and the partition.
         context: Box<ErrorContext>,
     },
     /// The position is outside of the log, and `auto_offset_reset` is `Error`.
@@ -71,16 +71,16 @@ pub enum ConsumeError {
          to continue"
     )]
     TopicRecreated {
-        /// The partition.
+        /// Names the topic and the partition.
         context: Box<ErrorContext>,
     },
     /// The name of the topic is not valid. A topic that does not exist yet is no error, but an
     /// [`Event::TopicMissing`](crate::Event::TopicMissing).
     #[error("failed to read the topic: {code:?}{context}; check its name")]
     Topic {
-        /// Kafka's code.
+        /// The error code that the broker returned.
         code: ErrorCode,
-        /// The topic.
+        /// Names the topic.
         context: Box<ErrorContext>,
     },
     /// The topic has no partition with this number. `recv` continues in the partition only after
@@ -92,13 +92,13 @@ pub enum ConsumeError {
     PartitionMissing {
         /// The number of partitions that the topic has.
         partition_count: i32,
-        /// The partition.
+        /// Names the topic and the partition.
         context: Box<ErrorContext>,
     },
     /// This client may not read the topic or the group.
     #[error("not authorized: {code:?}{context}; grant READ on the topic and on the group")]
     Unauthorised {
-        /// Kafka's code.
+        /// The error code that the broker returned.
         code: ErrorCode,
         /// The topic or the group.
         context: Box<ErrorContext>,
@@ -117,27 +117,27 @@ pub enum ConsumeError {
              the other members",
             message.as_ref().map(|m| format!(" ({m})")).unwrap_or_default())]
     Group {
-        /// Kafka's code.
+        /// The error code that the broker returned.
         code: ErrorCode,
         /// The broker's error message.
         message: Option<String>,
-        /// The group.
+        /// Names the consumer group.
         context: Box<ErrorContext>,
     },
     /// The broker rejected a request, and retrying cannot help.
     #[error("the broker rejected the request: {code:?}{context}; see the broker's log")]
     Rejected {
-        /// Kafka's code.
+        /// The error code that the broker returned.
         code: ErrorCode,
-        /// Where.
+        /// Names the topic, partition and broker, as far as they are known.
         context: Box<ErrorContext>,
     },
     /// A request failed.
     #[error("the request failed: {source}{context}; check the connection to the brokers")]
     Transport {
-        /// The failure.
+        /// Why the request got no usable response.
         source: Arc<RequestError>,
-        /// Where.
+        /// Names the topic, partition and broker, as far as they are known.
         context: Box<ErrorContext>,
     },
     /// The partition is not assigned to this consumer.
@@ -146,7 +146,7 @@ pub enum ConsumeError {
          partitions"
     )]
     NotAssigned {
-        /// The partition.
+        /// Names the topic and the partition.
         context: Box<ErrorContext>,
     },
     /// The consumer was closed.
@@ -162,7 +162,7 @@ pub enum FenceReason {
     PollInterval {
         /// How long ago the last call was.
         since: Duration,
-        /// The limit.
+        /// The configured `max_poll_interval`.
         limit: Duration,
     },
     /// The broker received no heartbeat for `session_timeout`, or a rebalance completed without the

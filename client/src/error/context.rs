@@ -9,15 +9,15 @@ use std::time::Duration;
 pub struct ErrorContext {
     /// Broker that responded, or received the request.
     pub broker: Option<i32>,
-    /// Topic.
+    /// The name of the topic.
     pub topic: Option<String>,
     /// Partition of the topic.
     pub partition: Option<i32>,
     /// Offset within the partition.
     pub offset: Option<i64>,
-    /// Consumer group.
+    /// The ID of the consumer group.
     pub group: Option<String>,
-    /// Transactional ID.
+    /// The transactional ID of the producer.
     pub transactional_id: Option<String>,
     /// Attempts made, the first included.
     pub attempts: u32,

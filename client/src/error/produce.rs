@@ -17,9 +17,9 @@ pub enum ProduceError {
     RecordTooLarge {
         /// Bytes that the record needs in a batch.
         size: usize,
-        /// The limit.
+        /// The limit that the record exceeds, in bytes.
         size_max: usize,
-        /// Where.
+        /// Names the topic, partition and broker, as far as they are known.
         context: Box<ErrorContext>,
     },
     /// The record can never fit into the buffer.
@@ -29,7 +29,7 @@ pub enum ProduceError {
     BufferTooSmall {
         /// Bytes that the record needs.
         size: usize,
-        /// The limit.
+        /// The configured `buffer_memory`, in bytes.
         size_max: usize,
     },
     /// No room in the buffer within `max_block`: brokers take less than is produced.
@@ -47,7 +47,7 @@ pub enum ProduceError {
         missing_topic_advice(*code)
     )]
     TopicUnavailable {
-        /// The topic.
+        /// The name of the topic.
         topic: String,
         /// How long was waited.
         waited: Duration,
@@ -59,7 +59,7 @@ pub enum ProduceError {
     /// The topic has no such partition.
     #[error("topic `{topic}` has {count} partitions, and no partition {partition}; use 0 to {}", count - 1)]
     NoSuchPartition {
-        /// The topic.
+        /// The name of the topic.
         topic: String,
         /// The partition asked for.
         partition: i32,
@@ -70,7 +70,7 @@ pub enum ProduceError {
     #[error("the broker rejected the record: {code:?}{}{context}; {}",
             message.as_ref().map(|m| format!(" ({m})")).unwrap_or_default(), advice(*code))]
     Rejected {
-        /// Kafka's code.
+        /// The error code that the broker returned.
         code: ErrorCode,
         /// The broker's error message.
         message: Option<String>,
@@ -79,7 +79,7 @@ pub enum ProduceError {
         /// Where, and after how many attempts.
         context: Box<ErrorContext>,
     },
-    /// `delivery_timeout` passed.
+    /// The record was not acknowledged within `delivery_timeout`.
     #[error("not acknowledged within delivery_timeout: {reason}{context}; {}", if *possibly_written {
             "the record may have been written, so sending it again may duplicate it"
             } else { "the record was not written, so it can be sent again" })]
@@ -94,7 +94,7 @@ pub enum ProduceError {
     /// Attempts ended in a failure of transport that is not retried.
     #[error("the request failed: {source}{context}; check the connection to the broker")]
     Transport {
-        /// The failure.
+        /// Why the request got no usable response.
         source: Arc<RequestError>,
         /// Whether an attempt may have been written.
         possibly_written: bool,
@@ -108,18 +108,18 @@ pub enum ProduceError {
     Encode {
         /// What does not fit.
         reason: String,
-        /// Where.
+        /// Names the topic, partition and broker, as far as they are known.
         context: Box<ErrorContext>,
     },
     /// A newer producer has taken this one's identity, or the broker denied it. This producer
     /// cannot continue.
     #[error("this producer is fenced: {code:?}{context}; build a new one")]
     Fenced {
-        /// Kafka's code.
+        /// The error code that the broker returned.
         code: ErrorCode,
         /// Whether an earlier attempt may have been written.
         possibly_written: bool,
-        /// Where.
+        /// Names the topic, partition and broker, as far as they are known.
         context: Box<ErrorContext>,
     },
     /// The producer has a transactional id, and no transaction is open.
@@ -266,9 +266,9 @@ pub enum TryEnqueueError {
     /// The record can never be taken.
     #[error("{error}")]
     Rejected {
-        /// The record.
+        /// The record, which was not added to the buffer.
         record: crate::ProducerRecord,
-        /// Why.
+        /// Why the producer rejected the record.
         error: ProduceError,
     },
 }

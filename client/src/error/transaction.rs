@@ -50,15 +50,15 @@ pub enum TransactionError {
     Fenced {
         /// The transactional ID.
         transactional_id: String,
-        /// Kafka's code.
+        /// The error code that the broker returned.
         code: ErrorCode,
     },
-    /// The coordinator rejected.
+    /// The coordinator rejected the request.
     #[error("{what} failed: {code:?}; {}", advice(*code))]
     Rejected {
         /// What was asked.
         what: &'static str,
-        /// Kafka's code.
+        /// The error code that the broker returned.
         code: ErrorCode,
     },
     /// The coordinator did not respond.
@@ -66,7 +66,7 @@ pub enum TransactionError {
     Transport {
         /// What was asked.
         what: &'static str,
-        /// The failure.
+        /// Why the request got no usable response.
         source: Arc<RequestError>,
     },
     /// The consumer has no group, so it has no offsets to commit.

@@ -55,14 +55,12 @@ pub(super) struct Completion {
 /// How a batch ended.
 #[derive(Debug)]
 pub(super) enum Outcome {
-    /// Written.
     Acknowledged {
         /// Of its first record; -1 if unknown.
         base_offset: i64,
         /// The broker's timestamp, if the topic uses it.
         append_time_ms: Option<i64>,
     },
-    /// Not acknowledged.
     Failed(ProduceError),
     /// Divided: the completion of each part, by the index of its first record.
     Split(Vec<(u32, Arc<Completion>)>),

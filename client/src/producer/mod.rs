@@ -263,7 +263,7 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// Bytes reserved.
+    /// The reserved buffer memory, in bytes.
     pub fn bytes(&self) -> usize {
         self.taken.bytes()
     }

@@ -34,7 +34,7 @@ pub(super) enum Entry {
     Due(BrokerLane, Instant),
     /// The end of the backoff after a failure.
     Retry(Instant),
-    /// A leader.
+    /// The partition has no known leader.
     Leaderless,
     /// The partition has to be added to the transaction.
     NotInTransaction,
