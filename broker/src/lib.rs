@@ -8,6 +8,7 @@ mod cluster_clock;
 pub mod config;
 pub mod controller;
 pub mod coordinator;
+mod crypto;
 /// Checks and prints the files of a data directory; does not change them.
 pub mod data_dir {
     pub use varve_storage::{

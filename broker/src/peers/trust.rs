@@ -163,7 +163,7 @@ fn refusals(
             names.of(broker)
         ));
     }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crate::crypto::provider();
     let now_ms = u64::try_from(clock::wall().0).unwrap_or(0);
     let now = UnixTime::since_unix_epoch(Duration::from_millis(now_ms));
     let algorithms = provider.signature_verification_algorithms.all;
@@ -192,7 +192,7 @@ fn refusals(
 }
 
 fn dialing(certificate: &Arc<Certificate>, roots: &Arc<RootCertStore>) -> ClientConfig {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = crate::crypto::provider();
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("ring has suites for every version of TLS")

@@ -64,7 +64,7 @@ impl Certificate {
     /// # Errors
     /// [`TlsError`].
     pub(crate) fn open(cert: &Path, key: &Path) -> Result<Certificate, TlsError> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::crypto::provider();
         // Reads the times first: if a file changes during the load, the next reload reads it again.
         let changed_at = changed_at(cert, key);
         let current = ArcSwap::from_pointee(load(cert, key, &provider)?);

@@ -25,8 +25,8 @@ fn build(
     config: &TlsConfig,
     versions: &[&'static SupportedProtocolVersion],
 ) -> Result<ClientConfig, ConfigError> {
-    // rustls 0.23.48 prefers a provider with post-quantum algorithms, which needs more tools to build.
-    #[allow(deprecated)]
+    // rustls deprecates ring because it has no post-quantum key exchange.
+    #[expect(deprecated, reason = "the alternative, aws-lc-rs, is a large C library to build")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(versions)

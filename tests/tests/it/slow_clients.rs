@@ -85,6 +85,7 @@ fn a_consumer_that_reads_slowly_gets_everything() {
 
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(certificates.ca()).unwrap()).unwrap();
+    #[expect(deprecated, reason = "the broker uses ring too")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

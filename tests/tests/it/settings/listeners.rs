@@ -57,6 +57,7 @@ pub(super) fn internal_udp_port(trial: &Trial<'_>) -> String {
 
 /// Starts a TLS handshake. Only a TLS server responds to it.
 fn transport(trial: &Trial<'_>, address: SocketAddr) -> String {
+    #[expect(deprecated, reason = "the broker uses ring too")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
