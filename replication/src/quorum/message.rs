@@ -114,3 +114,35 @@ fn take_bytes(bytes: &mut Bytes) -> Result<Bytes, MalformedBytes> {
     }
     Ok(Bytes::copy_from_slice(&bytes.split_to(count)))
 }
+
+#[cfg(test)]
+mod tests {
+    use raft::eraftpb::EntryType;
+    use varve_protocol::vocabulary::BrokerId;
+
+    use super::*;
+    use crate::quorum::entry::MembershipChange;
+
+    /// `deny.toml` accepts RUSTSEC-2024-0437 because of this property. The raft crate parses only the
+    /// data of membership entries, and that data never comes from the sender.
+    #[test]
+    fn received_bytes_never_become_protobuf() {
+        // Each byte opens a nested group of an unknown field, which makes the parser recurse.
+        let nested_groups = Payload::Data(Bytes::from_static(&[0x7b; 32]));
+        let change = Payload::Membership(MembershipChange::AddVoter(BrokerId(1)));
+        let entries = [nested_groups, change]
+            .map(|payload| raft_entry(&LogEntry { index: 1, term: 1, payload }));
+        let valid = encode(&Message { entries: entries.to_vec().into(), ..Message::default() });
+        for (position, value) in (0..valid.len()).flat_map(|at| (0..=255).map(move |v| (at, v))) {
+            let mut bytes = valid.to_vec();
+            bytes[position] = value;
+            let Ok(message) = decode(bytes.into()) else { continue };
+            for entry in &message.entries {
+                if entry.get_entry_type() != EntryType::EntryNormal {
+                    // Encoding it again drops unknown fields, so equal data has none.
+                    assert_eq!(entry.data, raft_entry(&entry_of(entry)).data);
+                }
+            }
+        }
+    }
+}
