@@ -19,20 +19,22 @@ pub fn find(test: &str, program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path).map(|place| place.join(program)).find(|p| p.is_file());
     if found.is_none() {
-        skip(test, &format!("{program} is not installed"));
+        report_missing(test, &format!("{program} is not installed"));
     }
     found
 }
 
-/// Prints that `test` is skipped.
-///
-/// # Panics
-/// With `VARVE_TEST_PEERS=required`.
-pub fn skip(test: &str, reason: &str) {
+/// Skips `test`, or fails it with `VARVE_TEST_PEERS=required`.
+fn report_missing(test: &str, reason: &str) {
     assert!(
         std::env::var_os("VARVE_TEST_PEERS").is_none_or(|value| value != "required"),
         "{test} cannot run: {reason}"
     );
+    skip(test, reason);
+}
+
+/// Prints that `test` is skipped.
+pub fn skip(test: &str, reason: &str) {
     // Writes to stderr directly, because the test runner captures the output of tests that pass.
     use std::io::Write as _;
     let _ = writeln!(std::io::stderr(), "SKIPPED {test}: {reason}");
@@ -46,7 +48,7 @@ pub fn kafka_tools(test: &str) -> Option<PathBuf> {
         PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cache/varve-tests")
     });
     if !cache.join("kafka-4.3.1/complete").exists() {
-        skip(test, "Apache Kafka's tools are not there; tests/peers/kafka jars fetches them");
+        report_missing(test, "Apache Kafka's tools are missing; run tests/peers/kafka jars");
         return None;
     }
     Some(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("peers/kafka"))

@@ -1,0 +1,57 @@
+# shellcheck shell=bash
+# The step runner of .ci/run and .ci/nightly. The script that sources this file defines the array `all`, the
+# table `minutes_max` and a function `step_NAME` for each step. Then it calls `run_steps SCRIPT "$@"`.
+
+export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never} CARGO_INCREMENTAL=0 DEBIAN_FRONTEND=noninteractive
+# A test that needs a missing program fails instead of being skipped.
+export VARVE_TEST_PEERS=required
+tools=${VARVE_TEST_CACHE:-$HOME/.cache/varve-tests}/tools
+export PATH=$PATH:$tools/bin
+
+# Installs a Debian package, unless its program exists.
+need_package() {
+    local program=$1 package=$2 sudo=
+    command -v "$program" >/dev/null && return
+    [ "$(id -u)" = 0 ] || sudo=sudo
+    $sudo apt-get update -qq && $sudo apt-get install -qq -y --no-install-recommends "$package" >/dev/null
+}
+
+# Installs a Cargo tool, unless it exists. Compiling one takes minutes, so a build from conda-forge comes first.
+need_tool() {
+    local tool=$1 action=create
+    command -v "$tool" >/dev/null && return
+    [ ! -d "$tools/conda-meta" ] || action=install
+    command -v micromamba >/dev/null && micromamba "$action" -q -y -p "$tools" -c conda-forge "$tool" && return
+    cargo install --quiet --locked --root "$tools" "$tool"
+}
+
+# The processor time that all programs have used since the machine started, in seconds.
+processor_seconds() { awk -v hz="$(getconf CLK_TCK)" '/^cpu /{print int(($2 + $3 + $4 + $7 + $8) / hz)}' /proc/stat; }
+
+# Runs each step in a process of its own, so that `timeout` can end it together with its children.
+# shellcheck disable=SC2154
+run_steps() {
+    local script=$1 step began cpu_before verdict failures=() summary=()
+    shift
+    [ "${1:-}" = list ] && { printf '%s\n' "${all[@]}"; exit; }
+    [ -n "${CI_STEP:-}" ] && { "step_$CI_STEP"; exit; }
+    [ $# -gt 0 ] || set -- "${all[@]}"
+    rustc --version || exit 1
+    for step in "$@"; do
+        printf '\n== %s\n' "$step"
+        began=$SECONDS
+        cpu_before=$(processor_seconds)
+        CI_STEP=$step CI_STEPS=$* timeout --kill-after=20 "${minutes_max[$step]:-10}m" "$script"
+        case $? in
+            0) verdict=ok ;;
+            124 | 137) verdict=TOO-LONG; failures+=("$step") ;;
+            *) verdict=FAILED; failures+=("$step") ;;
+        esac
+        summary+=("$(printf '%-10s %-8s %5d s, processor %5d s' "$step" "$verdict" $((SECONDS - began)) \
+            $(($(processor_seconds) - cpu_before)))")
+        echo "== $step: $verdict after $((SECONDS - began)) s"
+    done
+    printf '\n== summary\n'
+    printf '%s\n' "${summary[@]}"
+    [ ${#failures[@]} = 0 ] || { echo "failed: ${failures[*]}"; exit 1; }
+}
