@@ -21,6 +21,10 @@ check:
 ci:
     .ci/run
 
+# Runs the checks that take hours: new seeds, the fault bed, the release build, the engines, loom, fuzzing
+nightly *steps:
+    .ci/nightly {{steps}}
+
 # Generates config/varve.toml and docs/configuration.md from the schema
 reference:
     BLESS=1 cargo test -p varve-broker --lib config
@@ -81,13 +85,13 @@ fuzz-all seconds="30":
 
 # Checks the lock-free end position of a segment with loom, in every interleaving that the memory model allows
 loom:
-    CARGO_INCREMENTAL=0 RUSTFLAGS="--cfg loom" cargo test -p varve-storage --lib --target-dir target/loom published
+    .ci/nightly loom
 
 # Tests under the thread or the address sanitizer (needs a nightly toolchain); by default those of storage
 sanitize sanitizer *arguments:
     .ci/sanitize {{sanitizer}} {{arguments}}
 
-# Licences and sources of the dependencies (needs cargo-deny)
+# Advisories, licences and sources of the dependencies (needs cargo-deny)
 deny:
     cargo deny check
 
