@@ -41,7 +41,6 @@ use crate::config::ConsumerConfig;
 use crate::error::{CommitError, ConnectError, ConsumeError, ErrorContext};
 use crate::record::{ConsumerRecord, TopicPartition};
 use crate::spawn::spawn;
-use crate::stats::ConsumerStats;
 use crate::watch;
 use chunk::Reading;
 use events::EventSource;

@@ -17,7 +17,7 @@ use varve_protocol::messages::offset_for_leader_epoch::EpochEndOffset;
 const LEADER_BACKOFF: Duration = Duration::from_millis(20);
 
 /// The broker that has responded, and the settings that apply to its response.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(in crate::consumer) struct FetchContext {
     pub(in crate::consumer) broker: i32,
     /// Whether the broker leads the partition according to the metadata.

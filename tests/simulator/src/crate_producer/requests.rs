@@ -113,7 +113,7 @@ impl World {
                 machines[index].broker.is_some() && links[index].in_flight.len() < in_flight_max
             };
             let due = self.producer.core.drain(can_take, self.now_us);
-            if due.needs_identity {
+            if due.needs_producer_id {
                 self.identify();
             }
             if due.wants_leaders {
