@@ -3,7 +3,7 @@ a group, and writes the copies and its offsets in transactions. It aborts some o
 
     librdkafka_exactly_once.py JOB
 
-JOB is JSON; `tests/src/exactly_once/job.rs` describes it. The end of the standard input ends the process.
+JOB is JSON; `tests/harness/src/exactly_once/job.rs` describes it. The end of the standard input ends the process.
 """
 
 import json

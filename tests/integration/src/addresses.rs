@@ -1,0 +1,124 @@
+//! Brokers whose addresses change while they are down: in containers, by DHCP, or after the restore
+//! of a snapshot.
+
+use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
+use std::time::Duration;
+
+use varve_harness::clock::{now, wait_for, wall_ms};
+use varve_harness::cluster::{Cluster, PATIENCE};
+use varve_harness::connection::Connection;
+use varve_harness::ports::free_addresses;
+use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
+use varve_protocol::vocabulary::TimestampMs;
+
+const TOPIC: &str = "moved";
+/// How soon after its start a cluster must serve if all of its addresses have changed. The
+/// machine may be busy, so only the faster round counts.
+const MOVED_CLUSTER_SERVES_MAX: Duration = Duration::from_secs(5);
+
+fn start(folder: &Path) -> Cluster {
+    let cluster = Cluster::start(folder, 3, &[]);
+    let configs = [("min.insync.replicas", "2")];
+    cluster.connect_except(None).create_replicated_topic(TOPIC, 1, 3, &configs).unwrap();
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    cluster
+}
+
+/// Appends a record and waits until two replicas have it.
+fn produce(cluster: &Cluster) {
+    let mut builder = BatchBuilder::new(Compression::None);
+    let (timestamp, value) = (TimestampMs(wall_ms()), Some("record".as_bytes()));
+    builder.push(NewRecord { timestamp, value, ..NewRecord::default() }).unwrap();
+    let batch = builder.build().unwrap();
+    wait_for("an acknowledgement", PATIENCE, || {
+        let state = cluster.connect_except(None).partition_state(TOPIC, 0).ok()?;
+        let leader = usize::try_from(state.leader - 1).ok()?;
+        let mut leader = Connection::open(cluster.brokers()[leader].address()).ok()?;
+        let answer = leader.produce(TOPIC, 0, batch.clone()).ok()?;
+        (answer.error_code == 0).then_some(())
+    });
+}
+
+fn internal_addresses(cluster: &Cluster) -> Vec<SocketAddr> {
+    let address = |(id, voter): (usize, &str)| {
+        let voter = voter.trim_matches(|c: char| "[]\" ".contains(c));
+        voter.strip_prefix(&format!("{id}@")).unwrap().parse().unwrap()
+    };
+    (1..).zip(cluster.voters().split(',')).map(address).collect()
+}
+
+fn bind(cluster: &mut Cluster, addresses: &[SocketAddr]) {
+    for (id, address) in (1..).zip(addresses) {
+        cluster.broker(id).set("listeners.internal.bind", &format!("\"{address}\""));
+    }
+}
+
+/// Each broker tried only the address in the metadata. A cluster in which all addresses had changed
+/// therefore never elected a controller. The old addresses belong to hosts that do not respond.
+#[test]
+fn cluster_recovers_after_all_addresses_change() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = start(folder.path());
+    produce(&cluster);
+    let former = internal_addresses(&cluster);
+    let mut times = Vec::new();
+    for round in 1..=2 {
+        if round == 1 {
+            cluster.terminate_all()
+        } else {
+            cluster.kill_all()
+        }
+        let silent = former.iter().map(TcpListener::bind);
+        let silent: Vec<_> = silent.collect::<Result<_, _>>().unwrap();
+        let addresses = free_addresses(3);
+        bind(&mut cluster, &addresses);
+        let voters: Vec<String> =
+            (1..).zip(&addresses).map(|(id, address)| format!("\"{id}@{address}\"")).collect();
+        for id in 1..=3 {
+            cluster.broker(id).set("cluster.voters", &format!("[{}]", voters.join(", ")));
+            cluster.broker(id).forget_ports();
+        }
+        let began = now();
+        cluster.restart_all();
+        produce(&cluster);
+        times.push(began.elapsed());
+        cluster.wait_for_isr(TOPIC, 0, 3);
+        drop(silent);
+    }
+    assert!(times.iter().any(|took| *took < MOVED_CLUSTER_SERVES_MAX), "{times:?}");
+}
+
+/// DHCP leases were reassigned: each broker has the former address of another one, and the
+/// configuration files are outdated.
+#[test]
+fn brokers_reconnect_after_swapping_addresses() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = start(folder.path());
+    let mut addresses = internal_addresses(&cluster);
+    cluster.kill_all();
+    addresses.rotate_left(1);
+    bind(&mut cluster, &addresses);
+    cluster.restart_all();
+    produce(&cluster);
+    cluster.wait_for_isr(TOPIC, 0, 3);
+}
+
+/// The brokers move one after the other, until no address in the configuration files is correct.
+#[test]
+fn brokers_reconnect_after_one_by_one_address_changes() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = start(folder.path());
+    for moved in 1..=3 {
+        assert!(cluster.broker(moved).terminate().success());
+        let address = free_addresses(1)[0];
+        cluster.broker(moved).set("listeners.internal.bind", &format!("\"{address}\""));
+        cluster.broker(moved).restart();
+        cluster.wait_for_isr(TOPIC, 0, 3);
+    }
+    // The metadata contains the addresses that no configuration file has.
+    cluster.kill_all();
+    cluster.restart_all();
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    produce(&cluster);
+}

@@ -1,0 +1,418 @@
+//! Each test damages data, follows the advice of the broker, of `varve storage check` or of
+//! `docs/operations.md`, and counts the records.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use varve_harness::clock::wait_for;
+use varve_harness::cluster::{Cluster, PATIENCE};
+use varve_harness::peers::run;
+use varve_harness::process::binary;
+use varve_harness::replicas::{compare, read_logs};
+use varve_protocol::ErrorCode;
+use varve_protocol::messages::CreateTopicsRequest;
+use varve_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
+
+use super::damaged_disks::{
+    OLD_RECORDS, RECORDS, TOPIC, back_up, check_records, data, restart, restore, write,
+};
+use super::{connect_to, create, produce, start};
+
+/// The record that the tests corrupt.
+const CORRUPT: usize = 12;
+
+#[test]
+fn start_the_broker_and_remove_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = start(folder.path(), TOPIC, 3, &[]);
+    write(&cluster, 0..RECORDS);
+    let broker = cluster.leader(TOPIC, 0);
+    assert!(cluster.broker(broker).terminate().success());
+    let data = data(&cluster, broker);
+    corrupt_record(&data);
+    for part in ["/checkpoint", "/journal-", "/metadata/entries-", "/varve.format"] {
+        files(&data, part).iter().for_each(|path| flip_bit(path, 9));
+    }
+    cluster.broker(broker).restart();
+    wait_for("the repair", PATIENCE, || storage("check", &data, &[]).0.then_some(()));
+    check_replicas(cluster);
+}
+
+#[test]
+fn a_single_broker_starts_without_its_checkpoints() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut cluster, data) = stopped_single_broker(folder.path());
+    files(&data, "/checkpoint").iter().for_each(|path| flip_bit(path, 20));
+    check_advice(&data, "start the broker and remove nothing");
+    cluster.restart_all();
+    check_records(&cluster, 0..RECORDS);
+}
+
+#[test]
+fn a_start_reports_the_loss_of_a_log_without_other_replicas() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut cluster, data) = stopped_single_broker(folder.path());
+    fs::remove_dir_all(data.join("p")).unwrap();
+    fs::remove_dir_all(data.join("shard-0")).unwrap();
+    let starting = cluster.broker(1).begin_restart();
+    starting.wait_for_log("creating missing logs that have no other replica");
+    *cluster.broker(1) = starting.wait();
+    check_records(&cluster, 0..0);
+}
+
+#[test]
+fn restore_a_segment_from_a_backup() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 1, &[]);
+    create(&cluster, TOPIC, 1, &[("internal.segment.bytes", "1024")]);
+    write(&cluster, 0..RECORDS);
+    cluster.terminate_all();
+    let (data, backup) = (data(&cluster, 1), back_up(&cluster, 1));
+    let segment = corrupt_record(&data);
+    check_advice(&data, "Recover from corrupt data");
+    cluster.restart_all();
+    wait_for_corrupt_message(&cluster, 1);
+    cluster.terminate_all();
+    fs::copy(backup.join(segment.strip_prefix(&data).unwrap()), &segment).unwrap();
+    cluster.restart_all();
+    check_records(&cluster, 0..RECORDS);
+}
+
+#[test]
+fn seek_past_lost_records_or_delete_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut cluster, data) = stopped_single_broker(folder.path());
+    corrupt_record(&data);
+    cluster.restart_all();
+    wait_for_corrupt_message(&cluster, 1);
+    wait_for_warning(&cluster, "has unreadable records in 1 partition");
+    check_records(&cluster, CORRUPT + 1..RECORDS);
+    let offset = (CORRUPT + 1).to_string();
+    order(&cluster, &["topic", "trim-prefix", TOPIC, "-p", "0", "--offset", &offset]);
+    assert_eq!(connect_to(&cluster, 1).offset_at(TOPIC, 0, -2).unwrap().to_string(), offset);
+    check_records(&cluster, CORRUPT + 1..RECORDS + 1);
+}
+
+#[test]
+fn start_the_other_brokers_that_have_replicas() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = two_replicas_that_do_not_vote(folder.path());
+    write(&cluster, 0..RECORDS);
+    cluster.broker(3).kill();
+    cluster.wait_for_isr(TOPIC, 0, 1);
+    corrupt_record(&data(&cluster, 2));
+    wait_for_corrupt_message(&cluster, 2);
+    cluster.broker(3).restart();
+    check_records(&cluster, 0..RECORDS);
+}
+
+#[test]
+fn restore_a_data_directory_and_mark_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = start(folder.path(), TOPIC, 3, &[]);
+    write(&cluster, 0..OLD_RECORDS);
+    assert!(cluster.broker(1).terminate().success());
+    let backup = back_up(&cluster, 1);
+    cluster.broker(1).restart();
+    write(&cluster, OLD_RECORDS..RECORDS);
+    cluster.kill_all();
+    restore(&backup, &data(&cluster, 1));
+    mark_restored(&cluster, 1);
+    cluster.restart_all();
+    check_replicas(cluster);
+}
+
+/// The operator gives up the newer records. Their broker returns later, and keeps them.
+#[test]
+fn elect_a_replica_in_doubt_and_print_what_is_set_aside() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = two_replicas_that_do_not_vote(folder.path());
+    write(&cluster, 0..OLD_RECORDS);
+    cluster.broker(2).pause();
+    let backup = back_up(&cluster, 2);
+    cluster.broker(2).resume();
+    write(&cluster, OLD_RECORDS..RECORDS);
+    cluster.broker(2).kill();
+    cluster.broker(3).kill();
+    cluster.wait_for_state((TOPIC, 0), None, "no leader", |state| state.leader < 0);
+    restore(&backup, &data(&cluster, 2));
+    mark_restored(&cluster, 2);
+    cluster.broker(2).restart();
+    order(&cluster, &["cluster", "partitions", "elect", TOPIC, "--unclean", "--yes"]);
+    check_records(&cluster, 0..OLD_RECORDS);
+    cluster.broker(3).restart();
+    cluster.wait_for_isr(TOPIC, 0, 2);
+    check_set_aside(&data(&cluster, 3), OLD_RECORDS..RECORDS);
+}
+
+#[test]
+fn restore_the_metadata_of_a_single_broker() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut cluster, data) = stopped_single_broker(folder.path());
+    let backup = back_up(&cluster, 1);
+    // The log gets leader epochs that the backup does not know.
+    for _ in 0..3 {
+        cluster.restart_all();
+        cluster.terminate_all();
+    }
+    cluster.restart_all();
+    create(&cluster, "newer", 1, &[]);
+    for number in 0..OLD_RECORDS {
+        produce(&cluster, "newer", None, number);
+    }
+    cluster.terminate_all();
+    fs::remove_dir_all(data.join("metadata")).unwrap();
+    let waiting = cluster.broker(1).begin_restart();
+    waiting.wait_for_log("from a backup if there is none. Then run 'varve storage mark-restored'");
+    waiting.signal_terminate();
+    waiting.wait_for_end();
+    fs::remove_dir_all(data.join("metadata")).unwrap();
+    fs::create_dir_all(data.join("metadata")).unwrap();
+    restore(&backup.join("metadata"), &data.join("metadata"));
+    mark_restored(&cluster, 1);
+    cluster.restart_all();
+    write(&cluster, RECORDS..RECORDS + 1);
+    check_records(&cluster, 0..RECORDS + 1);
+    check_set_aside(&data, 0..OLD_RECORDS);
+}
+
+/// Regression: the retention of the backup deleted the records at the start.
+#[test]
+fn correct_the_settings_of_restored_metadata_before_they_apply() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 1, &[]);
+    create(&cluster, TOPIC, 1, &[("retention.ms", "1")]);
+    cluster.terminate_all();
+    let (data, backup) = (data(&cluster, 1), back_up(&cluster, 1));
+    let keep_records = ["topic", "alter-config", TOPIC, "--set", "retention.ms=-1"];
+    cluster.restart_all();
+    order(&cluster, &keep_records);
+    write(&cluster, 0..RECORDS);
+    cluster.terminate_all();
+    restore(&backup.join("metadata"), &data.join("metadata"));
+    mark_restored(&cluster, 1);
+    cluster.restart_all();
+    wait_for_warning(&cluster, "has paused retention");
+    order(&cluster, &keep_records);
+    cluster.terminate_all();
+    cluster.restart_all();
+    check_records(&cluster, 0..RECORDS);
+}
+
+#[test]
+fn health_warns_while_a_grown_cluster_depends_on_its_first_disk() {
+    let folder = tempfile::tempdir().unwrap();
+    let cluster = two_replicas_that_do_not_vote(folder.path());
+    create(&cluster, "single", 1, &[]);
+    wait_for_warning(&cluster, "is the only voter");
+    order(&cluster, &["cluster", "quorum", "add-voter", "2", "--allow-even"]);
+    order(&cluster, &["cluster", "quorum", "add-voter", "3"]);
+    wait_for_warning(&cluster, "would create a new cluster");
+    wait_for_warning(&cluster, "has the only replica of partitions of topic single,");
+}
+
+#[test]
+fn continue_with_the_readable_metadata_of_a_single_broker() {
+    let folder = tempfile::tempdir().unwrap();
+    let (mut cluster, data) = stopped_single_broker(folder.path());
+    cluster.restart_all();
+    create(&cluster, "newer", 1, &[]);
+    cluster.terminate_all();
+    let entries = files(&data, "/metadata/entries-").remove(0);
+    flip_bit(&entries, position_of("newer", &entries).unwrap());
+    check_advice(&data, "its error says how to continue");
+    cluster.broker(1).begin_restart().wait_for_log("mark-restored");
+    mark_restored(&cluster, 1);
+    cluster.restart_all();
+    check_records(&cluster, 0..RECORDS);
+}
+
+#[test]
+fn continue_after_a_majority_of_the_voters_has_lost_its_disks() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = start(folder.path(), TOPIC, 3, &[]);
+    write(&cluster, 0..RECORDS);
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    cluster.kill_all();
+    for broker in [2, 3] {
+        fs::remove_dir_all(data(&cluster, broker)).unwrap();
+    }
+    let starting = [1, 2, 3].map(|broker| cluster.broker(broker).begin_restart());
+    starting[1..].iter().for_each(|broker| broker.wait_for_log("mark-restored"));
+    drop(starting);
+    mark_restored(&cluster, 2);
+    mark_restored(&cluster, 3);
+    cluster.restart_all();
+    check_replicas(cluster);
+}
+
+#[test]
+fn give_the_only_voter_a_new_disk_and_the_metadata_of_another_broker() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = two_replicas_that_do_not_vote(folder.path());
+    write(&cluster, 0..RECORDS);
+    cluster.kill_all();
+    fs::remove_dir_all(data(&cluster, 1)).unwrap();
+    cluster.broker(1).restart();
+    cluster.broker(1).terminate();
+    restore(&data(&cluster, 2).join("metadata"), &data(&cluster, 1).join("metadata"));
+    mark_restored(&cluster, 1);
+    cluster.restart_all();
+    check_records(&cluster, 0..RECORDS);
+}
+
+#[test]
+fn remove_a_voter_that_never_returns() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 5, &[]);
+    create(&cluster, TOPIC, 5, &[]);
+    write(&cluster, 0..RECORDS);
+    cluster.broker(5).kill();
+    cluster.broker(4).kill();
+    fs::remove_dir_all(data(&cluster, 4)).unwrap();
+    restart(&mut cluster, &[4]);
+    order(&cluster, &["cluster", "quorum", "remove-voter", "5", "--allow-even"]);
+    cluster.wait_for_isr(TOPIC, 0, 4);
+    // The quorum needs broker 4 to take broker 3 out of the in-sync set.
+    cluster.broker(3).kill();
+    check_records(&cluster, 0..RECORDS);
+}
+
+/// A broker with [`RECORDS`] records that has shut down, and its data directory.
+fn stopped_single_broker(folder: &Path) -> (Cluster, PathBuf) {
+    let mut cluster = Cluster::start(folder, 1, &[]);
+    create(&cluster, TOPIC, 1, &[]);
+    write(&cluster, 0..RECORDS);
+    cluster.terminate_all();
+    let data = data(&cluster, 1);
+    (cluster, data)
+}
+
+/// Brokers 2 and 3 have the topic. Broker 1 is the only voter, so both can fail.
+fn two_replicas_that_do_not_vote(folder: &Path) -> Cluster {
+    let mut cluster = Cluster::start(folder, 1, &[]);
+    let broker_ids = vec![cluster.join(&[]), cluster.join(&[])];
+    let topic = CreatableTopic {
+        name: TOPIC.to_owned(),
+        num_partitions: -1,
+        replication_factor: -1,
+        assignments: vec![CreatableReplicaAssignment { partition_index: 0, broker_ids }],
+        ..CreatableTopic::default()
+    };
+    let request =
+        CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
+    assert_eq!(connect_to(&cluster, 1).call(5, &request).unwrap().topics[0].error_code, 0);
+    cluster.wait_for_isr(TOPIC, 0, 2);
+    cluster
+}
+
+/// Checks that three replicas are in sync, and that each has all records.
+#[track_caller]
+fn check_replicas(mut cluster: Cluster) {
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    check_records(&cluster, 0..RECORDS);
+    let name = (cluster.connect_except(None).topic_id(TOPIC).unwrap(), 0);
+    cluster.terminate_all();
+    let logs = [1, 2, 3].map(|broker| read_logs(&data(&cluster, broker)).unwrap());
+    let count = u32::try_from(RECORDS + 1).unwrap();
+    assert_eq!(compare(&logs, &name, count.into(), true).unwrap().batches, u64::from(count));
+}
+
+#[track_caller]
+fn check_advice(data: &Path, advice: &str) {
+    let (is_intact, text) = storage("check", data, &[]);
+    let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(!is_intact && text.contains(advice), "{text}");
+}
+
+/// Checks that `varve storage set-aside` prints exactly these records.
+#[track_caller]
+fn check_set_aside(data: &Path, numbers: std::ops::Range<usize>) {
+    let (_, list) = storage("set-aside", data, &[]);
+    let names = list.lines().filter_map(|line| line.split_whitespace().next());
+    let items = names
+        .filter(|name| data.join("set-aside").join(name).exists() && !name.contains(".metadata."));
+    let printed = items.map(|item| storage("set-aside", data, &[item, "-f", r"%v\n"]).1);
+    let expected: String = numbers.map(|number| format!("record {number}\n")).collect();
+    assert_eq!(printed.collect::<String>(), expected, "{list}");
+}
+
+#[track_caller]
+fn wait_for_corrupt_message(cluster: &Cluster, broker: i32) {
+    wait_for("CORRUPT_MESSAGE", PATIENCE, || {
+        let offset = i64::try_from(CORRUPT).unwrap();
+        let (code, ..) = connect_to(cluster, broker).fetch(TOPIC, 0, offset, 100).ok()?;
+        (code == ErrorCode::CorruptMessage).then_some(())
+    });
+}
+
+#[track_caller]
+fn wait_for_warning(cluster: &Cluster, warning: &str) {
+    let address = cluster.brokers()[0].address().to_string();
+    wait_for(warning, PATIENCE, || {
+        let health = ["--brokers", &address, "cluster", "health"];
+        varve(Command::new(binary()).args(health)).1.contains(warning).then_some(())
+    });
+}
+
+#[track_caller]
+fn mark_restored(cluster: &Cluster, broker: i32) {
+    let (is_done, text) = storage("mark-restored", &data(cluster, broker), &[]);
+    assert!(is_done, "{text}");
+}
+
+/// Runs `varve storage`. Returns whether it succeeded, and what it printed.
+fn storage(command: &str, data: &Path, arguments: &[&str]) -> (bool, String) {
+    varve(Command::new(binary()).args(["storage", command]).arg(data).args(arguments))
+}
+
+/// Runs a command against the cluster until it succeeds.
+#[track_caller]
+fn order(cluster: &Cluster, arguments: &[&str]) {
+    let address = cluster.brokers()[0].address().to_string();
+    wait_for(&arguments.join(" "), PATIENCE, || {
+        varve(Command::new(binary()).args(["--brokers", &address]).args(arguments)).0.then_some(())
+    });
+}
+
+fn varve(command: &mut Command) -> (bool, String) {
+    let output = run(command, b"", PATIENCE);
+    let text = [output.stdout, output.stderr].concat();
+    (output.status.success(), String::from_utf8(text).unwrap())
+}
+
+/// Flips a bit of the record [`CORRUPT`], and returns its segment.
+fn corrupt_record(data: &Path) -> PathBuf {
+    let find = |path: PathBuf| Some((position_of(&format!("record {CORRUPT}"), &path)?, path));
+    let (position, segment) = files(data, ".log").into_iter().find_map(find).unwrap();
+    flip_bit(&segment, position);
+    segment
+}
+
+fn position_of(text: &str, path: &Path) -> Option<usize> {
+    fs::read(path).unwrap().windows(text.len()).position(|window| window == text.as_bytes())
+}
+
+fn flip_bit(path: &Path, position: usize) {
+    let file = fs::File::options().read(true).write(true).open(path).unwrap();
+    let (mut byte, position) = ([0], u64::try_from(position).unwrap());
+    file.read_exact_at(&mut byte, position).unwrap();
+    file.write_all_at(&[byte[0] ^ 4], position).unwrap();
+}
+
+/// The files below a directory whose path contains `part`. There must be one.
+#[track_caller]
+fn files(directory: &Path, part: &str) -> Vec<PathBuf> {
+    let (mut found, mut unvisited) = (Vec::new(), vec![directory.to_owned()]);
+    while let Some(path) = unvisited.pop() {
+        if path.is_dir() {
+            unvisited.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+        } else if path.to_string_lossy().contains(part) {
+            found.push(path);
+        }
+    }
+    assert!(!found.is_empty(), "no file with {part} in {}", directory.display());
+    found
+}

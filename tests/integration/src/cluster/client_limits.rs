@@ -1,0 +1,46 @@
+//! The limits for client requests do not apply to traffic between brokers. With a small
+//! `limits.request_bytes_max`, followers could not read the leader's responses. The ISR shrank to
+//! the leader and did not grow again.
+
+use varve_harness::clock::wall_ms;
+use varve_harness::cluster::Cluster;
+use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
+use varve_protocol::vocabulary::TimestampMs;
+
+use super::create;
+
+const TOPIC: &str = "limited";
+const LIMITS: [(&str, &str); 4] = [
+    ("limits.request_bytes_max", "\"4KiB\""),
+    ("limits.connection_requests_max", "1"),
+    ("limits.connections_max", "6"),
+    ("memory.connection_bytes_max", "\"1KiB\""),
+];
+const VALUE_BYTES: usize = 2 << 10;
+const RECORDS: i64 = 400;
+
+#[test]
+fn followers_fetch_more_than_a_client_may_send() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 3, &LIMITS);
+    // Creates an entry of the metadata log that is larger than any client request.
+    let mut connection = cluster.connect_except(None);
+    connection.create_replicated_topic("wide", 150, 3, &[]).unwrap();
+    drop(connection);
+    create(&cluster, TOPIC, 3, &[]);
+    let leader = cluster.leader(TOPIC, 0);
+    let follower = leader % 3 + 1;
+    cluster.broker(follower).kill();
+    let mut builder = BatchBuilder::new(Compression::None);
+    let value = vec![b'x'; VALUE_BYTES];
+    let timestamp = TimestampMs(wall_ms());
+    builder.push(NewRecord { timestamp, value: Some(&value), ..NewRecord::default() }).unwrap();
+    let batch = builder.build().unwrap();
+    let mut connection = cluster.broker(leader).connect();
+    for number in 0..RECORDS {
+        let answer = connection.produce(TOPIC, 0, batch.clone()).unwrap();
+        assert_eq!((answer.error_code, answer.base_offset), (0, number));
+    }
+    cluster.broker(follower).restart();
+    cluster.wait_for_isr(TOPIC, 0, 3);
+}

@@ -1,0 +1,75 @@
+//! Without a quorum, clients can still use partitions that need only one broker. Decisions of the
+//! quorum are impossible, and such requests fail with an error that clients retry.
+
+use std::time::Duration;
+
+use varve_harness::clock::now;
+use varve_harness::cluster::Cluster;
+use varve_protocol::ErrorCode;
+use varve_protocol::messages::CreateTopicsRequest;
+use varve_protocol::messages::create_topics::CreatableTopic;
+
+use super::{connect_to, create, produce, produce_to, read_from, start};
+
+const REPLICATED: &str = "replicated";
+/// How soon a request must fail. Clients wait for 30 s or more.
+const REFUSAL_LIMIT: Duration = Duration::from_secs(15);
+
+/// Sends a request to create a topic to one broker, and returns the error code.
+fn try_create(cluster: &Cluster, broker: i32, name: &str) -> ErrorCode {
+    let topic = CreatableTopic {
+        name: name.to_owned(),
+        num_partitions: 1,
+        replication_factor: 1,
+        ..CreatableTopic::default()
+    };
+    let request =
+        CreateTopicsRequest { topics: vec![topic], timeout_ms: 5_000, validate_only: false };
+    let response = connect_to(cluster, broker).call(5, &request).unwrap();
+    ErrorCode::from_code(response.topics[0].error_code)
+}
+
+#[test]
+fn without_a_quorum_records_flow_and_metadata_changes_fail() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = start(folder.path(), REPLICATED, 3, &[("min.insync.replicas", "2")]);
+    produce(&cluster, REPLICATED, None, 0);
+    // There are as many topics with one replica as brokers, so the surviving broker has one of
+    // them.
+    let survivor = cluster.leader(REPLICATED, 0);
+    let names = ["one", "two", "three"];
+    names.iter().for_each(|name| create(&cluster, name, 1, &[]));
+    let name = *names.iter().find(|name| cluster.leader(name, 0) == survivor).unwrap();
+    produce(&cluster, name, None, 0);
+    let victims: Vec<i32> = (1..=3).filter(|id| *id != survivor).collect();
+    victims.iter().for_each(|id| cluster.broker(*id).kill());
+
+    for number in 1..20 {
+        let answer = produce_to(&cluster, survivor, (name, -1), number);
+        assert_eq!((answer.error_code, answer.base_offset), (0, i64::try_from(number).unwrap()));
+    }
+    assert_eq!(read_from(&cluster, survivor, name).unwrap().len(), 20);
+
+    let began = now();
+    let code = try_create(&cluster, survivor, "requested");
+    let took = now() - began;
+    assert!(code.is_retriable() && took < REFUSAL_LIMIT, "{code:?} after {took:?}");
+    // The second victim is still in the ISR, because the surviving broker cannot shrink it alone.
+    // The first one may have been removed while there was a quorum.
+    let answer = produce_to(&cluster, survivor, (REPLICATED, -1), 1);
+    assert_ne!(answer.error_code, 0, "acknowledged by one replica of three");
+    let mut connection = connect_to(&cluster, survivor);
+    let isr = connection.partition_state(REPLICATED, 0).unwrap().isr;
+    assert!(isr.contains(&survivor) && isr.contains(&victims[1]), "{isr:?}");
+    assert!(
+        connection.partition_state("requested", 0).is_err(),
+        "a topic was created by one of three"
+    );
+
+    victims.iter().for_each(|id| cluster.broker(*id).restart());
+    cluster.wait_for_isr(REPLICATED, 0, 3);
+    // The topic may exist by now, because the error only said that the result is unknown.
+    create(&cluster, "requested-later", 3, &[]);
+    assert!(produce(&cluster, REPLICATED, None, 2) > 0);
+    assert_eq!(read_from(&cluster, survivor, name).unwrap().len(), 20);
+}

@@ -1,0 +1,130 @@
+//! Brokers that communicate over TCP, TLS and QUIC. Records are replicated, the closed connections
+//! of a killed leader are detected, and a broker with a wrong certificate is rejected with a
+//! message that names it.
+
+use varve_harness::certificates::Certificates;
+use varve_harness::clock::wait_for;
+use varve_harness::cluster::{Cluster, PATIENCE, PeerTransport};
+use varve_harness::process::BrokerProcess;
+use varve_harness::replicas::{compare, read_logs};
+
+use super::{create, produce};
+
+const TOPIC: &str = "replicated";
+const CONFIGS: [(&str, &str); 1] = [("min.insync.replicas", "2")];
+/// On a busy machine, the timeout for heartbeats may come first. One of these attempts must succeed.
+const ATTEMPTS: usize = 3;
+
+/// Whether a controller has fenced this broker because its connections were closed.
+fn is_fenced_for_exit(cluster: &Cluster, id: i32) -> bool {
+    let parts = ["broker fenced", &format!(r#""broker":"{id}""#), r#""reason":"process exited""#];
+    let logs: Vec<String> = cluster.brokers().iter().map(BrokerProcess::log_tail).collect();
+    logs.iter().flat_map(|log| log.lines()).any(|line| parts.iter().all(|part| line.contains(part)))
+}
+
+fn check(transport: PeerTransport) {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_with_transport(transport, folder.path(), 3, &[]);
+    create(&cluster, TOPIC, 3, &CONFIGS);
+    let mut number = 0;
+    let mut write = |cluster: &Cluster, excluded: Option<i32>| {
+        produce(cluster, TOPIC, excluded, number);
+        number += 1;
+    };
+    for _ in 0..10 {
+        write(&cluster, None);
+    }
+    let is_exit_detected = (0..ATTEMPTS).any(|_| {
+        let leader = cluster.leader(TOPIC, 0);
+        cluster.broker(leader).kill();
+        write(&cluster, Some(leader));
+        let is_exit_detected = is_fenced_for_exit(&cluster, leader);
+        cluster.broker(leader).restart();
+        cluster.wait_for_isr(TOPIC, 0, 3);
+        write(&cluster, None);
+        is_exit_detected
+    });
+    assert!(is_exit_detected, "{transport:?}: each failover waited for missing heartbeats");
+    let name = (cluster.connect_except(None).topic_id(TOPIC).unwrap(), 0);
+    cluster.terminate_all();
+    let folders = cluster.brokers().iter().map(|broker| broker.folder().join("data"));
+    let logs: Vec<_> = folders.map(|folder| read_logs(&folder).unwrap()).collect();
+    // A record that was sent twice is in the log twice.
+    let found = compare(&logs, &name, i64::try_from(number).unwrap(), true).unwrap();
+    assert!(found.batches >= u64::try_from(number).unwrap(), "{number} records: {found:?}");
+}
+
+#[test]
+fn brokers_talk_over_tcp() {
+    check(PeerTransport::Tcp);
+}
+
+#[test]
+fn brokers_talk_over_tls() {
+    check(PeerTransport::Tls);
+}
+
+#[test]
+fn brokers_talk_over_quic() {
+    check(PeerTransport::Quic);
+}
+
+/// Starts a fourth broker with this certificate, and returns the last lines of its log.
+fn refused(cluster: &Cluster, certificates: &Certificates, shown: &str, quic: bool) -> String {
+    let mut settings = certificates.peer_settings_of(shown);
+    settings.push(("listeners.internal.quic".to_owned(), quic.to_string()));
+    let settings: Vec<_> =
+        settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
+    cluster.begin_join_without_certificate(4, "stranger", &settings).wait_refused()
+}
+
+fn check_strangers(transport: PeerTransport) {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_with_transport(transport, folder.path(), 3, &[]);
+    let ours = cluster.certificates().unwrap().clone();
+    let others = Certificates::make(&folder.path().join("others"));
+    let quic = transport == PeerTransport::Quic;
+    // The broker itself rejects a certificate that no other broker would accept, before it
+    // connects.
+    let lacks = "does not have the name broker-4.varve.internal";
+    let message = refused(&cluster, &ours, "client", quic);
+    assert!(
+        message.contains(lacks) && message.contains("connect to this broker will"),
+        "{message}"
+    );
+    let message = refused(&cluster, &ours, "broker", quic);
+    assert!(
+        message.contains(lacks) && message.contains("this broker connects to will"),
+        "{message}"
+    );
+    let message = refused(&cluster, &ours, "broker-3", quic);
+    assert!(message.contains(lacks), "{message}");
+    let message = refused(&cluster, &ours, "nobody", quic);
+    assert!(message.contains("nobody.pem") && message.contains("failed to read"), "{message}");
+    // A broker with the certificate of another CA does not trust the others, and they do not trust
+    // it.
+    let message = refused(&cluster, &others, "broker-4", quic);
+    assert!(message.contains("TLS certificate verification with broker"), "{message}");
+    // If a broker connects without TLS, the others close the connection and log one line.
+    let stranger = cluster.begin_join_without_certificate(4, "plain", &[]);
+    wait_for("a line about who speaks without TLS", PATIENCE, || {
+        let message = cluster.brokers().iter().map(|broker| broker.log_tail()).collect::<String>();
+        message.contains("the broker does not use TLS, which this port requires").then_some(())
+    });
+    drop(stranger);
+    // A broker with a correct certificate is accepted.
+    assert_eq!(cluster.join(&[]), 4);
+    for id in 1..=4 {
+        cluster.broker(id).assert_running();
+    }
+}
+
+#[test]
+fn unknown_peers_are_rejected_over_tls() {
+    check_strangers(PeerTransport::Tls);
+}
+
+#[test]
+fn unknown_peers_are_rejected_over_quic() {
+    check_strangers(PeerTransport::Quic);
+}

@@ -1,0 +1,393 @@
+//! The membership of a cluster: brokers that join and return, and brokers that are rejected with a
+//! message that explains why.
+
+use std::path::Path;
+use std::process::Command;
+
+use varve_harness::clock::{wait_for, wall_ms};
+use varve_harness::cluster::{Cluster, PATIENCE};
+use varve_harness::connection::Connection;
+use varve_harness::process::BrokerProcess;
+use varve_protocol::messages::describe_quorum::{PartitionData, TopicData};
+use varve_protocol::messages::{
+    DescribeClusterRequest, DescribeClusterResponse, DescribeQuorumRequest,
+};
+use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
+use varve_protocol::vocabulary::TimestampMs;
+
+const TOPIC: &str = "everywhere";
+const CLUSTER: &str = "AAAAAAAAAAAAAAAAAAAAAQ";
+const OTHER_CLUSTER: &str = "AAAAAAAAAAAAAAAAAAAAAg";
+
+/// Appends a record and waits until all in-sync replicas have it.
+fn produce(cluster: &Cluster, excluded: Option<i32>, text: &str) {
+    let mut builder = BatchBuilder::new(Compression::None);
+    let (timestamp, value) = (TimestampMs(wall_ms()), Some(text.as_bytes()));
+    builder.push(NewRecord { timestamp, value, ..NewRecord::default() }).unwrap();
+    let batch = builder.build().unwrap();
+    wait_for("an acknowledgement", PATIENCE, || {
+        let state = cluster.connect_except(excluded).partition_state(TOPIC, 0).ok()?;
+        let leader = usize::try_from(state.leader - 1).ok()?;
+        let mut leader = Connection::open(cluster.brokers()[leader].address()).ok()?;
+        let answer = leader.produce(TOPIC, 0, batch.clone()).ok()?;
+        (answer.error_code == 0).then_some(())
+    });
+}
+
+fn describe(cluster: &Cluster) -> DescribeClusterResponse {
+    let request = DescribeClusterRequest::default();
+    cluster.connect_except(None).call(0, &request).unwrap()
+}
+
+fn copy(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap() {
+        let entry = entry.unwrap();
+        let target = to.join(entry.file_name());
+        if entry.path().is_dir() {
+            copy(&entry.path(), &target);
+        } else {
+            std::fs::copy(entry.path(), target).unwrap();
+        }
+    }
+}
+
+/// A broker that is not a voter could not join. No other broker connected to it before its
+/// registration, and it did not know the controller.
+#[test]
+fn non_voter_joins_hosts_partitions_and_restarts() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    assert_eq!(cluster.join(&[]), 4);
+    let configs = [("min.insync.replicas", "3")];
+    let created = cluster.connect_except(None).create_replicated_topic(TOPIC, 1, 4, &configs);
+    created.unwrap();
+    cluster.wait_for_isr(TOPIC, 0, 4);
+    produce(&cluster, None, "one");
+    cluster.broker(4).kill();
+    produce(&cluster, Some(4), "two");
+    cluster.broker(4).restart();
+    cluster.wait_for_isr(TOPIC, 0, 4);
+    produce(&cluster, None, "three");
+    // Its metadata log and its membership survive a restart.
+    cluster.kill_all();
+    cluster.restart_all();
+    cluster.wait_for_isr(TOPIC, 0, 4);
+    produce(&cluster, None, "four");
+}
+
+/// A broker that loses its disk gets all data again while the others continue. This includes
+/// voters.
+#[test]
+fn a_broker_that_lost_its_disk_is_restored() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let configs = [("min.insync.replicas", "2")];
+    let created = cluster.connect_except(None).create_replicated_topic(TOPIC, 1, 3, &configs);
+    created.unwrap();
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    for lost in 1..=3 {
+        produce(&cluster, None, "before");
+        cluster.broker(lost).kill();
+        produce(&cluster, Some(lost), "meanwhile");
+        std::fs::remove_dir_all(cluster.broker(lost).folder().join("data")).unwrap();
+        cluster.broker(lost).restart();
+        cluster.wait_for_isr(TOPIC, 0, 3);
+    }
+    produce(&cluster, None, "after");
+}
+
+/// Regression: the controller refused the broker, because it had not fenced its previous process.
+#[test]
+fn a_broker_with_a_new_disk_starts_together_with_the_others() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    cluster.brokers().iter().for_each(BrokerProcess::pause);
+    cluster.kill_all();
+    std::fs::remove_dir_all(cluster.broker(3).folder().join("data")).unwrap();
+    cluster.restart_all();
+    wait_for("three brokers", PATIENCE, || (describe(&cluster).brokers.len() == 3).then_some(()));
+}
+
+/// An old copy and a voter that is behind elect a leader without the third voter. That one has
+/// committed entries that the cluster has lost, and could never join again.
+#[test]
+fn a_broker_joins_after_the_cluster_has_replaced_its_metadata() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let create = |cluster: &Cluster, excluded, topic| {
+        wait_for("a new topic", PATIENCE, || {
+            cluster.connect_except(Some(excluded)).create_replicated_topic(topic, 1, 2, &[]).ok()
+        });
+    };
+    let (data, backup) = (cluster.broker(2).folder().join("data"), folder.path().join("backup"));
+    cluster.kill_all();
+    copy(&data, &backup);
+    let start = |ids: [i32; 2], cluster: &mut Cluster| {
+        for (id, starting) in ids.map(|id| (id, cluster.broker(id).begin_restart())) {
+            *cluster.broker(id) = starting.wait();
+        }
+    };
+    start([1, 2], &mut cluster);
+    create(&cluster, 3, "lost");
+    cluster.broker(1).kill();
+    cluster.broker(2).kill();
+    std::fs::remove_dir_all(&data).unwrap();
+    copy(&backup, &data);
+    start([2, 3], &mut cluster);
+    create(&cluster, 1, "kept");
+
+    cluster.broker(1).restart();
+    let mut connection = cluster.broker(1).connect();
+    assert!(connection.topic_id("kept").is_ok());
+    let items = std::fs::read_dir(cluster.broker(1).folder().join("data/set-aside")).unwrap();
+    let names: Vec<_> = items.map(|item| item.unwrap().file_name()).collect();
+    let has = |part| names.iter().any(|name| name.to_string_lossy().contains(part));
+    assert!(has(".diverged.metadata.") && has(".diverged.p."), "{names:?}");
+}
+
+#[test]
+fn unknown_brokers_are_rejected_by_name() {
+    let folder = tempfile::tempdir().unwrap();
+    let id = format!("\"{CLUSTER}\"");
+    let mut cluster = Cluster::start(folder.path(), 3, &[("cluster.id", &id)]);
+    assert_eq!(describe(&cluster).cluster_id, CLUSTER);
+
+    // The configuration of another cluster.
+    let other = format!("\"{OTHER_CLUSTER}\"");
+    let message = cluster.begin_join(4, "stranger", &[("cluster.id", &other)]).wait_refused();
+    let expected =
+        format!("belongs to cluster {OTHER_CLUSTER}, but this broker to cluster {CLUSTER}");
+    assert!(message.contains(&expected), "{message}");
+
+    // The id of a running broker.
+    let message = cluster.begin_join(3, "double", &[]).wait_refused();
+    assert!(message.contains("two processes have the same node.id 3"), "{message}");
+
+    // A copy of a data directory: first with the same id while the original is running, and then
+    // with another id.
+    let (original, twin) = (cluster.folder().join("broker-2"), cluster.folder().join("twin"));
+    copy(&original, &twin);
+    let message = cluster.begin_join(2, "twin", &[]).wait_refused();
+    assert!(message.contains("two processes have the same node.id 2"), "{message}");
+    let message = cluster.begin_join(4, "twin", &[]).wait_refused();
+    assert!(
+        message.contains("the data directory belongs to broker 2, but node.id is 4"),
+        "{message}"
+    );
+
+    // A data directory of this cluster with the configuration of another cluster, and then with
+    // that of a single broker.
+    cluster.broker(2).kill();
+    // Either the broker itself or another one notices it first.
+    let message = cluster.begin_join(2, "broker-2", &[("cluster.id", &other)]).wait_refused();
+    let names_clusters = message.contains("belongs to cluster") && message.contains(OTHER_CLUSTER);
+    assert!(names_clusters, "{message}");
+    let message = cluster.begin_alone(2, "broker-2").wait_refused();
+    assert!(message.contains("belongs to a cluster with the brokers"), "{message}");
+    cluster.broker(2).restart();
+
+    for id in 1..=3 {
+        cluster.broker(id).assert_running();
+    }
+}
+
+/// The voters, as the controller reports them.
+fn voters(cluster: &Cluster, excluded: Option<i32>) -> Vec<i32> {
+    let partition = PartitionData { partition_index: 0 };
+    let topic_name = "__cluster_metadata".to_owned();
+    let topics = vec![TopicData { topic_name, partitions: vec![partition] }];
+    wait_for("a controller", PATIENCE, || {
+        let request = DescribeQuorumRequest { topics: topics.clone() };
+        let response = cluster.connect_except(excluded).call(2, &request).ok()?;
+        let log = response.topics.into_iter().next()?.partitions.into_iter().next()?;
+        let mut voters: Vec<i32> =
+            log.current_voters.iter().map(|voter| voter.replica_id).collect();
+        voters.sort_unstable();
+        (log.error_code == 0).then_some(voters)
+    })
+}
+
+/// Runs `varve cluster quorum`. Returns the error output if it fails.
+fn change_voter(cluster: &Cluster, arguments: &[&str]) -> Result<(), String> {
+    let mut command = Command::new(varve_harness::process::binary());
+    command.args(["-X", &format!("brokers={}", cluster.bootstrap()), "cluster", "quorum"]);
+    let output = varve_harness::peers::run(command.args(arguments), b"", PATIENCE);
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(String::from_utf8_lossy(&output.stderr).into_owned())
+}
+
+#[test]
+fn voters_are_added_and_removed_by_command() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    cluster.join(&[]);
+    cluster.join(&[]);
+    assert_eq!(voters(&cluster, None), [1, 2, 3]);
+    let message = change_voter(&cluster, &["add-voter", "4"]).unwrap_err();
+    assert!(
+        message.contains("there would be 4 voters") && message.contains("--allow-even"),
+        "{message}"
+    );
+    let message = change_voter(&cluster, &["add-voter", "9", "--allow-even"]).unwrap_err();
+    assert!(message.contains("broker 9 is not registered"), "{message}");
+    change_voter(&cluster, &["add-voter", "4", "--allow-even"]).unwrap();
+    change_voter(&cluster, &["add-voter", "5"]).unwrap();
+    assert_eq!(voters(&cluster, None), [1, 2, 3, 4, 5]);
+
+    // With two of five voters down, changes still succeed.
+    cluster.broker(1).kill();
+    cluster.broker(2).kill();
+    wait_for("a topic while two are dead", PATIENCE, || {
+        let mut connection = Connection::open(cluster.brokers()[4].address()).ok()?;
+        connection.create_replicated_topic(TOPIC, 1, 3, &[]).ok()
+    });
+    cluster.broker(1).restart();
+    cluster.broker(2).restart();
+
+    // The controller transfers its leadership before it is removed from the voters.
+    for removed in ["1", "2"] {
+        change_voter(&cluster, &["remove-voter", removed, "--allow-even"]).unwrap();
+    }
+    assert_eq!(voters(&cluster, None), [3, 4, 5]);
+    let message = change_voter(&cluster, &["remove-voter", "1"]).unwrap_err();
+    assert!(message.contains("broker 1 is not a voter"), "{message}");
+
+    // After a restart, all brokers know the new voters, although the configuration file has others.
+    cluster.kill_all();
+    cluster.restart_all();
+    assert_eq!(voters(&cluster, None), [3, 4, 5]);
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    cluster.broker(1).kill();
+    cluster.broker(2).kill();
+    let mut survivor = Connection::open(cluster.brokers()[3].address()).unwrap();
+    survivor.create_replicated_topic("later", 1, 3, &[]).unwrap();
+}
+
+/// Runs the command line, and returns its output and its duration.
+fn cluster_command(cluster: &Cluster, arguments: &[&str]) -> (String, std::time::Duration) {
+    let mut command = Command::new(varve_harness::process::binary());
+    command.args(["-X", &format!("brokers={}", cluster.bootstrap()), "cluster"]).args(arguments);
+    let began = varve_harness::clock::now();
+    let output = varve_harness::peers::run(&mut command, b"", PATIENCE);
+    let took = began.elapsed();
+    let text = [output.stdout, output.stderr].concat();
+    (String::from_utf8_lossy(&text).into_owned(), took)
+}
+
+/// Commands that inspect a cluster without a quorum waited for a minute, and then reported a failed
+/// request.
+#[test]
+fn a_lost_quorum_is_reported_soon() {
+    // Two seconds are the goal, but a busy machine may take longer.
+    const SOON: std::time::Duration = std::time::Duration::from_secs(4);
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    cluster.connect_except(None).create_replicated_topic(TOPIC, 1, 3, &[]).unwrap();
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    cluster.broker(1).kill();
+    cluster.broker(2).kill();
+    let (message, took) = wait_for("the loss to be known", PATIENCE, || {
+        let (message, took) = cluster_command(&cluster, &["quorum"]);
+        message.contains("the metadata quorum has no leader").then_some((message, took))
+    });
+    assert!(
+        message.contains("1, 2 do not respond") && message.contains("start brokers"),
+        "{message}"
+    );
+    assert!(took < SOON, "{took:?}");
+    let (message, took) = cluster_command(&cluster, &["health"]);
+    assert!(message.contains("no active controller"), "{message}");
+    assert!(message.contains("[1 2]"), "{message}");
+    assert!(took < SOON, "{took:?}");
+    cluster.broker(1).restart();
+    wait_for("a leader", PATIENCE, || {
+        cluster_command(&cluster, &["quorum"]).0.contains("METADATA QUORUM").then_some(())
+    });
+}
+
+/// Two of three brokers lost their disks while the third one was down, and formed a second cluster.
+#[test]
+fn brokers_with_lost_disks_do_not_form_a_second_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let id = describe(&cluster).cluster_id;
+    cluster.kill_all();
+    let lost = [2, 3].map(|lost| {
+        std::fs::remove_dir_all(cluster.broker(lost).folder().join("data")).unwrap();
+        cluster.broker(lost).begin_restart()
+    });
+    wait_for("them to say for whom they wait", PATIENCE, || {
+        let says = |broker: i32| {
+            let log = cluster.folder().join(format!("broker-{broker}")).join("broker.log");
+            let log = std::fs::read_to_string(log).unwrap_or_default();
+            log.contains("A new cluster forms once all of cluster.voters are")
+                && log.contains("\"missing\":\"[1]\"")
+        };
+        (says(2) && says(3)).then_some(())
+    });
+    drop(lost);
+    // With a copy of the data of one of them, it is the same cluster.
+    assert_eq!(id.len(), CLUSTER.len());
+}
+
+/// Two brokers that had joined changed their addresses while all brokers were down. Each found only
+/// the third one, which could not become the leader. That broker must send them each other's
+/// addresses.
+#[test]
+fn joined_brokers_are_found_after_an_address_change() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    cluster.join(&[]);
+    cluster.join(&[]);
+    change_voter(&cluster, &["add-voter", "4", "--allow-even"]).unwrap();
+    change_voter(&cluster, &["add-voter", "5"]).unwrap();
+    // The broker lacks what the others decide after it was killed, so it cannot become the leader.
+    cluster.broker(1).kill();
+    wait_for("a topic", PATIENCE, || {
+        cluster.connect_except(Some(1)).create_replicated_topic(TOPIC, 1, 3, &[]).ok()
+    });
+    for elsewhere in [4, 5] {
+        cluster.broker(elsewhere).kill();
+        let address = varve_harness::ports::free_addresses(1)[0];
+        cluster.broker(elsewhere).set("listeners.internal.bind", &format!("\"{address}\""));
+    }
+    // The configured brokers must find them, and they must find each other through these.
+    for dead in 2..=3 {
+        cluster.broker(dead).kill();
+    }
+    let starting: Vec<_> =
+        [1, 4, 5].into_iter().map(|id| (id, cluster.broker(id).begin_restart())).collect();
+    for (id, started) in starting {
+        *cluster.broker(id) = started.wait();
+    }
+    assert_eq!(voters(&cluster, Some(2)), [1, 2, 3, 4, 5]);
+}
+
+/// Two brokers with different voters in their configuration formed two clusters of one.
+#[test]
+fn brokers_with_different_voters_do_not_form_a_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let ports = varve_harness::ports::free_addresses(4);
+    let address = |id: usize| ports[id - 1];
+    let voters = |ids: [usize; 3]| {
+        let each = ids.map(|id| format!("\"{id}@{}\"", address(id)));
+        format!("[{}]", each.join(", "))
+    };
+    let begin = |id: usize, voters: &str| {
+        let (id_text, bind) = (id.to_string(), format!("\"{}\"", address(id)));
+        let settings = [
+            ("node.id", id_text.as_str()),
+            ("listeners.internal.bind", bind.as_str()),
+            ("cluster.voters", voters),
+        ];
+        let folder = folder.path().join(format!("broker-{id}"));
+        varve_harness::process::BrokerProcess::begin(&folder, &settings)
+    };
+    let (one, other) = (begin(1, &voters([1, 2, 3])), begin(2, &voters([1, 2, 4])));
+    for message in [one.wait_refused(), other.wait_refused()] {
+        assert!(message.contains("give all brokers the same cluster.voters"), "{message}");
+    }
+}

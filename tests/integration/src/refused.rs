@@ -1,0 +1,67 @@
+//! APIs and features that varve does not support yet. It must reject them with an error if clients
+//! would otherwise wait forever.
+
+use varve_harness::process::BrokerProcess;
+use varve_protocol::ErrorCode;
+use varve_protocol::messages::update_features::FeatureUpdate;
+use varve_protocol::messages::{
+    ApiVersionsRequest, ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest,
+    ShareGroupHeartbeatRequest, UpdateFeaturesRequest,
+};
+use varve_protocol::wire::ApiKey;
+
+/// librdkafka with `group.protocol=consumer` reported nothing and read nothing, because
+/// ConsumerGroupHeartbeat was not announced. It reports the error of the first heartbeat. The codes are
+/// those of Kafka 4.3.1 with the protocols switched off.
+#[test]
+fn group_protocols_and_features_are_refused_by_name() {
+    let folder = tempfile::tempdir().unwrap();
+    let broker = BrokerProcess::start(folder.path(), &[]);
+    let mut connection = broker.connect();
+    let announced = connection.call(0, &ApiVersionsRequest::default()).unwrap().api_keys;
+    for api in [
+        ApiKey::UpdateFeatures,
+        ApiKey::ConsumerGroupHeartbeat,
+        ApiKey::ConsumerGroupDescribe,
+        ApiKey::ShareGroupHeartbeat,
+    ] {
+        assert!(announced.iter().any(|key| key.api_key == api.code()), "{api:?}");
+    }
+    let group_id = "group".to_owned();
+    for version in 0..=1 {
+        let request = ConsumerGroupHeartbeatRequest {
+            group_id: group_id.clone(),
+            subscribed_topic_names: Some(vec!["topic".to_owned()]),
+            ..ConsumerGroupHeartbeatRequest::default()
+        };
+        let response = connection.call(version, &request).unwrap();
+        assert_eq!(response.error_code, ErrorCode::UnsupportedVersion.code());
+        let request = ConsumerGroupDescribeRequest {
+            group_ids: vec![group_id.clone()],
+            ..ConsumerGroupDescribeRequest::default()
+        };
+        let groups = connection.call(version, &request).unwrap().groups;
+        let [group] = &groups[..] else { panic!("{groups:?}") };
+        assert_eq!(group.error_code, ErrorCode::UnsupportedVersion.code());
+        assert_eq!(group.group_id, group_id);
+    }
+    let request = ShareGroupHeartbeatRequest { group_id, ..ShareGroupHeartbeatRequest::default() };
+    let response = connection.call(1, &request).unwrap();
+    assert_eq!(response.error_code, ErrorCode::UnsupportedVersion.code());
+
+    let update = FeatureUpdate {
+        feature: "nonsense".to_owned(),
+        max_version_level: 1,
+        ..FeatureUpdate::default()
+    };
+    for version in 0..=2 {
+        let request = UpdateFeaturesRequest {
+            feature_updates: vec![update.clone()],
+            ..UpdateFeaturesRequest::default()
+        };
+        let response = connection.call(version, &request).unwrap();
+        assert_eq!(response.error_code, ErrorCode::InvalidUpdateVersion.code());
+        let nothing = connection.call(version, &UpdateFeaturesRequest::default()).unwrap();
+        assert_eq!(nothing.error_code, 0);
+    }
+}

@@ -1,0 +1,120 @@
+//! Observations of the memory limits: what the broker does with requests and responses that need
+//! more memory.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::time::Duration;
+
+use varve_harness::connection::{Connection, only_partition, produce_request};
+use varve_harness::http;
+use varve_protocol::messages::describe_configs::DescribeConfigsResource;
+use varve_protocol::messages::{DescribeConfigsRequest, DescribeGroupsRequest, ProduceRequest};
+
+use super::connections::{fate, is_appended_before_the_answer};
+use super::groups::{JOIN_VERSION, coordinator, join_request};
+use super::listeners::internal_address;
+use super::trial::{PATIENCE, Trial, append, call, describe, outcome, sized, topic, within};
+use crate::memory::frame;
+
+/// The resource type for brokers.
+const BROKER_RESOURCE: i8 = 4;
+
+/// Whether the second request of a connection is processed while a large first one waits in memory.
+pub(super) fn after_large_request(trial: &Trial<'_>) -> String {
+    topic(trial);
+    let mut connection = wait_with_large_request(trial);
+    connection.send(9, &produce_request(&trial.name, 0, sized(700_000))).unwrap();
+    is_appended_before_the_answer(trial, &mut connection)
+}
+
+fn wait_with_large_request(trial: &Trial<'_>) -> Connection {
+    let mut connection = coordinator(trial);
+    let mut request = join_request(&trial.name, 10_000);
+    request.protocols[0].metadata = vec![0; 700_000].into();
+    connection.send(JOIN_VERSION, &request).unwrap();
+    let request = DescribeGroupsRequest { groups: vec![trial.name.clone()], ..Default::default() };
+    let is_waiting = || call(trial, 0, &request).groups[0].group_state == "PreparingRebalance";
+    assert!(within(PATIENCE, is_waiting), "the member does not wait");
+    connection
+}
+
+/// Returns what happens to a client that sends half of a large request while others need memory.
+pub(super) fn half_large_request(trial: &Trial<'_>) -> String {
+    let mut connection = topic(trial);
+    let mut silent = trial.broker.connect();
+    let mut half = vec![0; 600_000];
+    half[..4].copy_from_slice(&900_000_u32.to_be_bytes());
+    silent.stream().write_all(&half).unwrap();
+    outcome(trial, Duration::from_secs(3), ("disconnected", "waited for"), || {
+        assert_eq!(append(&mut connection, trial, sized(700_000)), 0);
+        has_disconnected_slow_clients(trial)
+    })
+}
+
+/// Whether the broker rejects some of many simultaneous appends with REQUEST_TIMED_OUT.
+pub(super) fn refuses_of_many_appends(trial: &Trial<'_>) -> String {
+    const TOGETHER: usize = 60;
+    const ROUNDS: usize = 20;
+    let mut connection = topic(trial);
+    let request = produce_request(&trial.name, 0, sized(50_000));
+    let refuses = |_| {
+        let ids: Vec<i32> = (0..TOGETHER).map(|_| connection.send(9, &request).unwrap()).collect();
+        let answers = ids.into_iter().map(|id| {
+            let answer = connection.receive::<ProduceRequest>(9, id).unwrap();
+            only_partition(answer).unwrap().error_code
+        });
+        // All responses are read. Otherwise, the next round would receive them.
+        answers.filter(|code| *code == 7).count() > 0
+    };
+    (0..ROUNDS).any(refuses).to_string()
+}
+
+/// Returns what happens to a client that does not read its responses, while another one is served.
+pub(super) fn client_that_reads_nothing(trial: &Trial<'_>) -> String {
+    /// Together, these responses exceed the buffers of both sockets.
+    const RESPONSES: usize = 1_500;
+    let resource = DescribeConfigsResource {
+        resource_type: BROKER_RESOURCE,
+        resource_name: "1".to_owned(),
+        configuration_keys: None,
+    };
+    let request = DescribeConfigsRequest {
+        resources: vec![resource],
+        include_synonyms: true,
+        include_documentation: true,
+    };
+    let mut silent = trial.broker.connect();
+    silent.stream().write_all(&frame(4, &request).repeat(RESPONSES)).unwrap();
+    outcome(trial, Duration::from_secs(5), ("disconnected", "waited for"), || {
+        describe(trial);
+        has_disconnected_slow_clients(trial)
+    })
+}
+
+fn has_disconnected_slow_clients(trial: &Trial<'_>) -> bool {
+    figure(trial, "varve_connections_rejected_total{reason=\"too_slow\"}") > 0
+}
+
+/// Returns what happens to a malformed request between brokers while the start of a large one uses
+/// memory. The broker rejects the malformed request after reading it.
+pub(super) fn beside_large_peer_request(trial: &Trial<'_>) -> String {
+    let send = |size: u32, sent: usize| {
+        let mut stream = TcpStream::connect(internal_address(trial)).unwrap();
+        let mut bytes = vec![0; sent];
+        bytes[..4].copy_from_slice(&size.to_be_bytes());
+        stream.write_all(&bytes).unwrap();
+        stream
+    };
+    let _large = send(4 << 20, 20_000);
+    let is_held = || figure(trial, "varve_memory_bytes{part=\"replication\"}") >= 1 << 20;
+    assert!(within(PATIENCE, is_held), "the large request holds no memory");
+    fate(trial, &mut send(99_996, 100_000))
+}
+
+/// The value of a metric of the whole broker, given with its labels.
+fn figure(trial: &Trial<'_>, series: &str) -> u64 {
+    let (_, text) = http::get(trial.broker.http(), "/metrics");
+    let line = text.lines().find(|line| line.starts_with(series));
+    let value = line.and_then(|line| line.rsplit(' ').next()?.parse().ok());
+    value.unwrap_or_else(|| panic!("no {series} in {text}"))
+}
