@@ -1,4 +1,4 @@
-//! The files of a crate do not import one another in cycles.
+//! The files of a crate do not import one another in cycles, and neither do its top-level modules.
 //!
 //! A file imports another if it uses a name that the other defines. A re-export is no import: a file
 //! that uses the re-exported name imports the file that defines it. Code under `cfg(test)` is not
@@ -7,6 +7,7 @@
 mod cycles;
 mod module_tree;
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::Path;
@@ -14,19 +15,40 @@ use std::path::Path;
 use cycles::cycles;
 use module_tree::{Imports, Sources, imports};
 
+/// The crates that still have a cycle between their top-level modules. The list must be exact, so
+/// remove a crate from it together with its last cycle.
+const CRATES_WITH_MODULE_CYCLES: &[&str] =
+    &["broker", "client", "client/test", "storage", "tests/simulator"];
+
 #[test]
 fn files_do_not_import_one_another_in_cycles() {
+    let reports = workspace_reports(file_report);
+    assert!(reports.is_empty(), "{}", reports.into_values().collect::<String>());
+}
+
+#[test]
+fn top_level_modules_do_not_import_one_another_in_cycles() {
+    let mut reports = workspace_reports(module_report);
+    for name in CRATES_WITH_MODULE_CYCLES {
+        let has_cycle = reports.remove(*name).is_some();
+        assert!(has_cycle, "{name} has no cycle: remove it from CRATES_WITH_MODULE_CYCLES");
+    }
+    assert!(reports.is_empty(), "{}", reports.into_values().collect::<String>());
+}
+
+/// The reports that are not empty, by the folder of their crate.
+fn workspace_reports(report: fn(&Imports) -> String) -> BTreeMap<String, String> {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let manifest = fs::read_to_string(workspace.join("Cargo.toml")).unwrap();
-    let mut failures = String::new();
+    let mut reports = BTreeMap::new();
     for name in members(&manifest) {
         let sources = read_sources(&workspace.join(name).join("src"));
-        let report: String = roots(&sources).map(|root| report(&imports(&sources, root))).collect();
-        if !report.is_empty() {
-            write!(failures, "\n{name}/src has import cycles:\n{report}").unwrap();
+        let found: String = roots(&sources).map(|root| report(&imports(&sources, root))).collect();
+        if !found.is_empty() {
+            reports.insert(name.to_owned(), format!("\n{name}/src has import cycles:\n{found}"));
         }
     }
-    assert!(failures.is_empty(), "{failures}");
+    reports
 }
 
 fn members(manifest: &str) -> impl Iterator<Item = &str> {
@@ -60,11 +82,27 @@ fn read_sources(folder: &Path) -> Sources {
     sources
 }
 
+fn file_report(imports: &Imports) -> String {
+    report(imports, "files")
+}
+
+/// A top-level module imports what any of its files imports.
+fn module_report(imports: &Imports) -> String {
+    let module = |file: &str| file.split(['/', '.']).next().unwrap().to_owned();
+    let mut between = Imports::new();
+    for ((from, to), names) in imports {
+        if module(from) != module(to) {
+            between.entry((module(from), module(to))).or_default().extend(names.iter().cloned());
+        }
+    }
+    report(&between, "modules")
+}
+
 /// Each cycle with the imports that make it; empty without cycles.
-fn report(imports: &Imports) -> String {
+fn report(imports: &Imports, units: &str) -> String {
     let mut report = String::new();
     for cycle in cycles(imports) {
-        writeln!(report, "  {} files import one another:", cycle.len()).unwrap();
+        writeln!(report, "  {} {units} import one another:", cycle.len()).unwrap();
         for ((from, to), names) in imports {
             if cycle.contains(from.as_str()) && cycle.contains(to.as_str()) {
                 let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -75,11 +113,31 @@ fn report(imports: &Imports) -> String {
     report
 }
 
-/// The report on a crate of these files; the first is its root.
+/// The imports in a crate of these files; the first is its root.
+fn imports_of(files: &[(&str, &str)]) -> Imports {
+    let sources = files.iter().map(|(name, text)| ((*name).into(), (*text).into())).collect();
+    imports(&sources, files[0].0)
+}
+
 #[track_caller]
 fn check(files: &[(&str, &str)], expected: &str) {
-    let sources = files.iter().map(|(name, text)| ((*name).into(), (*text).into())).collect();
-    assert_eq!(report(&imports(&sources, files[0].0)), expected);
+    assert_eq!(file_report(&imports_of(files)), expected);
+}
+
+#[test]
+fn modules_can_have_a_cycle_although_their_files_have_none() {
+    let files = [
+        ("lib.rs", "mod log; mod segment;"),
+        ("log/mod.rs", "pub mod limits; pub struct Log(crate::segment::Segment, limits::Limits);"),
+        ("log/limits.rs", "pub struct Limits;"),
+        ("segment.rs", "pub struct Segment(crate::log::limits::Limits);"),
+    ];
+    check(&files, "");
+    let expected = "  2 modules import one another:
+    log -> segment: Segment
+    segment -> log: Limits
+";
+    assert_eq!(module_report(&imports_of(&files)), expected);
 }
 
 #[test]
