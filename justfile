@@ -41,12 +41,12 @@ bench *filter:
 # Measures varve and Apache Kafka in turn: prints a table, and writes target/compare.html with the latencies
 compare *options:
     cargo build --release -p varve-cli
-    cargo run --release -p varve-benches --features compare --bin compare -- {{options}}
+    cargo run --release -p varve-benches --features compare -- compare {{options}}
 
 # varve-client beside rdkafka and the Java client (--short: three rows; needs a JDK 17, Maven and a C compiler)
 compare-clients *options:
     cargo build --release -p varve-cli
-    cargo run --release -p varve-benches --features compare-clients --bin compare-clients -- {{options}}
+    cargo run --release -p varve-benches --features compare-clients -- compare-clients {{options}}
 
 # The answers of varve and of Apache Kafka to the same requests of transactions, in every version (needs Java 17 and Maven)
 compare-answers *options:
@@ -127,11 +127,11 @@ mixed *options:
 
 # Three brokers and 10,000 partitions: creation, failover and restart under load, memory, idle cost
 many-partitions *options:
-    cargo run --release -p varve-harness --bin many-partitions -- {{options}}
+    cargo run --release -p varve-benches -- many-partitions {{options}}
 
 # Three brokers with 5,000 idle connections, 1,000 groups, and 1,000 members of one group: the cost of each client
 many-clients *options:
-    cargo run --release -p varve-harness --bin many-clients -- {{options}}
+    cargo run --release -p varve-benches -- many-clients {{options}}
 
 # --fault kill|pause|terminate|kill-all; --client crate|crate-quic|librdkafka|java|franz-go
 # Three brokers, 30 leader failures: measures pauses of the producer, checks for lost records, compares all replicas
@@ -145,8 +145,8 @@ exactly-once-rounds *options:
 
 # Restart after SIGKILL with 2,000 partitions and 5 GB stored (needs 6 GB of disk)
 restart-time *options:
-    cargo run --release -p varve-harness --bin restart-time -- {{options}}
+    cargo run --release -p varve-benches -- restart-time {{options}}
 
 # TCP, TLS and QUIC on loopback, QUIC also with lost datagrams: rates, processor time, latencies
 transports *options:
-    cargo run --release -p varve-harness --bin transports -- {{options}}
+    cargo run --release -p varve-benches -- transports {{options}}

@@ -1,12 +1,22 @@
-//! Benchmarks, and the comparisons with Apache Kafka and with other Kafka clients.
+//! Measurements of real brokers, and the comparisons with Apache Kafka and with other Kafka clients.
 #![forbid(unsafe_code)]
+#![allow(missing_docs, reason = "users do not import this crate")]
 
 #[cfg(feature = "compare")]
 pub mod brokers;
 #[cfg(feature = "compare")]
-pub mod latency;
+pub mod compare;
+#[cfg(feature = "compare-clients")]
+pub mod compare_clients;
 #[cfg(feature = "compare")]
-pub mod spread;
+mod latency;
+mod lossy_link;
+pub mod many_clients;
+pub mod many_partitions;
+pub mod restart_time;
+#[cfg(feature = "compare")]
+mod spread;
+pub mod transports;
 
-/// An error that ends a comparison.
+/// An error that ends a measurement.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;

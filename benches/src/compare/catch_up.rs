@@ -5,12 +5,12 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use crate::brokers::Brokers;
 use rustix::fs::{Advice, fadvise};
-use varve_benches::brokers::Brokers;
 
+use super::load::{self, Produce};
+use super::report::Figure;
 use crate::Failure;
-use crate::load::{self, Produce};
-use crate::report::Figure;
 
 /// Records of 1 KiB that are stored before the consumer starts.
 const BACKLOG_RECORDS: u64 = 3_000_000;

@@ -2,10 +2,10 @@
 
 use std::fmt;
 
-use varve_benches::latency::Latencies;
-use varve_benches::spread::Spread;
+use crate::latency::Latencies;
+use crate::spread::Spread;
 
-use crate::report::Row;
+use super::report::Row;
 
 /// The page. It needs no scripts and no other files.
 pub(crate) struct Page<'a> {
@@ -218,8 +218,8 @@ fn escape(text: &str) -> String {
 mod tests {
     use std::time::Duration;
 
+    use super::super::report::{Figure, rows};
     use super::*;
-    use crate::report::{Figure, rows};
 
     /// Checks that each element is closed in the right order.
     fn assert_well_formed(page: &str) {

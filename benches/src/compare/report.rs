@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use varve_benches::latency::Latencies;
-use varve_benches::spread::Spread;
+use crate::latency::Latencies;
+use crate::spread::Spread;
 
 /// Whether a lower or a higher value is better.
 #[derive(Clone, Copy)]

@@ -3,11 +3,11 @@
 
 use std::time::Instant;
 
-use varve_benches::brokers::{Brokers, topics};
+use crate::brokers::{Brokers, topics};
 
+use super::load::{self, Produce};
+use super::report::Figure;
 use crate::Failure;
-use crate::load::{self, Produce};
-use crate::report::Figure;
 
 const TOPICS: usize = 20;
 const PARTITIONS_PER_TOPIC: i32 = 100;

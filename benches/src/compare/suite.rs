@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use varve_benches::brokers::{Brokers, topics};
+use crate::brokers::{Brokers, topics};
 
+use super::arguments::{Arguments, LIMITED, TRANSACTIONS};
+use super::load::{self, Outcome, Produce};
+use super::report::{Figure, Results};
+use super::{catch_up, failover, restart};
 use crate::Failure;
-use crate::arguments::{Arguments, LIMITED, TRANSACTIONS};
-use crate::load::{self, Outcome, Produce};
-use crate::report::{Figure, Results};
-use crate::{catch_up, failover, restart};
 
 /// The pause before the idle measurement, so that brokers can complete syncs and replication.
 const IDLE_SETTLING: Duration = Duration::from_secs(5);

@@ -10,7 +10,7 @@ use varve_protocol::ErrorCode;
 use varve_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
 use varve_protocol::messages::fetch::{FetchPartition, FetchTopic};
 use varve_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsTopic};
-use varve_protocol::messages::metadata::MetadataRequestTopic;
+use varve_protocol::messages::metadata::{MetadataRequestTopic, MetadataResponseTopic};
 use varve_protocol::messages::produce::{
     PartitionProduceData, PartitionProduceResponse, TopicProduceData,
 };
@@ -101,8 +101,8 @@ impl Connection {
         <R::Response as Message>::decode(&mut reader, version).map_err(invalid)
     }
 
-    /// Reads the next frame, without its size.
     /// Reads the next frame and returns it without its length prefix.
+    ///
     /// # Errors
     /// Socket errors.
     pub fn receive_frame(&mut self) -> io::Result<Bytes> {
@@ -217,11 +217,11 @@ impl Connection {
         Ok((code, found.high_watermark, found.records.to_bytes()?))
     }
 
-    /// The leader and the ISR of a partition, as this broker reports them.
+    /// The metadata of a topic, as this broker reports it.
     ///
     /// # Errors
     /// As [`Self::call`]; `Other` with the broker's error.
-    pub fn partition_state(&mut self, topic: &str, partition: i32) -> io::Result<PartitionState> {
+    pub fn topic_metadata(&mut self, topic: &str) -> io::Result<MetadataResponseTopic> {
         let wanted = MetadataRequestTopic {
             name: Some(topic.to_owned()),
             ..MetadataRequestTopic::default()
@@ -231,10 +231,17 @@ impl Connection {
             allow_auto_topic_creation: false,
             ..MetadataRequest::default()
         };
-        let response = self.call(8, &request)?;
-        let partitions = response.topics.into_iter().flat_map(|topic| topic.partitions);
+        let found = self.call(12, &request)?.topics.pop().filter(|found| found.error_code == 0);
+        found.ok_or_else(|| io::Error::other(format!("{topic} is not known")))
+    }
+
+    /// The leader and the ISR of a partition, as this broker reports them.
+    ///
+    /// # Errors
+    /// As [`Self::topic_metadata`].
+    pub fn partition_state(&mut self, topic: &str, partition: i32) -> io::Result<PartitionState> {
+        let mut partitions = self.topic_metadata(topic)?.partitions.into_iter();
         let found = partitions
-            .into_iter()
             .find(|found| found.partition_index == partition)
             .ok_or_else(|| io::Error::other(format!("{topic}-{partition} is not known")))?;
         Ok(PartitionState {
@@ -247,22 +254,9 @@ impl Connection {
     /// The id of a topic, in the format that storage uses for names.
     ///
     /// # Errors
-    /// As [`Self::call`]; `Other` if the topic does not exist.
+    /// As [`Self::topic_metadata`].
     pub fn topic_id(&mut self, topic: &str) -> io::Result<String> {
-        let wanted = MetadataRequestTopic {
-            name: Some(topic.to_owned()),
-            ..MetadataRequestTopic::default()
-        };
-        let request = MetadataRequest {
-            topics: Some(vec![wanted]),
-            allow_auto_topic_creation: false,
-            ..MetadataRequest::default()
-        };
-        let found = self.call(12, &request)?.topics.into_iter().next();
-        match found {
-            Some(found) if found.error_code == 0 => Ok(found.topic_id.to_string()),
-            _ => Err(io::Error::other(format!("{topic} is not known"))),
-        }
+        Ok(self.topic_metadata(topic)?.topic_id.to_string())
     }
 
     /// Requests the end offset (`timestamp` −1) or the start offset (−2) of a partition.

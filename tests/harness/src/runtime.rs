@@ -9,7 +9,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 ///
 /// # Panics
 /// If the system refuses a runtime.
-pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime");
     let output = runtime.block_on(future);

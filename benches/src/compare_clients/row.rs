@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::arguments::Arguments;
-use crate::job::{Job, Workload};
+use super::arguments::Arguments;
+use super::job::{Job, Workload};
 
 /// The rows of a short run.
 const SHORT: [&str; 3] =

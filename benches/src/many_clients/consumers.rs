@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use varve_client::{Client, CommitPolicy, Consumer};
 
 use super::client_thread::ClientThread;
-use crate::cluster::Cluster;
+use varve_harness::cluster::Cluster;
 
 /// How long it may take until the consumers have the expected partitions.
 const ASSIGNMENT_LIMIT: Duration = Duration::from_secs(180);

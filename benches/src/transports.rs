@@ -1,24 +1,23 @@
-//! `transports [--seconds 4] [--folder DIR]`: measures the client crate against one broker over
-//! TCP, TLS and QUIC. It first uses the normal loopback, and then a link with packets of 1,500
-//! bytes and a packet loss of 0, 0.1 and 1 % in each direction. That link is the loopback of a
-//! separate network namespace, whose packet filter drops packets at random. TCP therefore loses
-//! segments in the same way as QUIC loses datagrams. This needs root, `unshare`, `ip` and `nft`.
+//! Measures the client crate against one broker over TCP, TLS and QUIC. It first uses the normal
+//! loopback, and then a link with packets of 1,500 bytes and a packet loss of 0, 0.1 and 1 % in each
+//! direction. That link is the loopback of a separate network namespace, whose packet filter drops
+//! packets at random. TCP therefore loses segments in the same way as QUIC loses datagrams.
 //! The link has no delay: the cost of a loss is the time until it is detected.
 //!
 //! Prints one row for each transport: the throughput of producing and consuming, the processor time
 //! of broker and client per gigabyte, and the time until single records are acknowledged. The
 //! folder should be in memory, so that the disk does not affect the result.
-#![forbid(unsafe_code)]
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::Command;
 use std::time::Duration;
 
 use varve_client::{Client, NewTopic, OffsetReset, ProducerRecord, Topic};
 use varve_harness::certificates::Certificates;
 use varve_harness::clock::now;
-use varve_harness::lossy_link;
 use varve_harness::process::{BrokerProcess, DEFAULT_JOURNAL, Figures, binary};
+
+use crate::{Failure, lossy_link};
 
 const PARTITIONS: i32 = 8;
 const RECORD_BYTES: usize = 1_024;
@@ -29,59 +28,41 @@ const SCHEMES: [&str; 3] = ["tcp", "tls", "quic"];
 /// Packet loss rates, in packets per million.
 const LOSSES_PPM: [u32; 3] = [0, 1_000, 10_000];
 
-struct Options {
-    limit: Duration,
+/// Measures TCP, TLS and QUIC, also with lost packets. Needs root, `unshare`, `ip` and `nft`.
+#[derive(clap::Args)]
+pub struct Options {
+    /// The duration of each measurement.
+    #[arg(long, default_value_t = 4)]
+    seconds: u64,
+    /// The folder for the data of the broker. It should be in memory.
+    #[arg(long, default_value = "/dev/shm")]
     folder: PathBuf,
     /// Set in the process that runs in the network namespace.
+    #[arg(long, hide = true)]
     loss_ppm: Option<u32>,
 }
 
-fn options() -> Option<Options> {
-    let (limit, folder) = (Duration::from_secs(4), PathBuf::from("/dev/shm"));
-    let mut options = Options { limit, folder, loss_ppm: None };
-    let mut arguments = std::env::args().skip(1);
-    while let Some(name) = arguments.next() {
-        let value = arguments.next()?;
-        match name.as_str() {
-            "--seconds" => options.limit = Duration::from_secs(value.parse().ok()?),
-            "--folder" => options.folder = PathBuf::from(value),
-            "--loss-ppm" => options.loss_ppm = Some(value.parse().ok()?),
-            _ => return None,
-        }
-    }
-    Some(options)
-}
-
-fn main() -> ExitCode {
-    let Some(options) = options() else {
-        eprintln!("transports [--seconds N] [--folder DIR]");
-        return ExitCode::from(2);
-    };
+pub fn run(options: &Options) -> Result<(), Failure> {
     if let Some(loss_ppm) = options.loss_ppm {
-        if let Err(error) = lossy_link::make(loss_ppm) {
-            eprintln!("no link that loses: {error}");
-            return ExitCode::FAILURE;
-        }
+        lossy_link::make(loss_ppm)?;
         let loss = format!("{} % lost", f64::from(loss_ppm) / 10_000.0);
         for scheme in SCHEMES {
-            measure(scheme, &loss, &options);
+            measure(scheme, &loss, options);
         }
-        return ExitCode::SUCCESS;
+        return Ok(());
     }
     println!(
         "| transport | produce MB/s | consume MB/s | broker CPU s/GB | client CPU s/GB | p50 ms | p99 ms |"
     );
     println!("|---|---|---|---|---|---|---|");
     for scheme in SCHEMES {
-        measure(scheme, "loopback", &options);
+        measure(scheme, "loopback", options);
     }
     for loss_ppm in LOSSES_PPM {
-        if let Err(error) = in_namespace(&options, loss_ppm) {
-            eprintln!("rows of a link that loses are left out: {error}");
-            return ExitCode::FAILURE;
-        }
+        in_namespace(options, loss_ppm)
+            .map_err(|error| format!("failed to measure a link with lost packets: {error}"))?;
     }
-    ExitCode::SUCCESS
+    Ok(())
 }
 
 /// Runs the measurement in a separate network namespace.
@@ -89,8 +70,8 @@ fn in_namespace(options: &Options, loss_ppm: u32) -> std::io::Result<()> {
     let status = Command::new("unshare")
         .arg("--net")
         .arg(std::env::current_exe()?)
-        .args(["--loss-ppm", &loss_ppm.to_string()])
-        .args(["--seconds", &options.limit.as_secs().to_string()])
+        .args(["transports", "--loss-ppm", &loss_ppm.to_string()])
+        .args(["--seconds", &options.seconds.to_string()])
         .arg("--folder")
         .arg(&options.folder)
         // The binary is passed on, because nothing can be built without a network.
@@ -100,10 +81,9 @@ fn in_namespace(options: &Options, loss_ppm: u32) -> std::io::Result<()> {
 }
 
 fn measure(scheme: &str, link: &str, options: &Options) {
-    let Options { limit, folder, .. } = options;
-    let folder = tempfile::Builder::new().prefix("varve-rates-").tempdir_in(folder);
+    let folder = tempfile::Builder::new().prefix("varve-rates-").tempdir_in(&options.folder);
     let folder = folder.expect("a folder");
-    let row = row(scheme, *limit, folder.path());
+    let row = row(scheme, Duration::from_secs(options.seconds), folder.path());
     println!("| {scheme}, {link} | {row} |");
 }
 

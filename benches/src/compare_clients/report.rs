@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 
-use varve_benches::spread::Spread;
+use crate::spread::Spread;
 
-use crate::client::Client;
-use crate::job::{Job, Outcome};
-use crate::row::Row;
+use super::client::Client;
+use super::job::{Job, Outcome};
+use super::row::Row;
 
 /// The outcomes of each client, in the order of [`Client::ALL`].
 pub(crate) type Outcomes = [Vec<Outcome>; Client::ALL.len()];

@@ -10,8 +10,8 @@ use varve_client::{
     ProducerConfig, ProducerRecord, Topic,
 };
 
+use super::job::{IDLE, Job, Measurement, Outcome, Payloads, SETTLING, Workload};
 use crate::Failure;
-use crate::job::{IDLE, Job, Measurement, Outcome, Payloads, SETTLING, Workload};
 
 /// How many acknowledgements may be outstanding: as many as in librdkafka by default.
 const OUTSTANDING_MAX: usize = 100_000;

@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use varve_protocol::messages::FindCoordinatorRequest;
 
-use super::BROKERS;
 use super::consumers::{Assignments, Consumers};
 use super::cost::Cost;
 use super::measurement::Measurement;
 use super::producer::FixedRateProducer;
-use crate::clock::{now, wait_for};
-use crate::cluster::Cluster;
 use crate::many_partitions::{create_topic, wait_for_replicas};
-use crate::process::DEFAULT_JOURNAL;
+use varve_harness::clock::{now, wait_for};
+use varve_harness::cluster::Cluster;
+use varve_harness::process::DEFAULT_JOURNAL;
 
 const TOPIC: &str = "consumed";
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -34,8 +33,8 @@ const COORDINATOR_LIMIT: Duration = Duration::from_secs(60);
 ///
 /// # Panics
 /// If a broker or a consumer fails, or a step takes too long.
-pub fn consumer_groups(folder: &Path, count: u32, idle_time: Duration) -> Cost {
-    let cluster = Cluster::start(folder, BROKERS, &[DEFAULT_JOURNAL]);
+pub(super) fn consumer_groups(folder: &Path, count: u32, idle_time: Duration) -> Cost {
+    let cluster = Cluster::start(folder, 3, &[DEFAULT_JOURNAL]);
     create_topic(&cluster, TOPIC, GROUPS_PARTITIONS);
     create_offsets_topic(&cluster);
     let producer = FixedRateProducer::new(&cluster, TOPIC, BATCH_RECORDS, PRODUCE_INTERVAL);
@@ -62,10 +61,9 @@ pub fn consumer_groups(folder: &Path, count: u32, idle_time: Duration) -> Cost {
 ///
 /// # Panics
 /// If a broker or a consumer fails, or a step takes too long.
-pub fn group_members(folder: &Path, count: u32, idle_time: Duration) -> Cost {
+pub(super) fn group_members(folder: &Path, count: u32, idle_time: Duration) -> Cost {
     let partitions = i32::try_from(count).expect("the count is far below 2^31");
-    let cluster =
-        Cluster::start(folder, BROKERS, &[&MEMBERS_SETTINGS[..], &[DEFAULT_JOURNAL]].concat());
+    let cluster = Cluster::start(folder, 3, &[&MEMBERS_SETTINGS[..], &[DEFAULT_JOURNAL]].concat());
     create_topic(&cluster, TOPIC, partitions);
     create_offsets_topic(&cluster);
     let measurement = Measurement { cluster: &cluster, idle_time, producer: None };

@@ -11,8 +11,8 @@ use rdkafka::message::{BorrowedMessage, DeliveryResult, Message as _};
 use rdkafka::producer::{BaseRecord, Producer as _, ProducerContext, ThreadedProducer};
 use rdkafka::types::RDKafkaErrorCode;
 
+use super::job::{IDLE, Job, Measurement, Outcome, Payloads, SETTLING, Workload};
 use crate::Failure;
-use crate::job::{IDLE, Job, Measurement, Outcome, Payloads, SETTLING, Workload};
 
 pub(crate) fn run(job: &Job) -> Result<Outcome, Failure> {
     match job.workload {

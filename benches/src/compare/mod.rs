@@ -5,7 +5,6 @@
 //! Absolute times on a small shared machine are not reliable, so the table also has spreads and ratios. The
 //! processor time and the memory of the brokers are read from /proc. Apache Kafka consists of Maven
 //! artefacts and needs Java 17 and Maven.
-#![forbid(unsafe_code)]
 #![expect(
     clippy::disallowed_methods,
     reason = "a load generator reads the clock, starts threads and stops at the first surprise"
@@ -21,12 +20,11 @@ mod report;
 mod restart;
 mod suite;
 
-use std::process::ExitCode;
+use crate::Failure;
+use crate::brokers::{Brokers, Kafka, MemoryLimit, Varve};
 
-use varve_benches::Failure;
-use varve_benches::brokers::{Brokers, Kafka, MemoryLimit, Varve};
-
-use arguments::{Arguments, LIMITED, TRANSACTIONS};
+pub use arguments::Arguments;
+use arguments::{LIMITED, TRANSACTIONS};
 use page::Page;
 use report::Results;
 
@@ -39,19 +37,9 @@ const SYNCS: [(&str, &str); 2] = [
     ("Apache Kafka", "does not sync (default settings)"),
 ];
 
-fn main() -> ExitCode {
-    match run() {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => {
-            eprintln!("compare: {failure}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn run() -> Result<(), Failure> {
+/// Runs the comparison, prints its table and writes its page.
+pub fn run(mut arguments: Arguments) -> Result<(), Failure> {
     let words: Vec<String> = std::env::args().skip(1).collect();
-    let mut arguments = Arguments::parse(&words)?;
     std::fs::create_dir_all(&arguments.folder)?;
     let mut notes = Vec::new();
     if arguments.has(LIMITED)
@@ -62,7 +50,7 @@ fn run() -> Result<(), Failure> {
     }
     let mut facts = machine::describe(&arguments.folder)?;
     facts.extend(SYNCS.map(|(system, syncs)| (system, syncs.to_owned())));
-    facts.push(("Command", format!("just compare {}", words.join(" ")).trim_end().to_owned()));
+    facts.push(("Command", format!("just {}", words.join(" "))));
     let [mut varve, mut kafka] = [Results::default(), Results::default()];
     let measured = alternate(&arguments, &mut varve, &mut kafka);
     if let Err(failure) = &measured {

@@ -3,22 +3,22 @@
 //! time of idle partitions.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use varve_client::{Client, ProducerRecord};
-use varve_protocol::messages::MetadataRequest;
-use varve_protocol::messages::metadata::{MetadataRequestTopic, MetadataResponsePartition};
+use varve_protocol::messages::metadata::MetadataResponsePartition;
 
-use crate::clock::{now, pause, wait_for};
-use crate::cluster::Cluster;
-use crate::connection::Connection;
-use crate::process::DEFAULT_JOURNAL;
-use crate::runtime::block_on;
-use crate::spawn;
+use varve_harness::clock::{now, pause, wait_for};
+use varve_harness::cluster::Cluster;
+use varve_harness::process::DEFAULT_JOURNAL;
+use varve_harness::runtime::block_on;
+use varve_harness::spawn;
+
+use crate::Failure;
 
 const TOPIC: &str = "many";
 /// The longest wait for one step.
@@ -33,36 +33,63 @@ const FIRST_CHECKPOINT: Duration = Duration::from_secs(25);
 /// the broker has many logs to recover.
 const LOAD_TIME: Duration = Duration::from_secs(8);
 
-/// The measurements.
-#[derive(Clone, Debug, Default)]
-pub struct Figures {
-    /// From the request until every partition has a leader and all replicas are in sync.
-    pub created_in: Duration,
-    /// From SIGKILL to a broker until it no longer leads any partition.
-    pub moved_in: Duration,
-    /// The number of partitions that this broker led.
-    pub moved: usize,
-    /// From the start of the broker until it serves.
-    pub served_in: Duration,
-    /// From the start of the broker until all replicas are in sync again.
-    pub in_sync_in: Duration,
-    /// The records that the producer sent meanwhile. All of them were acknowledged.
-    pub records: u64,
-    /// For each broker, its resident bytes and its resident bytes without file mappings, when all
-    /// replicas are in sync.
-    pub resident: Vec<(u64, u64)>,
+/// The limits for 10,000 partitions.
+const CREATED_MAX: Duration = Duration::from_secs(20);
+const MOVED_MAX: Duration = Duration::from_secs(2);
+const SERVED_MAX: Duration = Duration::from_secs(3);
+/// A fraction of one core, for each broker.
+const IDLE_MAX: f64 = 0.02;
+
+/// Measures three brokers with many partitions of three replicas. A count of 0 skips a part.
+#[derive(clap::Args)]
+pub struct Options {
+    /// The partitions for creation, failover, restart and memory.
+    #[arg(long, default_value_t = 10_000)]
+    partitions: i32,
+    /// The partitions for the processor time while idle.
+    #[arg(long, default_value_t = 10_000)]
+    idle_partitions: i32,
+    /// The length of the idle period.
+    #[arg(long, default_value_t = 30)]
+    idle_seconds: u64,
+    /// The folder of the brokers; by default a temporary one.
+    #[arg(long)]
+    folder: Option<PathBuf>,
+}
+
+pub fn run(options: &Options) -> Result<(), Failure> {
+    let Options { partitions, idle_partitions, idle_seconds, .. } = *options;
+    let temporary = tempfile::tempdir()?;
+    let folder = options.folder.as_deref().unwrap_or(temporary.path());
+    let mut has_passed = true;
+    if idle_partitions > 0 {
+        let time = Duration::from_secs(idle_seconds);
+        let shares = idle_cost(&folder.join("idle"), idle_partitions, time);
+        let each: Vec<_> = shares.iter().map(|share| format!("{:.2} %", share * 100.0)).collect();
+        let (total, each) = (shares.iter().sum::<f64>() * 100.0, each.join(", "));
+        println!("{idle_partitions} idle partitions: {total:.2} % of one core ({each})");
+        has_passed &= shares.iter().all(|share| *share <= IDLE_MAX);
+    }
+    if partitions > 0 {
+        println!("{partitions} partitions");
+        has_passed &= measure_failover(&folder.join("many"), partitions);
+    }
+    if !has_passed {
+        return Err("BEYOND THE LIMITS".into());
+    }
+    println!("within the limits");
+    Ok(())
 }
 
 /// Creates partitions with three replicas. While a producer writes to all of them, kills a broker and
-/// restarts it. Calls `progress` after each step.
+/// restarts it. Returns whether all times are within their limits.
 ///
 /// # Panics
 /// If a step takes longer than two minutes, or if a record is not acknowledged.
-pub fn run(folder: &Path, partitions: i32, mut progress: impl FnMut(&str)) -> Figures {
+fn measure_failover(folder: &Path, partitions: i32) -> bool {
     let mut cluster = Cluster::start(folder, 3, &[DEFAULT_JOURNAL]);
     let created_in = create_topic(&cluster, TOPIC, partitions);
-    let mut figures = Figures { created_in, ..Figures::default() };
-    progress(&format!("created in {:?}", figures.created_in));
+    println!("created in {created_in:?}");
     pause(FIRST_CHECKPOINT);
     let is_over = Arc::new(AtomicBool::new(false));
     let producer = spawn::thread("producer", {
@@ -76,23 +103,22 @@ pub fn run(folder: &Path, partitions: i32, mut progress: impl FnMut(&str)) -> Fi
     let began = now();
     cluster.broker(victim).kill();
     wait_for_all(&cluster, TOPIC, Some(victim), |it| it.leader_id > 0 && it.leader_id != victim);
-    (figures.moved, figures.moved_in) = (led, now() - began);
-    progress(&format!("{led} leaders moved in {:?}", figures.moved_in));
+    let moved_in = now() - began;
+    println!("{led} leaders moved in {moved_in:?}");
     let began = now();
     cluster.broker(victim).restart();
-    figures.served_in = cluster.broker(victim).started_in();
-    progress(&format!("served again in {:?}", figures.served_in));
+    let served_in = cluster.broker(victim).started_in();
+    println!("served again in {served_in:?}");
     wait_for_all(&cluster, TOPIC, None, |it| it.isr_nodes.len() == 3);
-    figures.in_sync_in = now() - began;
-    progress(&format!("all in sync again in {:?}", figures.in_sync_in));
+    println!("all in sync again in {:?}", now() - began);
     is_over.store(true, Ordering::Release);
-    figures.records = producer.join().expect("all records are acknowledged");
-    progress(&format!("{} records acknowledged", figures.records));
-    for broker in cluster.brokers() {
+    println!("{} records acknowledged", producer.join().expect("all records are acknowledged"));
+    for (id, broker) in (1..).zip(cluster.brokers()) {
         let found = broker.figures();
-        figures.resident.push((found.resident_bytes, found.anonymous_bytes));
+        let (resident, anonymous) = (found.resident_bytes >> 20, found.anonymous_bytes >> 20);
+        println!("broker {id}: {resident} MiB resident, {anonymous} MiB of no file");
     }
-    figures
+    created_in <= CREATED_MAX && moved_in <= MOVED_MAX && served_in <= SERVED_MAX
 }
 
 /// Writes to all partitions in turn until `is_over`. Returns the number of records.
@@ -117,7 +143,7 @@ async fn produce(bootstrap: &str, partitions: i32, is_over: &AtomicBool) -> u64 
 ///
 /// # Panics
 /// If the partitions cannot be created.
-pub fn idle_cost(folder: &Path, partitions: i32, time: Duration) -> Vec<f64> {
+fn idle_cost(folder: &Path, partitions: i32, time: Duration) -> Vec<f64> {
     let cluster = Cluster::start(folder, 3, &[DEFAULT_JOURNAL]);
     create_topic(&cluster, TOPIC, partitions);
     pause(FIRST_CHECKPOINT);
@@ -186,14 +212,6 @@ fn partitions_of(
     topic: &str,
     excluded: Option<i32>,
 ) -> Vec<MetadataResponsePartition> {
-    let name = Some(topic.to_owned());
-    let wanted = MetadataRequestTopic { name, ..MetadataRequestTopic::default() };
-    let request = MetadataRequest {
-        topics: Some(vec![wanted]),
-        allow_auto_topic_creation: false,
-        ..MetadataRequest::default()
-    };
-    let ask = |connection: &mut Connection| connection.call(8, &request);
-    let Ok(answer) = ask(&mut cluster.connect_except(excluded)) else { return Vec::new() };
-    answer.topics.into_iter().flat_map(|topic| topic.partitions).collect()
+    let found = cluster.connect_except(excluded).topic_metadata(topic);
+    found.map(|topic| topic.partitions).unwrap_or_default()
 }

@@ -7,10 +7,10 @@ use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::TimestampMs;
 
 use super::cost::Acknowledgements;
-use crate::clock::{now, pause, wall_ms};
-use crate::cluster::Cluster;
-use crate::connection::Connection;
 use crate::many_partitions::leaders;
+use varve_harness::clock::{now, pause, wall_ms};
+use varve_harness::cluster::Cluster;
+use varve_harness::connection::Connection;
 
 const VALUE_BYTES: usize = 100;
 

@@ -1,19 +1,19 @@
 //! Runs the rows of the comparison, first against varve and then against Apache Kafka.
 
-use varve_benches::brokers::{Brokers, Kafka, Varve, topics};
+use crate::brokers::{Brokers, Kafka, Varve, topics};
 
+use super::arguments::Arguments;
+use super::client::{Client, Launcher};
+use super::job::{Job, Workload};
+use super::report::{self, Outcomes};
+use super::row::Row;
 use crate::Failure;
-use crate::arguments::Arguments;
-use crate::client::{Client, Launcher};
-use crate::job::{Job, Workload};
-use crate::report::{self, Outcomes};
-use crate::row::Row;
 
 /// Prints one table for each broker, row by row.
 ///
 /// # Errors
 /// A broker failed, or a client failed to do a job. The other rows are measured all the same.
-pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+pub fn run(arguments: &Arguments) -> Result<(), Failure> {
     let rows = Row::selected(arguments);
     if rows.is_empty() {
         return Err("no row has such a name; names are like produce/100p/1024B/lz4".into());
@@ -22,11 +22,11 @@ pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
     std::fs::create_dir_all(&classes)?;
     let launcher = Launcher::new(&classes)?;
     let mut failures = 0;
-    if arguments.with_varve {
+    if arguments.broker != "kafka" {
         let mut varve = Varve::new(&arguments.varve, &arguments.folder, 1)?;
         failures += measure_all(arguments, &launcher, &rows, &mut varve)?;
     }
-    if arguments.with_kafka {
+    if arguments.broker != "varve" {
         let mut kafka = Kafka::new(&arguments.folder, 1)?;
         failures += measure_all(arguments, &launcher, &rows, &mut kafka)?;
     }

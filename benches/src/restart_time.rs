@@ -1,13 +1,7 @@
-//! `restart-time [--partitions 2000] [--bytes 5000000000] [--limit-ms 2000] [--folder DIR]`: stores
-//! that many bytes in that many partitions, and kills the broker under load. Measures the time
-//! until the broker serves again and acknowledges the first record.
-//!
-//! Exit codes: 0 within the limit, 1 over it, 2 wrong arguments.
-#![forbid(unsafe_code)]
+//! Measures the restart of a broker that was killed under load.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
@@ -23,38 +17,35 @@ use varve_protocol::messages::ProduceRequest;
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
 use varve_protocol::vocabulary::TimestampMs;
 
+use crate::Failure;
+
 const TOPIC: &str = "restart";
 const WRITERS: i32 = 4;
 const RECORD_BYTES: usize = 1_024;
 const BATCH_RECORDS: usize = 500;
 const IN_FLIGHT: usize = 8;
 
-fn main() -> ExitCode {
-    let mut partitions = 2_000;
-    let mut bytes = 5_000_000_000_i64;
-    let mut limit_ms = 2_000;
-    let mut folder = None;
-    let mut arguments = std::env::args().skip(1);
-    while let Some(name) = arguments.next() {
-        let value = arguments.next().unwrap_or_default();
-        let has_passed = match name.as_str() {
-            "--partitions" => value.parse().map(|value| partitions = value).is_ok(),
-            "--bytes" => value.parse().map(|value| bytes = value).is_ok(),
-            "--limit-ms" => value.parse().map(|value| limit_ms = value).is_ok(),
-            "--folder" => {
-                folder = Some(PathBuf::from(&value));
-                !value.is_empty()
-            }
-            _ => false,
-        };
-        if !has_passed {
-            eprintln!("restart-time [--partitions N] [--bytes N] [--limit-ms N] [--folder DIR]");
-            return ExitCode::from(2);
-        }
-    }
-    let temporary = tempfile::Builder::new().prefix("varve-restart-").tempdir().expect("a folder");
-    let folder = folder.unwrap_or_else(|| temporary.path().to_owned());
-    let mut broker = BrokerProcess::start(&folder, &[DEFAULT_JOURNAL]);
+/// Kills a broker with much data under load, and measures the time until it acknowledges a record.
+#[derive(clap::Args)]
+pub struct Options {
+    #[arg(long, default_value_t = 2_000)]
+    partitions: i32,
+    /// What the broker stores before the kill.
+    #[arg(long, default_value_t = 5_000_000_000)]
+    bytes: i64,
+    /// A longer time fails the run.
+    #[arg(long, default_value_t = 2_000)]
+    limit_ms: u64,
+    /// The folder of the broker; by default a temporary one.
+    #[arg(long)]
+    folder: Option<PathBuf>,
+}
+
+pub fn run(options: &Options) -> Result<(), Failure> {
+    let Options { partitions, bytes, limit_ms, .. } = *options;
+    let temporary = tempfile::tempdir()?;
+    let folder = options.folder.as_deref().unwrap_or(temporary.path());
+    let mut broker = BrokerProcess::start(folder, &[DEFAULT_JOURNAL]);
     let begun = now();
     broker.connect().create_topic(TOPIC, partitions, &[]).expect("the topic is created");
     println!("{partitions} partitions created in {:.1?}", now() - begun);
@@ -86,12 +77,10 @@ fn main() -> ExitCode {
     println!("serving after {serving:.2?}, first record acknowledged after {acknowledged:.2?}");
     println!("{}", broker.log_tail());
     println!("memory: {:?}", broker.figures());
-    if acknowledged <= Duration::from_millis(limit_ms) {
-        ExitCode::SUCCESS
-    } else {
-        println!("that is over the limit of {limit_ms} ms");
-        ExitCode::FAILURE
+    if acknowledged > Duration::from_millis(limit_ms) {
+        return Err(format!("that is over the limit of {limit_ms} ms").into());
     }
+    Ok(())
 }
 
 fn make_batch(records: usize) -> Bytes {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use crate::brokers::Process;
+use crate::latency::Latencies;
 use bytes::Bytes;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
-use varve_benches::brokers::Process;
-use varve_benches::latency::Latencies;
 
 use crate::Failure;
 

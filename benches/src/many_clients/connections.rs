@@ -16,15 +16,14 @@ use varve_protocol::wire::{
     ApiKey, Message, Reader, RequestHeader, ResponseHeader, encode_request,
 };
 
-use super::BROKERS;
 use super::client_thread::ClientThread;
 use super::cost::Cost;
 use super::measurement::Measurement;
 use super::producer::FixedRateProducer;
-use crate::cluster::Cluster;
-use crate::connection::{FETCH_VERSION, fetch_request};
 use crate::many_partitions::{create_topic, leaders};
-use crate::process::DEFAULT_JOURNAL;
+use varve_harness::cluster::Cluster;
+use varve_harness::connection::{FETCH_VERSION, fetch_request};
+use varve_harness::process::DEFAULT_JOURNAL;
 
 /// The topic that the consumers read. It stays empty.
 const IDLE_TOPIC: &str = "idle";
@@ -47,8 +46,8 @@ const READ_BUFFER_BYTES: usize = 256;
 ///
 /// # Panics
 /// If a broker fails, or a step takes too long.
-pub fn idle_connections(folder: &Path, count: u32, idle_time: Duration) -> Cost {
-    let cluster = Cluster::start(folder, BROKERS, &[DEFAULT_JOURNAL]);
+pub(super) fn idle_connections(folder: &Path, count: u32, idle_time: Duration) -> Cost {
+    let cluster = Cluster::start(folder, 3, &[DEFAULT_JOURNAL]);
     create_topic(&cluster, IDLE_TOPIC, IDLE_PARTITIONS);
     create_topic(&cluster, PRODUCED_TOPIC, 1);
     let producer = FixedRateProducer::new(&cluster, PRODUCED_TOPIC, 1, PRODUCE_INTERVAL);

@@ -1,8 +1,7 @@
 //! A loopback that loses packets, for all transports. This process must run in its own network
 //! namespace, whose loopback is changed.
 
-use std::io;
-use std::process::Command;
+use varve_harness::bed::tool;
 
 /// The maximum packet size, as on an Ethernet.
 const PACKET_BYTES: u32 = 1_500;
@@ -13,7 +12,7 @@ const MILLION: u32 = 1_000_000;
 ///
 /// # Errors
 /// If the system does not allow it, or `ip` or `nft` is missing.
-pub fn make(loss_ppm: u32) -> io::Result<()> {
+pub(crate) fn make(loss_ppm: u32) -> Result<(), String> {
     run("ip", &format!("link set lo up mtu {PACKET_BYTES}"))?;
     // Otherwise, the system would combine packets into pieces of 64 KiB, and each loss would drop a
     // whole piece.
@@ -27,12 +26,6 @@ pub fn make(loss_ppm: u32) -> io::Result<()> {
     Ok(())
 }
 
-fn run(program: &str, arguments: &str) -> io::Result<()> {
-    let output = Command::new(program).args(arguments.split(' ')).output();
-    let output = output.map_err(|error| io::Error::other(format!("{program}: {error}")))?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let reported = String::from_utf8_lossy(&output.stderr);
-    Err(io::Error::other(format!("{program} {arguments}: {}", reported.trim())))
+fn run(program: &str, arguments: &str) -> Result<(), String> {
+    tool::run(program, &arguments.split(' ').collect::<Vec<_>>()).map(drop)
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::cost::{Cost, IdleUsage};
 use super::producer::FixedRateProducer;
-use crate::clock::{now, pause};
-use crate::cluster::Cluster;
+use varve_harness::clock::{now, pause};
+use varve_harness::cluster::Cluster;
 
 /// The wait before each idle period. Background work after the creation of topics and clients is
 /// complete by then.

@@ -3,14 +3,12 @@
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use varve_benches::brokers::{Jars, child_command};
+use crate::brokers::{Jars, child_command};
 
+use super::job::{Job, Outcome};
+use super::{librdkafka, varve};
 use crate::Failure;
-use crate::job::{Job, Outcome};
-use crate::{librdkafka, varve};
 
-/// The first argument of a process that does a job.
-pub(crate) const MODE: &str = "client";
 /// Ends a process that hangs.
 const SECONDS_MAX: &str = "300";
 
@@ -36,7 +34,7 @@ impl Client {
 }
 
 /// Does a job in this process and prints the outcome.
-pub(crate) fn run(client: &str, job: &str) -> Result<(), Failure> {
+pub fn run_job(client: &str, job: &str) -> Result<(), Failure> {
     let job: Job = serde_json::from_str(job)?;
     let outcome = match client == Client::Varve.name() {
         true => varve::run(&job)?,
@@ -61,7 +59,7 @@ impl Launcher {
         let status = Command::new("javac")
             .args(["--release", "17", "-proc:none", "-cp", &jars.class_path(), "-d"])
             .arg(folder)
-            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/src/clients/JavaClient.java"))
+            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/src/compare_clients/JavaClient.java"))
             .status()
             .map_err(|error| format!("failed to run javac, which comes with a JDK: {error}"))?;
         if !status.success() {
@@ -95,7 +93,7 @@ impl Launcher {
             return Ok(java);
         }
         let mut rust = child_command(std::env::current_exe()?);
-        rust.args([MODE, client.name()]);
+        rust.args(["client", client.name()]);
         Ok(rust)
     }
 }

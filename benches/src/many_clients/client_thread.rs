@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use crate::clock::wait_for;
-use crate::runtime::block_on;
-use crate::spawn;
+use varve_harness::clock::wait_for;
+use varve_harness::runtime::block_on;
+use varve_harness::spawn;
 
 /// How long the clients may take to end.
 const STOP_LIMIT: Duration = Duration::from_secs(30);

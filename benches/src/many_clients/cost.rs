@@ -10,61 +10,61 @@ const NOISE: [f64; 4] = [200_000.0, 50_000.0, 8_192.0, 5_000.0];
 
 /// What clients cost all brokers of a cluster together.
 #[derive(Clone, Debug)]
-pub struct Cost {
+pub(super) struct Cost {
     /// The number of connections, groups or members.
-    pub count: u32,
+    pub(super) count: u32,
     /// From the start of the first client until all of them are served.
-    pub started_in: Duration,
+    pub(super) started_in: Duration,
     /// The processor time of the brokers until all clients are served.
-    pub start_cpu: Duration,
+    pub(super) start_cpu: Duration,
     /// The increase of the brokers' memory because of the clients, in bytes. Memory that belongs to
     /// files is not included.
-    pub memory_bytes: u64,
+    pub(super) memory_bytes: u64,
     /// The idle period before the clients started.
-    pub without_clients: IdleUsage,
+    pub(super) without_clients: IdleUsage,
     /// The idle period with all clients.
-    pub with_clients: IdleUsage,
+    pub(super) with_clients: IdleUsage,
     /// From the start of closing one member until the others have all partitions. `None` unless
     /// the clients are members of one group.
-    pub reassigned_in: Option<Duration>,
+    pub(super) reassigned_in: Option<Duration>,
 }
 
 /// The brokers during an idle period.
 #[derive(Clone, Copy, Debug)]
-pub struct IdleUsage {
+pub(super) struct IdleUsage {
     /// The processor time of all brokers, as a share of one core.
-    pub cpu_share: f64,
+    pub(super) cpu_share: f64,
     /// What the producer received, if there was one.
-    pub acknowledgements: Option<Acknowledgements>,
+    pub(super) acknowledgements: Option<Acknowledgements>,
 }
 
 /// The acknowledgements that a producer received for its batches.
 #[derive(Clone, Copy, Debug)]
-pub struct Acknowledgements {
+pub(super) struct Acknowledgements {
     /// The number of acknowledged batches.
-    pub count: u32,
+    pub(super) count: u32,
     /// The median of the latencies.
-    pub p50: Duration,
+    pub(super) p50: Duration,
     /// The 99th percentile of the latencies.
-    pub p99: Duration,
+    pub(super) p99: Duration,
 }
 
 /// The cost of one client in two measurements.
 #[derive(Clone, Copy, Debug)]
-pub struct Growth {
+pub(super) struct Growth {
     /// The quantity, with its unit.
-    pub quantity: &'static str,
+    pub(super) quantity: &'static str,
     /// The cost of one client with fewer clients.
-    pub with_fewer: f64,
+    pub(super) with_fewer: f64,
     /// The cost of one client with more clients.
-    pub with_more: f64,
+    pub(super) with_more: f64,
     /// Whether the total cost grows at most linearly, apart from noise.
-    pub is_linear: bool,
+    pub(super) is_linear: bool,
 }
 
 impl Cost {
     /// Compares the cost of one client with that in a measurement with fewer clients.
-    pub fn growth_from(&self, fewer: &Cost) -> Vec<Growth> {
+    pub(super) fn growth_from(&self, fewer: &Cost) -> Vec<Growth> {
         let (fewer_count, count) = (f64::from(fewer.count), f64::from(self.count));
         let totals = fewer.totals().into_iter().zip(self.totals()).zip(NOISE);
         let growth = totals.map(|(((quantity, fewer_total), (_, total)), noise)| {
