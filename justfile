@@ -110,7 +110,7 @@ sabotages *options:
 
 # 200 rounds of produce and consume while the broker is killed with SIGKILL
 crash-rounds *options:
-    cargo run --release -p varve-harness --bin crash-rounds -- {{options}}
+    cargo run --release -p varve-harness -- crash-rounds {{options}}
 
 # --list, --short; needs root, and installs faketime and nftables from the distribution where it can
 # Real brokers in network namespaces, a different fault in each round; then checks the histories of the clients
@@ -119,7 +119,7 @@ fault-bed *options:
 
 # Checks histories that clients wrote, as Jepsen's Kafka workload does, transactions included (--format json)
 check-history *options:
-    cargo run --quiet --release -p varve-harness --bin check-history -- {{options}}
+    cargo run --quiet --release -p varve-harness -- check-history {{options}}
 
 # Different Kafka clients on three brokers whose leaders fail
 mixed *options:
@@ -136,12 +136,12 @@ many-clients *options:
 # --fault kill|pause|terminate|kill-all; --client crate|crate-quic|librdkafka|java|franz-go
 # Three brokers, 30 leader failures: measures pauses of the producer, checks for lost records, compares all replicas
 failover-rounds *options:
-    cargo run --release -p varve-harness --bin failover-rounds -- {{options}}
+    cargo run --release -p varve-harness -- failover-rounds {{options}}
 
 # --kills 200; --client crate|librdkafka
 # Three brokers and an application that copies records exactly once; one of their processes is killed every 4 s
 exactly-once-rounds *options:
-    cargo run --release -p varve-harness --bin exactly-once-rounds -- {{options}}
+    cargo run --release -p varve-harness -- exactly-once-rounds {{options}}
 
 # Restart after SIGKILL with 2,000 partitions and 5 GB stored (needs 6 GB of disk)
 restart-time *options:

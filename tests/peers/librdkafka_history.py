@@ -1,11 +1,9 @@
-"""librdkafka through the confluent-kafka wheel, as a client of a fault bed: it prints everything that it does and receives as lines of
+"""librdkafka through the confluent-kafka wheel, as a client of the harness: it prints everything that it does and receives as lines of
 a history, each with the time of the machine's monotonic clock.
 
-    produce BOOTSTRAP TOPIC PARTITIONS PROCESS RATE
-    copy BOOTSTRAP TOPIC PARTITIONS PROCESS GROUP OUTPUT_TOPIC
-    member BOOTSTRAP TOPIC,TOPIC PARTITIONS GROUP
-    read BOOTSTRAP TOPIC,TOPIC PARTITIONS
+    produce|copy|member PROCESS JOB
 
+PROCESS is its number in the history. JOB is JSON; `tests/harness/src/clients` writes it.
 `copy` processes the records of a topic exactly once: each transaction commits their offsets, and writes records to the other topic.
 On standard input `hold` stops sending (`{"held": true}` is printed when every record has its result), `go` goes on, and the end of
 the input ends it. LIBRDKAFKA_DEBUG enables librdkafka's debug log on standard error, for example `eos,broker`.
@@ -21,10 +19,9 @@ import time
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
-# One of this many transactions is aborted on purpose.
-ABORT_INTERVAL = 7
-# The number of records that each transaction writes.
-COPIES = 2
+# The least number of records that a transaction writes, and the most that it reads.
+COPIES_MIN = 2
+RECORDS_MAX = 1000
 # The timeout of each call of a transactional producer, and how long to wait for the call to return, in seconds.
 CALL_TIMEOUT = 5
 RETURN_TIMEOUT = 15
@@ -87,8 +84,8 @@ def configuration(bootstrap, **settings):
     return {"bootstrap.servers": bootstrap, "reconnect.backoff.max.ms": 1000, "topic.metadata.refresh.interval.ms": 5000, **settings}
 
 
-def produce(bootstrap, topic, partitions, process, rate):
-    partitions, process, rate = int(partitions), int(process), int(rate)
+def produce(process, bootstrap, topic, rate):
+    topic, partitions = topic["name"], topic["partition_count"]
     waiting = set()
 
     def answered(error, message, value):
@@ -125,9 +122,10 @@ def produce(bootstrap, topic, partitions, process, rate):
     producer.flush(10)
 
 
-def make_consumer(bootstrap, group):
-    settings = {"group.id": group or "unused", "auto.offset.reset": "earliest", "enable.auto.commit": False,
-                "session.timeout.ms": 10000, "check.crcs": True, "isolation.level": "read_committed"}
+def make_consumer(bootstrap, group, session_timeout_ms=10000):
+    settings = {"group.id": group, "auto.offset.reset": "earliest", "enable.auto.commit": False,
+                "session.timeout.ms": session_timeout_ms, "heartbeat.interval.ms": session_timeout_ms // 3,
+                "check.crcs": True, "isolation.level": "read_committed"}
     return Consumer(configuration(bootstrap, **settings))
 
 
@@ -155,30 +153,23 @@ def place(at, offset):
     return TopicPartition(topic, int(partition), offset)
 
 
-def consume(bootstrap, topics, partitions, group):
-    topics = topics.split(",")
-    places = [f"{topic}-{partition}" for topic in topics for partition in range(int(partitions))]
+def member(_process, bootstrap, topics, group):
     consumer = make_consumer(bootstrap, group)
 
     def name(partitions):
         return [f"{found.topic}-{found.partition}" for found in partitions]
 
-    if group:
-        emit({"subscribe": {"group": group}})
-        consumer.subscribe(topics, on_assign=lambda _, found: emit({"assigned": {"partitions": name(found)}}),
-                           on_revoke=lambda _, found: emit({"revoked": {"partitions": name(found)}}),
-                           on_lost=lambda _, found: emit({"revoked": {"partitions": name(found)}}))
-    else:
-        emit({"assign_from_start": {"partitions": places}})
-        consumer.assign([place(at, 0) for at in places])
+    emit({"subscribe": {"group": group}})
+    consumer.subscribe(topics, on_assign=lambda _, found: emit({"assigned": {"partitions": name(found)}}),
+                       on_revoke=lambda _, found: emit({"revoked": {"partitions": name(found)}}),
+                       on_lost=lambda _, found: emit({"revoked": {"partitions": name(found)}}))
     while not state["is_over"]:
         since = time.monotonic_ns()
         found = collect(consumer.consume(500, 0.1))
         if not found:
             continue
         emit_poll(since, found)
-        if group:
-            commit(consumer, group, {at: records[-1][0] + 1 for at, records in found.items()})
+        commit(consumer, group, {at: records[-1][0] + 1 for at, records in found.items()})
     consumer.close()
 
 
@@ -193,21 +184,21 @@ def commit(consumer, group, ends):
         print(f"commit: {error}", file=sys.stderr)
 
 
-def copy(bootstrap, topic, partitions, process, group, output):
+def copy(process, **job):
     # Every value and every transaction has its own number.
-    values, numbers = itertools.count(int(process) << 40), itertools.count(1)
+    values, numbers = itertools.count(process << 40), itertools.count(1)
     while not state["is_over"]:
-        settings = {"transactional.id": group, "transaction.timeout.ms": 10000, "linger.ms": 0}
-        producer = Producer(configuration(bootstrap, **settings))
-        consumer = make_consumer(bootstrap, group)
-        copier = Copier(producer, consumer, group, output, int(partitions), values)
+        settings = {"transactional.id": f"{job['group']}-{process}", "transaction.timeout.ms": 10000, "linger.ms": 0}
+        producer = Producer(configuration(job["bootstrap"], **settings))
+        consumer = make_consumer(job["bootstrap"], job["group"], job["session_timeout_ms"])
+        copier = Copier(producer, consumer, job, values)
         try:
             # Aborts the transaction that the previous producer left open.
             repeat(producer.init_transactions)
-            consumer.subscribe([topic])
+            consumer.subscribe([job["input"]], on_assign=start_at_committed, on_revoke=copier.forget, on_lost=copier.forget)
             while not state["is_over"]:
                 if state["is_open"]:
-                    copier.copy(is_commit=next(numbers) % ABORT_INTERVAL != 0)
+                    copier.copy(is_commit=not job["abort_interval"] or next(numbers) % job["abort_interval"] != 0)
                 else:
                     answer_holds()
                     time.sleep(0.01)
@@ -215,6 +206,26 @@ def copy(bootstrap, topic, partitions, process, group, output):
             # The next producer has the same transactional ID and therefore fences this one.
             print(f"copy: {error}", file=sys.stderr)
         consumer.close()
+
+
+def start_at_committed(consumer, partitions):
+    """Assigns the partitions with their committed offsets.
+
+    librdkafka can also request these offsets itself. But if a rebalance happens while it waits for an open transaction, it starts at
+    `auto.offset.reset`, although offsets are committed.
+    """
+    positions = None
+    while positions is None or any(position.error for position in positions):
+        try:
+            positions = consumer.committed(partitions, CALL_TIMEOUT)
+        except KafkaException:
+            # The transaction is still open, or the group has a new coordinator.
+            if state["is_over"]:
+                raise
+            time.sleep(0.01)
+    for position in positions:
+        position.offset = max(position.offset, 0)
+    consumer.assign(positions)
 
 
 def repeat(call, *arguments):
@@ -250,22 +261,27 @@ def call_in_thread(call, *arguments):
 
 
 class Copier:
-    def __init__(self, producer, consumer, group, output, partitions, values):
-        self.producer, self.consumer, self.group = producer, consumer, group
-        self.output, self.partitions, self.values = output, partitions, values
+    def __init__(self, producer, consumer, job, values):
+        self.producer, self.consumer, self.job, self.values = producer, consumer, job, values
+        self.messages = []
+
+    def forget(self, *_):
+        # The next owners of the partitions receive the records again.
+        self.messages.clear()
 
     def copy(self, is_commit):
         """Processes the next records in one transaction. Raises an error if the producer cannot continue."""
         since = time.monotonic_ns()
-        found = collect(itertools.islice(self.receive(), 500))
+        found = collect(self.receive())
         if not found:
             return
-        emit({"begin_transaction": {"group": self.group}})
+        emit({"begin_transaction": {"group": self.job["group"]}})
         emit_poll(since, found)
         requested, outcome = None, "aborted"
         try:
             self.producer.begin_transaction()
-            self.write()
+            self.write(max(COPIES_MIN, min(len(self.messages), self.job["copies_max"])))
+            time.sleep(self.job["open_ms"] / 1000)
             ends = [place(at, records[-1][0] + 1) for at, records in found.items()]
             repeat(self.producer.send_offsets_to_transaction, ends, self.consumer.consumer_group_metadata())
             if is_commit:
@@ -286,17 +302,20 @@ class Copier:
                 self.consumer.seek(place(at, records[0][0]))
 
     def receive(self):
-        message = self.consumer.poll(0.1)
-        while message is not None:
-            yield message
-            message = self.consumer.poll(0)
+        self.messages.clear()
+        wait = 0.1
+        while len(self.messages) < RECORDS_MAX and (message := self.consumer.poll(wait)) is not None:
+            self.messages.append(message)
+            wait = 0
+        return self.messages
 
-    def write(self):
-        for value in itertools.islice(self.values, COPIES):
-            partition = value % self.partitions
-            at = f"{self.output}-{partition}"
+    def write(self, count):
+        topic, partitions = self.job["output"]["name"], self.job["output"]["partition_count"]
+        for value in itertools.islice(self.values, count):
+            partition = value % partitions
+            at = f"{topic}-{partition}"
             emit({"send": {"at": at, "value": value}})
-            self.producer.produce(self.output, write(value, at, 20), partition=partition,
+            self.producer.produce(topic, write(value, at, 20), partition=partition,
                                   on_delivery=lambda error, message, value=value: self.acknowledged(error, message, value))
 
     @staticmethod
@@ -312,4 +331,4 @@ if __name__ == "__main__":
         print(write(int(rest[0], 16), rest[1], int(rest[2])).decode())
         sys.exit()
     threading.Thread(target=listen, daemon=True).start()
-    {"produce": produce, "copy": copy, "member": consume, "read": lambda *rest: consume(*rest, None)}[what](*rest)
+    {"produce": produce, "copy": copy, "member": member}[what](int(rest[0]), **json.loads(rest[1]))

@@ -51,10 +51,7 @@ impl ClientThread {
     pub(super) fn stop(self) {
         let Self { running, thread } = self;
         drop(running);
-        wait_for("the clients to end", STOP_LIMIT, || thread.is_finished().then_some(()));
-        if let Err(panic) = thread.join() {
-            std::panic::resume_unwind(panic);
-        }
+        spawn::join(thread, STOP_LIMIT);
     }
 }
 

@@ -46,3 +46,21 @@ pub fn wait_for<T>(what: &str, limit: Duration, mut condition: impl FnMut() -> O
         pause(Duration::from_millis(2));
     }
 }
+
+/// Repeats `attempt` until it succeeds, for at most `limit`.
+///
+/// # Errors
+/// The last error, if no attempt succeeds in time.
+pub fn retry<T>(
+    limit: Duration,
+    mut attempt: impl FnMut() -> Result<T, String>,
+) -> Result<T, String> {
+    let until = now() + limit;
+    loop {
+        match attempt() {
+            Ok(output) => return Ok(output),
+            Err(error) if now() > until => return Err(format!("after {limit:?}: {error}")),
+            Err(_) => pause(Duration::from_millis(10)),
+        }
+    }
+}

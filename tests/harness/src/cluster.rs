@@ -11,6 +11,7 @@ use crate::clock::wait_for;
 use crate::connection::{Connection, PartitionState};
 use crate::ports::free_addresses;
 use crate::process::{BrokerProcess, StartingBroker};
+use crate::replicas::{StoredLogs, read_logs};
 
 /// How long the cluster may take to reach an expected state.
 pub const PATIENCE: Duration = Duration::from_secs(30);
@@ -198,6 +199,15 @@ impl Cluster {
     pub fn restart_all(&mut self) {
         let starting: Vec<_> = self.brokers.iter().map(BrokerProcess::begin_restart).collect();
         self.brokers = starting.into_iter().map(StartingBroker::wait).collect();
+    }
+
+    /// Reads the logs of all brokers, which must have ended.
+    ///
+    /// # Panics
+    /// If a data directory cannot be read.
+    pub fn stored_logs(&self) -> Vec<StoredLogs> {
+        let read = |broker: &BrokerProcess| read_logs(&broker.folder().join("data"));
+        self.brokers.iter().map(|broker| read(broker).expect("the logs can be read")).collect()
     }
 
     /// Connects to a broker other than `excluded`, which may have ended or may hang.

@@ -44,14 +44,23 @@ pub fn skip(test: &str, reason: &str) {
 /// skipped and returns `None`. Tests download nothing; `tests/peers/kafka jars` does that.
 pub fn kafka_tools(test: &str) -> Option<PathBuf> {
     find(test, "java")?;
-    let cache = std::env::var_os("VARVE_TEST_CACHE").map(PathBuf::from).unwrap_or_else(|| {
-        PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cache/varve-tests")
-    });
-    if !cache.join("kafka-4.3.1/complete").exists() {
+    if !cache().join("kafka-4.3.1/complete").exists() {
         report_missing(test, "Apache Kafka's tools are missing; run tests/peers/kafka jars");
         return None;
     }
-    Some(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../peers/kafka"))
+    Some(script("kafka"))
+}
+
+/// The path of a script in `tests/peers`.
+pub fn script(name: &str) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../peers").join(name)
+}
+
+/// The folder in which these scripts install their programs.
+pub fn cache() -> PathBuf {
+    std::env::var_os("VARVE_TEST_CACHE").map(PathBuf::from).unwrap_or_else(|| {
+        PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cache/varve-tests")
+    })
 }
 
 /// Runs `command` with this input, for at most `limit`.

@@ -78,7 +78,7 @@ impl Drop for Kafka {
 }
 
 fn script() -> Command {
-    Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../peers/kafka"))
+    Command::new(crate::peers::script("kafka"))
 }
 
 /// A port that is free, and whose controller port is free too.

@@ -121,7 +121,7 @@ impl Cluster {
             };
             self.check()?;
             if now() - begun > limit {
-                return Err(format!("not whole after {limit:?}: {missing}"));
+                return Err(format!("not in sync after {limit:?}: {missing}"));
             }
             pause(CHECK_INTERVAL);
         }

@@ -2,27 +2,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::Path;
 use std::time::Duration;
 
 use rand::RngExt;
 use rand::rngs::StdRng;
 use varve_client::{Client, ElectionType};
 
-use crate::bed::clients::{
-    ClientContext, ClientThreads, TRANSACTION_TIMEOUT, read_everything, write_end_records,
-};
 use crate::bed::cluster::{Cluster, LIVENESS_LIMIT, heal_network};
 use crate::bed::fault::Fault;
 use crate::bed::faults::{self, FaultContext};
 use crate::bed::network::Network;
 use crate::bed::operations::Operator;
 use crate::bed::plan::Plan;
-use crate::bed::recorder::HistoryRecorder;
 use crate::bed::round::{Round, silences};
-use crate::checker::{At, Event, check_history, file};
-use crate::clock::{monotonic_ns, now, pause};
+use crate::bed::workload::Workload;
+use crate::checker::{At, CheckReport, Event, Progress, check_file, check_history};
+use crate::clients::{
+    ClientContext, TRANSACTION_TIMEOUT, TestTopic, read_everything, write_end_records,
+};
+use crate::clock::{monotonic_ns, pause, retry};
+use crate::recorder::READER;
 use crate::replicas::{compare, read_logs};
 use crate::runtime::block_on;
 
@@ -47,11 +47,10 @@ pub(super) struct ClusterRun<'a> {
     seed: u64,
     number: u32,
     rounds: u32,
-    folder: PathBuf,
     network: &'a Network,
     cluster: Cluster,
     context: ClientContext,
-    client_threads: ClientThreads,
+    workload: Workload,
     operator: Operator,
     /// The process number in the history under which the bed records faults.
     bed: u32,
@@ -65,42 +64,41 @@ impl<'a> ClusterRun<'a> {
     ///
     /// # Errors
     /// If the cluster does not start.
-    pub(super) fn begin(plan: &Plan, number: u32, network: &'a Network) -> Result<Self, String> {
+    pub(super) fn begin(
+        plan: &Plan,
+        seed: u64,
+        number: u32,
+        folder: &Path,
+        network: &'a Network,
+    ) -> Result<Self, String> {
         heal_network(network);
-        let folder = plan.folder.join(format!("life-{number}"));
+        let folder = folder.join(format!("cluster-{number}"));
         let mut cluster = Cluster::start(plan.brokers, &folder)?;
         create_topic(&cluster, TOPIC)?;
         create_topic(&cluster, TRANSACTIONAL_TOPIC)?;
         cluster.wait_until_in_sync(LIVENESS_LIMIT)?;
-        let about = format!("fault-bed --seed {}, life {number}", plan.seed);
-        let recorder = Arc::new(HistoryRecorder::begin(&folder.join("history.jsonl"), &about));
-        let bed = recorder.open("bed");
-        let context = ClientContext {
-            bootstrap: cluster.bootstrap(),
-            topic: TOPIC.to_owned(),
-            transactional_topic: TRANSACTIONAL_TOPIC.to_owned(),
-            partitions: PARTITIONS,
-            recorder,
-            folder: folder.clone(),
-        };
-        let seed = plan.seed.wrapping_add(u64::from(number));
-        let operator = Operator::start(&context.bootstrap, TOPIC, seed)?;
-        let client_threads = ClientThreads::start(&context, plan.python.as_ref(), plan.rate);
+        let about = format!("fault-bed --seed {seed}, cluster {number}");
+        let topic = TestTopic::new(TOPIC, PARTITIONS);
+        let mut context = ClientContext::new(cluster.bootstrap(), topic, &folder, &about);
+        context.transactional_topic = Some(TestTopic::new(TRANSACTIONAL_TOPIC, PARTITIONS));
+        let bed = context.recorder.open("bed");
+        let operator =
+            Operator::start(&context.bootstrap, TOPIC, seed.wrapping_add(number.into()))?;
+        let workload = Workload::start(&context, plan.rate, plan.with_librdkafka);
         let cluster_run = Self {
-            seed: plan.seed,
+            seed,
             number,
             rounds: 0,
-            folder,
             network,
             cluster,
             context,
-            client_threads,
+            workload,
             operator,
             bed,
             known: BTreeSet::new(),
             is_broken: false,
         };
-        cluster_run.wait_acknowledged(monotonic_ns(), plan.python.is_some())?;
+        cluster_run.wait_acknowledged(monotonic_ns())?;
         Ok(cluster_run)
     }
 
@@ -117,7 +115,7 @@ impl<'a> ClusterRun<'a> {
             seed: self.seed,
             cluster_run: self.number,
             number: self.rounds,
-            fault: fault.name().to_owned(),
+            fault: fault.to_string(),
             ..Round::default()
         };
         if let Err(wrong) = self.inject_and_heal(fault, random, &mut round) {
@@ -126,9 +124,11 @@ impl<'a> ClusterRun<'a> {
         }
         round.acknowledged = self.context.recorder.acked() - acked;
         if !self.is_broken {
-            round.wrong.extend(self.new_anomalies());
+            let report = check_history(&self.context.recorder.lines(), Progress::Partial);
+            let report = report.map_err(|error| error.to_string());
+            round.wrong.extend(new_anomalies(report, &mut self.known));
             // Not earlier: the history must have no acknowledgement after its last complete read.
-            self.client_threads.go();
+            self.workload.clients.go();
         }
         round.wrong.extend(self.panics());
         round
@@ -140,10 +140,9 @@ impl<'a> ClusterRun<'a> {
         random: &mut StdRng,
         round: &mut Round,
     ) -> Result<(), String> {
-        let has_librdkafka = self.client_threads.has_librdkafka();
         // Records that earlier rounds acknowledged from the page cache are on the disks once a
         // later record is acknowledged.
-        self.wait_acknowledged(monotonic_ns(), has_librdkafka)?;
+        self.wait_acknowledged(monotonic_ns())?;
         self.wait_committed(monotonic_ns())?;
         self.operator.run(!fault.may_lose_page_cache());
         pause(Duration::from_millis(random.random_range(100..500)));
@@ -171,7 +170,7 @@ impl<'a> ClusterRun<'a> {
         self.note(fault, &round.detail, false);
         let healed_ns = monotonic_ns();
         self.cluster.wait_until_in_sync(LIVENESS_LIMIT)?;
-        self.wait_acknowledged(healed_ns, has_librdkafka)?;
+        self.wait_acknowledged(healed_ns)?;
         // Before it could acknowledge, a leader may have removed a replica from the ISR.
         self.cluster.wait_until_in_sync(LIVENESS_LIMIT)?;
         let live_ns = monotonic_ns();
@@ -185,107 +184,56 @@ impl<'a> ClusterRun<'a> {
         round.operations = report.operations;
         round.wrong.extend(report.violations);
         self.wait_until_idle()?;
-        self.client_threads.check()
+        self.workload.clients.check()
     }
 
     /// Waits until the reader receives records that are written now. If a fault left transactions
     /// open, this takes until their timeout.
     fn wait_for_reader(&self) -> Result<(), String> {
         let ends = write_end_records(&self.context, LIVENESS_LIMIT)?;
-        let until = now() + STABLE_LIMIT;
-        loop {
-            let behind = self.context.recorder.reader_behind(&ends);
-            if behind.is_empty() {
-                return Ok(());
-            }
-            if now() > until {
-                return Err(format!("after {STABLE_LIMIT:?} {}", behind.join(", ")));
-            }
-            pause(Duration::from_millis(20));
-        }
+        retry(STABLE_LIMIT, || self.context.recorder.has_read(READER, &ends))
     }
 
     /// Holds the producers, and waits until every sent record has a result and every reader has reached the end.
     fn wait_until_idle(&mut self) -> Result<(), String> {
-        self.client_threads.hold(&self.context, LIVENESS_LIMIT)?;
+        self.workload.clients.hold(LIVENESS_LIMIT)?;
         let ends = read_everything(&self.context, READ_LIMIT)?;
-        let until = now() + LIVENESS_LIMIT;
-        loop {
-            let behind = self.context.recorder.behind(&ends);
-            if behind.is_empty() {
-                break;
-            }
-            if now() > until {
-                return Err(format!("after {LIVENESS_LIMIT:?} {}", behind.join(", ")));
-            }
-            pause(Duration::from_millis(20));
-        }
+        let recorder = &self.context.recorder;
+        retry(LIVENESS_LIMIT, || {
+            recorder.readers().iter().try_for_each(|reader| recorder.has_read(reader, &ends))
+        })?;
         self.cluster.check()
     }
 
     /// Waits until every producer has an acknowledgement from every partition for a record that it
     /// sent after `since_ns`.
-    fn wait_acknowledged(&self, since_ns: u64, has_librdkafka: bool) -> Result<(), String> {
-        let until = now() + LIVENESS_LIMIT;
-        let due = PARTITIONS as usize * self.client_threads.producers();
+    fn wait_acknowledged(&self, since_ns: u64) -> Result<(), String> {
+        let due = PARTITIONS as usize * self.workload.producers;
         let mut first = 0;
         let mut seen: BTreeSet<(u32, At)> = BTreeSet::new();
-        loop {
-            let acks = self.context.recorder.acks_from(first);
+        retry(LIVENESS_LIMIT, || {
+            let mut acks = self.context.recorder.acks_from(first);
             first += acks.len();
-            seen.extend(
-                acks.into_iter()
-                    .filter(|ack| ack.sent_ns > since_ns && ack.at.topic == TOPIC)
-                    .map(|ack| (ack.process, ack.at)),
-            );
-            if seen.len() >= due {
-                return Ok(());
-            }
-            if now() > until {
-                let librdkafka_processes =
-                    if has_librdkafka { " (librdkafka's among them)" } else { "" };
+            acks.retain(|ack| ack.sent_ns > since_ns && ack.at.topic == TOPIC);
+            seen.extend(acks.into_iter().map(|ack| (ack.process, ack.at)));
+            if seen.len() < due {
                 return Err(format!(
-                    "after {LIVENESS_LIMIT:?} only {} of {due} producers' partitions{librdkafka_processes} had a record acknowledged: {seen:?}",
-                    seen.len()
+                    "of {due} producers and partitions, only these work: {seen:?}"
                 ));
             }
-            pause(Duration::from_millis(10));
-        }
+            Ok(())
+        })
     }
 
     /// Waits until every client with transactions has committed a record that it sent after
     /// `since_ns`.
     fn wait_committed(&self, since_ns: u64) -> Result<(), String> {
-        let until = now() + LIVENESS_LIMIT;
-        loop {
+        retry(LIVENESS_LIMIT, || {
             let committed = self.context.recorder.committed_since(since_ns);
-            let mut waiting = self.client_threads.transactional();
-            waiting.retain(|client| !committed.contains(*client));
-            if waiting.is_empty() {
-                return Ok(());
-            }
-            if now() > until {
-                let waiting = waiting.join(", ");
-                return Err(format!("after {LIVENESS_LIMIT:?} no new transaction of {waiting}"));
-            }
-            pause(Duration::from_millis(10));
-        }
-    }
-
-    /// The anomalies in the history so far that no earlier round has reported.
-    fn new_anomalies(&mut self) -> Vec<String> {
-        let report = match check_history(&self.context.recorder.lines()) {
-            Ok(report) => report,
-            Err(refusal) => return vec![format!("the history is refused: {refusal}")],
-        };
-        let found = report.anomalies.iter().map(ToString::to_string);
-        let new: Vec<String> = found.filter(|words| self.known.insert(words.clone())).collect();
-        let more = new.len().saturating_sub(REPORTED_MAX);
-        let mut reported: Vec<String> = new.into_iter().take(REPORTED_MAX).collect();
-        if more > 0 {
-            reported.push(format!("and {more} more anomalies"));
-        }
-        reported
+            let waiting =
+                self.workload.transactional.iter().find(|name| !committed.contains(**name));
+            waiting.map_or(Ok(()), |client| Err(format!("no new transaction of {client}")))
+        })
     }
 
     /// The panics in the logs of the brokers that no earlier round has reported.
@@ -301,25 +249,22 @@ impl<'a> ClusterRun<'a> {
     }
 
     fn note(&self, fault: Fault, detail: &str, begins: bool) {
-        let (kind, detail) = (fault.name().to_owned(), detail.to_owned());
+        let (kind, detail) = (fault.to_string(), detail.to_owned());
         self.context.recorder.note(self.bed, Event::Fault { kind, detail, begins });
     }
 
     /// Ends clients and brokers, compares the replicas byte by byte, and checks the history again
     /// from its file. Returns everything that is wrong.
     pub(super) fn end(self, is_kept: bool) -> Vec<String> {
-        let Self {
-            folder, mut cluster, context, client_threads, operator, is_broken, known, ..
-        } = self;
+        let Self { mut cluster, context, workload, operator, is_broken, mut known, .. } = self;
         operator.stop();
         let ready = if is_broken {
             Ok(Vec::new())
         } else {
-            client_threads
-                .hold(&context, LIVENESS_LIMIT)
-                .and_then(|()| read_everything(&context, READ_LIMIT))
+            let held = workload.clients.hold(LIVENESS_LIMIT);
+            held.and_then(|()| read_everything(&context, READ_LIMIT))
         };
-        client_threads.stop();
+        workload.clients.stop();
         let mut wrong = Vec::new();
         match ready {
             Ok(ends) if !is_broken => wrong.extend(compare_replicas(&mut cluster, &ends)),
@@ -327,42 +272,36 @@ impl<'a> ClusterRun<'a> {
             Err(words) => wrong.push(words),
         }
         drop(cluster);
-        let ClientContext { recorder, .. } = context;
-        let Ok(recorder) = Arc::try_unwrap(recorder) else {
-            return vec!["a client did not end".to_owned()];
-        };
-        let path = recorder.finish();
+        let path = context.recorder.finish();
         if !is_broken {
-            match file::read(&path).map_err(|error| error.to_string()).and_then(|recorded| {
-                check_history(&recorded.lines).map_err(|error| error.to_string())
-            }) {
-                Ok(report) => {
-                    let found = report.anomalies.iter().map(ToString::to_string);
-                    wrong.extend(found.filter(|words| !known.contains(words)).take(REPORTED_MAX));
-                }
-                Err(refusal) => wrong.push(format!("the history's file is refused: {refusal}")),
-            }
+            wrong.extend(new_anomalies(check_file(path, Progress::Partial), &mut known));
         }
         if wrong.is_empty() && !is_kept {
-            let _ = fs::remove_dir_all(&folder);
+            let _ = fs::remove_dir_all(&context.folder);
         }
         wrong
     }
 }
 
-fn create_topic(cluster: &Cluster, topic: &str) -> Result<(), String> {
-    let until = now() + LIVENESS_LIMIT;
-    loop {
-        let created = cluster.connect().and_then(|mut connection| {
-            let created = connection.create_replicated_topic(topic, PARTITIONS, 3, &CONFIGS);
-            created.map_err(|error| error.to_string())
-        });
-        match created {
-            Ok(()) => return Ok(()),
-            Err(error) if now() > until => return Err(error),
-            Err(_) => pause(Duration::from_millis(50)),
-        }
+/// The anomalies in a report that no earlier round has reported. Adds them to `known`.
+fn new_anomalies(report: Result<CheckReport, String>, known: &mut BTreeSet<String>) -> Vec<String> {
+    let found = match report {
+        Ok(report) => report.anomalies.into_iter().map(|anomaly| anomaly.to_string()),
+        Err(error) => return vec![format!("the history cannot be checked: {error}")],
+    };
+    let mut new: Vec<String> = found.filter(|words| known.insert(words.clone())).collect();
+    if let Some(more @ 1..) = new.len().checked_sub(REPORTED_MAX) {
+        new.truncate(REPORTED_MAX);
+        new.push(format!("and {more} more anomalies"));
     }
+    new
+}
+
+fn create_topic(cluster: &Cluster, topic: &str) -> Result<(), String> {
+    retry(LIVENESS_LIMIT, || {
+        let created = cluster.connect()?.create_replicated_topic(topic, PARTITIONS, 3, &CONFIGS);
+        created.map_err(|error| error.to_string())
+    })
 }
 
 /// Starts a preferred leader election. The cluster decides whether the preferred replicas can lead.

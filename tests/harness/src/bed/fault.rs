@@ -1,9 +1,12 @@
 //! The kinds of faults: their names, and how long each lasts. `faults` implements them.
 
+use std::fmt;
 use std::ops::Range;
 
+use clap::ValueEnum;
+
 /// A kind of fault. Most affect one broker: the leader of a partition that clients write to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum)]
 pub enum Fault {
     /// SIGKILL.
     Kill,
@@ -16,21 +19,26 @@ pub enum Fault {
     /// Every broker in turn shuts down and starts again.
     Rolling,
     /// A broker is partitioned from all other hosts.
+    #[value(name = "cut-off")]
     Isolate,
     /// A broker is partitioned from the other brokers, but clients reach it.
+    #[value(name = "cut-peers")]
     IsolateFromBrokers,
     /// A broker is partitioned from clients, but the other brokers reach it.
+    #[value(name = "cut-clients")]
     IsolateFromClients,
     /// A network partition in one direction: either all packets from a broker are lost, or all
     /// packets to it.
     OneWay,
     /// Two brokers do not reach each other. The third one reaches both.
+    #[value(name = "cut-pair")]
     PartitionPair,
     /// The connections of a broker are closed repeatedly.
     Reset,
     /// The link of a broker has a low bandwidth and a queue.
     SlowLink,
     /// Everything that a broker sends is delayed.
+    #[value(name = "late-link")]
     DelayedLink,
     /// Some of the packets to a broker are lost.
     LossyLink,
@@ -62,76 +70,9 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// All faults.
-    pub const ALL: [Self; 26] = [
-        Self::Kill,
-        Self::KillAll,
-        Self::Pause,
-        Self::Stop,
-        Self::Rolling,
-        Self::Isolate,
-        Self::IsolateFromBrokers,
-        Self::IsolateFromClients,
-        Self::OneWay,
-        Self::PartitionPair,
-        Self::Reset,
-        Self::SlowLink,
-        Self::DelayedLink,
-        Self::LossyLink,
-        Self::FullDisk,
-        Self::SlowDisk,
-        Self::PowerCut,
-        Self::PowerCutAll,
-        Self::WritebackError,
-        Self::Corruption,
-        Self::ReadError,
-        Self::NewDisk,
-        Self::OldCopy,
-        Self::ClockJump,
-        Self::NewSettings,
-        Self::NewAddresses,
-    ];
-
     /// The faults of a short run.
     pub const SHORT: [Self; 6] =
         [Self::Kill, Self::Pause, Self::OneWay, Self::Isolate, Self::PowerCut, Self::FullDisk];
-
-    /// The name on the command line.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Kill => "kill",
-            Self::KillAll => "kill-all",
-            Self::Pause => "pause",
-            Self::Stop => "stop",
-            Self::Rolling => "rolling",
-            Self::Isolate => "cut-off",
-            Self::IsolateFromBrokers => "cut-peers",
-            Self::IsolateFromClients => "cut-clients",
-            Self::OneWay => "one-way",
-            Self::PartitionPair => "cut-pair",
-            Self::Reset => "reset",
-            Self::SlowLink => "slow-link",
-            Self::DelayedLink => "late-link",
-            Self::LossyLink => "lossy-link",
-            Self::FullDisk => "full-disk",
-            Self::SlowDisk => "slow-disk",
-            Self::PowerCut => "power-cut",
-            Self::PowerCutAll => "power-cut-all",
-            Self::WritebackError => "writeback-error",
-            Self::Corruption => "corruption",
-            Self::ReadError => "read-error",
-            Self::NewDisk => "new-disk",
-            Self::OldCopy => "old-copy",
-            Self::ClockJump => "clock-jump",
-            Self::NewSettings => "new-settings",
-            Self::NewAddresses => "new-addresses",
-        }
-    }
-
-    /// Returns the variant with this name.
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|fault| fault.name() == name)
-    }
 
     /// How long the fault lasts, in milliseconds.
     pub const fn duration_ms(self) -> Range<u64> {
@@ -175,15 +116,9 @@ impl Fault {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn fault_names_round_trip() {
-        for fault in Fault::ALL {
-            assert_eq!(Fault::parse(fault.name()), Some(fault));
-        }
-        assert_eq!(Fault::parse("kills"), None);
+/// The name on the command line.
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().ok_or(fmt::Error)?.get_name())
     }
 }

@@ -17,7 +17,6 @@
 //! The bed names the faults that the machine does not support, and skips them. An error of the bed itself is a
 //! panic. The [`sandbox`] removes everything at the end.
 
-pub mod clients;
 pub mod cluster;
 mod cluster_run;
 pub mod disk;
@@ -26,18 +25,15 @@ mod faults;
 pub mod host;
 pub mod network;
 mod operations;
-mod payload;
 mod plan;
-mod recorder;
 mod round;
 mod run;
 pub mod sandbox;
 mod table;
 pub mod tool;
+mod workload;
 
 pub use fault::Fault;
 pub use plan::Plan;
-pub use recorder::{Ack, HistoryRecorder};
-pub use round::Round;
 pub use run::run;
-pub use table::table;
+pub use table::print_table;

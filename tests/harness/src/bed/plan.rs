@@ -1,31 +1,52 @@
 //! The plan of a run: its limits, its faults and its load.
 
 use std::path::PathBuf;
-use std::time::Duration;
+
+use clap::ValueEnum;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 
 use crate::bed::fault::Fault;
 
-/// The options of a run.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, clap::Args)]
 pub struct Plan {
+    /// Runs one round for each of six faults, which takes about a minute.
+    #[arg(long)]
+    short: bool,
     /// The maximum number of rounds.
-    pub rounds: u32,
+    #[arg(long, default_value_t = 66, default_value_if("short", "true", "6"))]
+    pub(super) rounds: u32,
     /// The maximum duration. A round that has started is completed.
-    pub time: Duration,
-    /// The kinds of faults. Each occurs once before any of them occurs again.
-    pub faults: Vec<Fault>,
+    #[arg(long, default_value_t = 60)]
+    pub(super) minutes: u64,
+    /// The kinds of faults; by default all. Each occurs once before any of them occurs again.
+    #[arg(long, value_delimiter = ',')]
+    faults: Vec<Fault>,
     /// The number of brokers in a cluster, all of them voters. Partitions have three replicas.
-    pub brokers: u8,
+    #[arg(long, default_value_t = 3)]
+    #[arg(value_parser = PossibleValuesParser::new(["3", "5"]).try_map(|text| text.parse::<u8>()))]
+    pub(super) brokers: u8,
     /// The number of rounds for each cluster.
-    pub rounds_per_cluster: u32,
+    #[arg(long, alias = "rounds-of-life", default_value_t = 11)]
+    pub(super) rounds_per_cluster: u32,
     /// Records per second of each producer.
-    pub rate: u64,
-    /// The seed for the choice of faults, victims and times.
-    pub seed: u64,
-    /// The folder for all files of the run.
-    pub folder: PathBuf,
-    /// The Python interpreter that has librdkafka, if there is one.
-    pub python: Option<PathBuf>,
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u64).range(1..))]
+    pub(super) rate: u64,
+    /// Appends each round to this file as a line of JSON.
+    #[arg(long)]
+    pub(super) log: Option<PathBuf>,
     /// Keeps the histories of successful cluster runs too.
+    #[arg(long)]
     pub keep: bool,
+    #[arg(long = "without-librdkafka", action = clap::ArgAction::SetFalse)]
+    pub with_librdkafka: bool,
+}
+
+impl Plan {
+    pub(super) fn faults(&self) -> &[Fault] {
+        match &self.faults[..] {
+            [] if self.short => &Fault::SHORT,
+            [] => Fault::value_variants(),
+            named => named,
+        }
+    }
 }

@@ -1,12 +1,14 @@
 //! The result of a round.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::bed::recorder::Ack;
 use crate::checker::At;
+use crate::clients::{CRATE, LIBRDKAFKA};
+use crate::recorder::Ack;
 
 /// One fault and its effects.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -34,6 +36,24 @@ pub struct Round {
     pub operations: u32,
     /// What is wrong. Empty if the round succeeded.
     pub wrong: Vec<String>,
+}
+
+impl fmt::Display for Round {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { cluster_run, number, fault, detail, acknowledged, operations, .. } = self;
+        let [own, librdkafka] = [CRATE, LIBRDKAFKA].map(|client| {
+            let found = self.silences.get(client);
+            found.map_or_else(|| "–".to_owned(), |silence| format!("{} ms", silence.as_millis()))
+        });
+        write!(
+            f,
+            "{cluster_run}.{number} {fault}: {detail}; silence {own} (librdkafka {librdkafka}), \
+             recovered in {} ms, {acknowledged} acknowledged, {operations} operations: {}",
+            self.healed_in.as_millis(),
+            if self.wrong.is_empty() { "passed" } else { "FAILED" },
+        )?;
+        self.wrong.iter().try_for_each(|violation| write!(f, "\n    {violation}"))
+    }
 }
 
 /// An acknowledgement counts as the last one before a fault if it is no older than this.

@@ -64,74 +64,37 @@ pub enum Kind {
     /// Transactions wrote before one another and read from one another in a cycle (Jepsen: G1c).
     /// Allowed.
     WriteReadCycle,
+    /// A record outside of transactions was never acknowledged. Only with [`Progress::Complete`].
+    Unacknowledged,
+    /// A partition without transactions skips an offset. Only with [`Progress::Complete`].
+    OffsetGap,
+    /// A group never received or processed a record. Only with [`Progress::Complete`].
+    Unread,
+}
+
+/// How far the clients of a history must get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// Clients may give up records, and groups may stop anywhere.
+    Partial,
+    /// Producers retry until every record is acknowledged, groups read their topics to the end, and
+    /// nothing is compacted.
+    Complete,
 }
 
 impl Kind {
-    /// All of them.
-    pub const ALL: [Self; 25] = [
-        Self::Lost,
-        Self::Unseen,
-        Self::Vanished,
-        Self::Duplicate,
-        Self::Phantom,
-        Self::Aborted,
-        Self::Corrupt,
-        Self::Inconsistent,
-        Self::InternalSkip,
-        Self::InternalBackwards,
-        Self::Skip,
-        Self::Backwards,
-        Self::Reordered,
-        Self::Earlier,
-        Self::CommitBack,
-        Self::CommitInvented,
-        Self::Undelivered,
-        Self::EndBack,
-        Self::Uncommitted,
-        Self::Torn,
-        Self::ConsumedTwice,
-        Self::NeverConsumed,
-        Self::ReadCycle,
-        Self::WriteCycle,
-        Self::WriteReadCycle,
-    ];
-
     /// Whether the anomaly is normal in Kafka. Transactions do not isolate writers from one
     /// another: their records alternate in every partition, in the order in which they arrive.
     /// Jepsen allows the same cycles.
     pub const fn is_allowed(self) -> bool {
         matches!(self, Self::WriteCycle | Self::WriteReadCycle)
     }
+}
 
-    /// The name on the command line.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Lost => "lost",
-            Self::Unseen => "unseen",
-            Self::Vanished => "vanished",
-            Self::Duplicate => "duplicate",
-            Self::Phantom => "phantom",
-            Self::Aborted => "aborted",
-            Self::Corrupt => "corrupt",
-            Self::Inconsistent => "inconsistent",
-            Self::InternalSkip => "internal-skip",
-            Self::InternalBackwards => "internal-backwards",
-            Self::Skip => "skip",
-            Self::Backwards => "backwards",
-            Self::Reordered => "reordered",
-            Self::Earlier => "earlier",
-            Self::CommitBack => "commit-back",
-            Self::CommitInvented => "commit-invented",
-            Self::Undelivered => "undelivered",
-            Self::EndBack => "end-back",
-            Self::Uncommitted => "uncommitted",
-            Self::Torn => "torn",
-            Self::ConsumedTwice => "consumed-twice",
-            Self::NeverConsumed => "never-consumed",
-            Self::ReadCycle => "read-cycle",
-            Self::WriteCycle => "write-cycle",
-            Self::WriteReadCycle => "write-read-cycle",
-        }
+/// The same name as in JSON.
+impl std::fmt::Display for Kind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.serialize(f)
     }
 }
 
@@ -155,22 +118,10 @@ impl Anomaly {
 
 impl std::fmt::Display for Anomaly {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}: ", self.kind.name())?;
+        write!(f, "{}: ", self.kind)?;
         if let Some(at) = &self.at {
             write!(f, "{at}: ")?;
         }
         f.write_str(&self.words)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_are_those_of_the_json() {
-        for kind in Kind::ALL {
-            assert_eq!(serde_json::to_string(&kind).unwrap(), format!("\"{}\"", kind.name()));
-        }
     }
 }

@@ -87,8 +87,10 @@ pub enum Event {
     Send {
         /// The partition.
         at: At,
-        /// The value.
         value: u64,
+        /// The earliest time of the send, if the client reports it only afterwards.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        since_ns: Option<u64>,
     },
     /// The value was acknowledged.
     Acked {

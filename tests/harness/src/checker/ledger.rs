@@ -25,7 +25,7 @@ pub(super) enum WriteOutcome {
 pub(super) struct Sent {
     /// The partition.
     pub(super) at: At,
-    /// The time.
+    /// The earliest time at which it may have been sent.
     pub(super) ns: u64,
     /// When it was acknowledged.
     pub(super) acked_ns: Option<u64>,
@@ -81,10 +81,10 @@ impl Ledger {
             transactions.iter().flat_map(Transaction::values).collect();
         for line in lines {
             match &line.event {
-                Event::Send { at, value } => {
+                Event::Send { at, value, since_ns } => {
                     let sent = Sent {
                         at: at.clone(),
-                        ns: line.ns,
+                        ns: since_ns.unwrap_or(line.ns),
                         acked_ns: None,
                         outcome: WriteOutcome::Open,
                     };

@@ -27,15 +27,17 @@ mod script;
 mod transaction;
 mod validity;
 
-pub use anomaly::{Anomaly, Kind};
+pub use anomaly::{Anomaly, Kind, Progress};
 pub use event::{At, Event, Found, Line, Seen, TransactionOutcome};
 pub use lag::Lag;
 pub use report::{CheckReport, Counts};
 pub use validity::InvalidHistory;
 
+use std::path::Path;
+
 use anomalies::{
-    commits, corrupt, cycles, duplicate, ends, inconsistent, inputs, lost, phantom, polls,
-    realtime, sends, torn, uncommitted, undelivered, unseen, vanished,
+    commits, corrupt, cycles, duplicate, ends, incomplete, inconsistent, inputs, lost, phantom,
+    polls, realtime, sends, torn, uncommitted, undelivered, unseen, vanished,
 };
 use ledger::Ledger;
 
@@ -60,7 +62,7 @@ pub fn process_of(value: u64) -> u32 {
 ///
 /// # Errors
 /// Why it cannot be checked.
-pub fn check_history(lines: &[Line]) -> Result<CheckReport, InvalidHistory> {
+pub fn check_history(lines: &[Line], progress: Progress) -> Result<CheckReport, InvalidHistory> {
     validity::check(lines)?;
     let transactions = transaction::collect(lines);
     let ledger = Ledger::of(lines, &transactions);
@@ -82,15 +84,28 @@ pub fn check_history(lines: &[Line]) -> Result<CheckReport, InvalidHistory> {
         torn::find(&transactions, &ledger),
         inputs::find(&transactions, &ledger),
         cycles::find(&transactions, &ledger),
+        match progress {
+            Progress::Partial => Vec::new(),
+            Progress::Complete => incomplete::find(lines, &transactions, &ledger),
+        },
     ];
     let is_allowed = |anomaly: &Anomaly| anomaly.kind.is_allowed();
     let (allowed, anomalies) = found.concat().into_iter().partition(is_allowed);
     Ok(CheckReport {
-        counts: Counts::of(lines),
+        counts: Counts::of(lines, &transactions),
         worst_lag: lag::worst(lines, &ledger),
         anomalies,
         allowed,
     })
+}
+
+/// Reads a history from its file and checks it.
+///
+/// # Errors
+/// Why it cannot be read or checked.
+pub fn check_file(path: &Path, progress: Progress) -> Result<CheckReport, String> {
+    let recorded = file::read(path).map_err(|error| error.to_string())?;
+    check_history(&recorded.lines, progress).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

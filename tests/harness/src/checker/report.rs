@@ -8,6 +8,7 @@ use serde::Serialize;
 use crate::checker::anomaly::{Anomaly, Kind};
 use crate::checker::event::{Event, Line, TransactionOutcome};
 use crate::checker::lag::Lag;
+use crate::checker::transaction::Transaction;
 
 /// How many anomalies of one kind are printed. The JSON output has all of them.
 const SHOWN_MAX: usize = 10;
@@ -41,6 +42,8 @@ pub struct Counts {
     pub committed: usize,
     /// Transactions that were aborted, according to their clients.
     pub aborted: usize,
+    /// Values that were written, in transactions that were aborted.
+    pub aborted_records: usize,
     /// Faults that started, by kind.
     pub faults: BTreeMap<String, usize>,
     /// Complete reads of all partitions.
@@ -48,8 +51,10 @@ pub struct Counts {
 }
 
 impl Counts {
-    pub(in crate::checker) fn of(lines: &[Line]) -> Self {
-        let mut counts = Self::default();
+    pub(in crate::checker) fn of(lines: &[Line], transactions: &[Transaction<'_>]) -> Self {
+        let aborted = transactions.iter().filter(|it| it.outcome == TransactionOutcome::Aborted);
+        let written = aborted.flat_map(|it| &it.sends).filter(|(_, offset)| offset.is_some());
+        let mut counts = Self { aborted_records: written.count(), ..Self::default() };
         for line in lines {
             match &line.event {
                 Event::Open { .. } => counts.processes += 1,
@@ -116,7 +121,7 @@ fn count_by_kind(anomalies: &[Anomaly]) -> BTreeMap<Kind, usize> {
 
 /// Formats counts such as `2 lost, 1 torn`.
 fn format_counts(kinds: &BTreeMap<Kind, usize>) -> String {
-    let kinds = kinds.iter().map(|(kind, count)| format!("{count} {}", kind.name()));
+    let kinds = kinds.iter().map(|(kind, count)| format!("{count} {kind}"));
     kinds.collect::<Vec<_>>().join(", ")
 }
 
@@ -161,8 +166,7 @@ impl fmt::Display for CheckReport {
             writeln!(f, "normal in Kafka: {}", format_counts(&count_by_kind(&self.allowed)))?;
         }
         if self.has_passed() {
-            let kinds = Kind::ALL.iter().filter(|kind| !kind.is_allowed()).count();
-            return write!(f, "RIGHT: none of {kinds} kinds of anomalies");
+            return write!(f, "PASSED: no anomalies");
         }
         let kinds = self.by_kind();
         for (&kind, &count) in &kinds {
@@ -171,9 +175,9 @@ impl fmt::Display for CheckReport {
                 writeln!(f, "{anomaly}")?;
             }
             if count > SHOWN_MAX {
-                writeln!(f, "{}: and {} more", kind.name(), count - SHOWN_MAX)?;
+                writeln!(f, "{kind}: and {} more", count - SHOWN_MAX)?;
             }
         }
-        write!(f, "WRONG: {}", format_counts(&kinds))
+        write!(f, "FAILED: {}", format_counts(&kinds))
     }
 }

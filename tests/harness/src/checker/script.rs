@@ -33,7 +33,11 @@ pub(in crate::checker) fn lines(script: &str) -> Vec<Line> {
         if what == "send" {
             for word in &rest {
                 let (topic, value) = topic_of(word);
-                push(Event::Send { at: At::new(topic, 0), value: letter(value).unwrap() });
+                push(Event::Send {
+                    at: At::new(topic, 0),
+                    value: letter(value).unwrap(),
+                    since_ns: None,
+                });
             }
         } else {
             push(event(what, &rest, ns));

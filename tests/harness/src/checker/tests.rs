@@ -5,7 +5,8 @@ use super::*;
 
 #[track_caller]
 fn check_refused(script: &str, expected: &str) {
-    let refusal = check_history(&lines(script)).expect_err("it is refused").to_string();
+    let refusal =
+        check_history(&lines(script), Progress::Partial).expect_err("it is refused").to_string();
     assert!(refusal.contains(expected), "{refusal}");
 }
 
@@ -33,7 +34,7 @@ fn valid_history_passes() {
         9 start
         9 poll 0a 1b 2c
         9 drained 3 0";
-    let report = check_history(&lines(script)).unwrap();
+    let report = check_history(&lines(script), Progress::Partial).unwrap();
     assert_eq!(report.anomalies, []);
     let counts = report.counts;
     assert_eq!((counts.sent, counts.acknowledged, counts.unknown), (4, 3, 1));
@@ -62,7 +63,7 @@ fn permitted_events_are_no_anomaly() {
         9 start
         9 poll 0a 1b 5c
         9 drained 6 0";
-    assert_eq!(check_history(&lines(script)).unwrap().anomalies, []);
+    assert_eq!(check_history(&lines(script), Progress::Partial).unwrap().anomalies, []);
 }
 
 #[test]
@@ -79,7 +80,7 @@ fn the_worst_lag_is_reported() {
         9 start
         9 poll 0a 1b
         9 drained 2 0";
-    let worst = check_history(&lines(script)).unwrap().worst_lag.unwrap();
+    let worst = check_history(&lines(script), Progress::Partial).unwrap().worst_lag.unwrap();
     // The poll of line 8 started at 75. The record after the position of the reader was known at
     // 50.
     assert_eq!(worst.lag.as_nanos(), 25);
@@ -111,12 +112,20 @@ fn contradictory_history_is_rejected() {
     check_refused("1 retired\n1 send a", "after it has ended");
     let mut turned = lines("1 send a\n1 ack a 0");
     turned[2].ns = 1;
-    assert_eq!(check_history(&turned), Err(InvalidHistory::Clock { line: 2, process: 1 }));
+    assert_eq!(
+        check_history(&turned, Progress::Partial),
+        Err(InvalidHistory::Clock { line: 2, process: 1 })
+    );
     let mut unopened = lines("1 send a");
     unopened.remove(0);
-    assert_eq!(check_history(&unopened), Err(InvalidHistory::Number(1)));
+    assert_eq!(check_history(&unopened, Progress::Partial), Err(InvalidHistory::Number(1)));
     unopened[0].n = 0;
-    assert!(check_history(&unopened).unwrap_err().to_string().contains("before it is opened"));
+    assert!(
+        check_history(&unopened, Progress::Partial)
+            .unwrap_err()
+            .to_string()
+            .contains("before it is opened")
+    );
 }
 
 #[test]
@@ -151,7 +160,7 @@ fn valid_transactions_pass() {
         9 start
         9 poll 0a 1b u/0c u/4e
         9 drained 2 5";
-    let report = check_history(&lines(script)).unwrap();
+    let report = check_history(&lines(script), Progress::Partial).unwrap();
     assert_eq!((report.anomalies, report.allowed), (vec![], vec![]));
     let counts = report.counts;
     assert_eq!((counts.transactions, counts.committed, counts.aborted), (3, 1, 1));

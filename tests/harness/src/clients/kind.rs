@@ -1,7 +1,12 @@
-//! The names and properties of the kinds of clients.
+//! The client libraries that the harness can run.
 
-/// The kind of a client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+use std::fmt;
+
+use clap::ValueEnum;
+
+use super::verifiable;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ClientKind {
     /// Varve's client crate over TCP.
     Crate,
@@ -11,35 +16,25 @@ pub enum ClientKind {
     Librdkafka,
     /// Kafka's own Java clients.
     Java,
-    /// franz-go.
     FranzGo,
 }
 
 impl ClientKind {
-    /// All kinds.
-    pub const ALL: [Self; 5] =
-        [Self::Crate, Self::CrateQuic, Self::Librdkafka, Self::Java, Self::FranzGo];
-
-    /// The name on the command line.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Crate => "crate",
-            Self::CrateQuic => "crate-quic",
-            Self::Librdkafka => "librdkafka",
-            Self::Java => "java",
-            Self::FranzGo => "franz-go",
-        }
-    }
-
-    /// Returns the variant with this name.
-    pub fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.name() == name)
-    }
-
-    /// Whether the client waits for the response of a broker that does not answer, until a timeout
-    /// of half a minute or more. It does not use other brokers in the meantime, because a stopped
-    /// process keeps its sockets open.
-    pub const fn waits_for_a_silent_broker(self) -> bool {
+    /// Whether this is the client of another project.
+    pub const fn is_external(self) -> bool {
         !matches!(self, Self::Crate | Self::CrateQuic)
+    }
+
+    /// Installs what the client needs. If that fails, prints that it is skipped and returns false.
+    pub fn prepare(self) -> bool {
+        let skip = |missing: &String| println!("SKIPPED {self}: {missing}");
+        !self.is_external() || verifiable::prepare(&self.to_string()).inspect_err(skip).is_ok()
+    }
+}
+
+/// The name on the command line.
+impl fmt::Display for ClientKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().ok_or(fmt::Error)?.get_name())
     }
 }

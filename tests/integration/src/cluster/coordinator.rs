@@ -1,8 +1,7 @@
 //! Failover of a group coordinator: no live member is removed, and committed offsets never go back.
 
-use std::sync::Arc;
-
-use varve_harness::clients::{ClientKind, Observations, Place};
+use varve_harness::checker::At;
+use varve_harness::clients::{ClientContext, ClientKind, Clients, TestTopic};
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::{Cluster, PATIENCE};
 use varve_protocol::messages::offset_fetch::OffsetFetchRequestTopic;
@@ -66,14 +65,10 @@ fn committed(cluster: &Cluster, excluded: Option<i32>, least: &mut i64, at: i64)
 fn a_group_outlives_its_coordinator() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = start(folder.path(), TOPIC, 3, &[("min.insync.replicas", "2")]);
-    let place = Place {
-        bootstrap: cluster.bootstrap(),
-        ca: None,
-        topic: TOPIC.to_owned(),
-        observations: Arc::new(Observations::default()),
-    };
-    let producer = ClientKind::Crate.produce(0, 200, &place);
-    let readers = [(); 2].map(|()| ClientKind::Crate.consume(GROUP, &place));
+    let topic = TestTopic::new(TOPIC, 1);
+    let context = ClientContext::new(cluster.bootstrap(), topic, folder.path(), "");
+    let producer = Clients::steady_producer(ClientKind::Crate, 200, &context);
+    let readers = [(); 2].map(|()| Clients::steady_member(ClientKind::Crate, GROUP, &context));
     let before = members(&cluster, None);
     // The response while nothing is committed.
     let mut least = -1;
@@ -93,8 +88,7 @@ fn a_group_outlives_its_coordinator() {
         cluster.wait_for_isr("__consumer_offsets", 0, 3);
     }
     assert_eq!(members(&cluster, None), before);
-    producer.stop();
-    readers.into_iter().for_each(varve_harness::clients::RunningClient::stop);
-    let observations = &place.observations;
-    assert!(observations.read_end() > 200, "only {} records were read", observations.read_count());
+    producer.finish();
+    readers.into_iter().for_each(Clients::finish);
+    assert_eq!(context.recorder.has_read(GROUP, &[(At::new(TOPIC, 0), 201)]), Ok(()));
 }

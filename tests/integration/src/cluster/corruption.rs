@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::{Cluster, PATIENCE};
 use varve_harness::connection::fetch_request;
-use varve_harness::replicas::{compare, read_logs};
+use varve_harness::replicas::compare;
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::FetchRequest;
 
@@ -86,8 +86,7 @@ fn check_repaired(mut cluster: Cluster, count: usize) {
     read_all(&cluster, count + 1);
     let name = (cluster.connect_except(None).topic_id(TOPIC).unwrap(), 0);
     cluster.terminate_all();
-    let folders = cluster.brokers().iter().map(|broker| broker.folder().join("data"));
-    let logs: Vec<_> = folders.map(|folder| read_logs(&folder).unwrap()).collect();
+    let logs = cluster.stored_logs();
     let batches = compare(&logs, &name, last + 1, true).unwrap().batches;
     assert_eq!(batches, u64::try_from(count + 1).unwrap());
 }

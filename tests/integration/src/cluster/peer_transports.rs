@@ -6,7 +6,7 @@ use varve_harness::certificates::Certificates;
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::{Cluster, PATIENCE, PeerTransport};
 use varve_harness::process::BrokerProcess;
-use varve_harness::replicas::{compare, read_logs};
+use varve_harness::replicas::compare;
 
 use super::{create, produce};
 
@@ -47,8 +47,7 @@ fn check(transport: PeerTransport) {
     assert!(is_exit_detected, "{transport:?}: each failover waited for missing heartbeats");
     let name = (cluster.connect_except(None).topic_id(TOPIC).unwrap(), 0);
     cluster.terminate_all();
-    let folders = cluster.brokers().iter().map(|broker| broker.folder().join("data"));
-    let logs: Vec<_> = folders.map(|folder| read_logs(&folder).unwrap()).collect();
+    let logs = cluster.stored_logs();
     // A record that was sent twice is in the log twice.
     let found = compare(&logs, &name, i64::try_from(number).unwrap(), true).unwrap();
     assert!(found.batches >= u64::try_from(number).unwrap(), "{number} records: {found:?}");

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use varve_harness::clock::now;
-use varve_harness::replicas::{Difference, compare, read_logs};
+use varve_harness::replicas::{Difference, compare};
 
 use super::{produce, start};
 
@@ -20,8 +20,7 @@ fn acknowledged_records_are_on_all_replicas() {
     }
     let name = (cluster.connect_except(None).topic_id(TOPIC).unwrap(), 0);
     cluster.terminate_all();
-    let folders = cluster.brokers().iter().map(|broker| broker.folder().join("data"));
-    let mut logs: Vec<_> = folders.map(|folder| read_logs(&folder).unwrap()).collect();
+    let mut logs = cluster.stored_logs();
     assert_eq!(compare(&logs, &name, 20, true).unwrap().batches, 20);
 
     // The comparison detects a single changed byte in one replica.

@@ -2,7 +2,7 @@
 //! their place. It truncates its records by leader epoch (KIP-101, KIP-279), and is in sync again
 //! without help.
 
-use varve_harness::replicas::{compare, read_logs};
+use varve_harness::replicas::compare;
 
 use super::{produce, produce_to, read_from, start};
 
@@ -46,7 +46,6 @@ fn a_returning_leader_truncates_uncommitted_records() {
     assert!(!seen.contains(&"record 104".to_owned()), "{seen:?}");
     let name = (cluster.connect_except(None).topic_id(TOPIC).unwrap(), 0);
     cluster.terminate_all();
-    let folders = cluster.brokers().iter().map(|broker| broker.folder().join("data"));
-    let logs: Vec<_> = folders.map(|folder| read_logs(&folder).unwrap()).collect();
+    let logs = cluster.stored_logs();
     assert!(compare(&logs, &name, last + 1, true).unwrap().batches >= 11);
 }

@@ -5,6 +5,7 @@ pub(super) mod corrupt;
 pub(super) mod cycles;
 pub(super) mod duplicate;
 pub(super) mod ends;
+pub(super) mod incomplete;
 pub(super) mod inconsistent;
 pub(super) mod inputs;
 pub(super) mod lost;

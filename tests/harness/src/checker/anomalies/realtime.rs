@@ -10,12 +10,15 @@ use crate::checker::ledger::{Ledger, format_value};
 pub(in crate::checker) fn find(lines: &[Line], ledger: &Ledger) -> Vec<Anomaly> {
     let mut by_time: Vec<&Line> = lines.iter().collect();
     // Among events with the same time, a send comes first, because it may not depend on the others.
-    by_time.sort_by_key(|line| (line.ns, !matches!(line.event, Event::Send { .. }), line.n));
+    by_time.sort_by_key(|line| match line.event {
+        Event::Send { since_ns, .. } => (since_ns.unwrap_or(line.ns), false, line.n),
+        _ => (line.ns, true, line.n),
+    });
     let mut known: BTreeMap<&At, i64> = BTreeMap::new();
     let mut anomalies = Vec::new();
     for line in by_time {
         match &line.event {
-            Event::Send { at, value } => {
+            Event::Send { at, value, .. } => {
                 let Some(log) = ledger.logs.get(at) else { continue };
                 let Some(offset) = log.place(*value).map(|place| log.order[place]) else {
                     continue;

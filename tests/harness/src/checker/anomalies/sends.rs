@@ -11,7 +11,7 @@ pub(in crate::checker) fn find(lines: &[Line], ledger: &Ledger) -> Vec<Anomaly> 
     let mut anomalies = Vec::new();
     let mut before: BTreeMap<(u32, &At), (usize, u64)> = BTreeMap::new();
     for line in lines {
-        let Event::Send { at, value } = &line.event else { continue };
+        let Event::Send { at, value, .. } = &line.event else { continue };
         // A value that never appeared has no position in the order.
         let place = ledger.logs.get(at).and_then(|log| log.place(*value));
         let Some(place) = place else { continue };

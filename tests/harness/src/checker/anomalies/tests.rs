@@ -1,13 +1,14 @@
 //! Histories with one error each, and similar ones that are correct.
 
-use crate::checker::anomaly::Kind;
+use crate::checker::anomaly::{Kind, Progress};
 use crate::checker::check_history;
+use crate::checker::event::Event;
 use crate::checker::script::lines;
 
 /// Compares the anomalies in a script, counted by kind, with the expected ones.
 #[track_caller]
 fn check(script: &str, expected: &[(Kind, usize)]) {
-    let report = check_history(&lines(script)).expect("it can be checked");
+    let report = check_history(&lines(script), Progress::Partial).expect("it can be checked");
     let found: Vec<_> = report.by_kind().into_iter().collect();
     assert_eq!(found, expected, "{report}");
 }
@@ -287,7 +288,7 @@ fn cycles_of_reads() {
 /// Compares the allowed anomalies in a script with the expected ones. There are no others.
 #[track_caller]
 fn check_allowed(script: &str, expected: &[Kind]) {
-    let report = check_history(&lines(script)).expect("it can be checked");
+    let report = check_history(&lines(script), Progress::Partial).expect("it can be checked");
     let found: Vec<Kind> = report.allowed.iter().map(|anomaly| anomaly.kind).collect();
     assert_eq!((found.as_slice(), report.has_passed()), (expected, true), "{report}");
 }
@@ -327,4 +328,51 @@ fn ends_that_go_back() {
     // The end is lower than an acknowledged offset.
     check_read(&format!("{sent}\n4 end 1"), "0a 1b", &[(Kind::EndBack, 1)]);
     check_read(&format!("{sent}\n4 end 2\n5 end 2\n4 end 3"), "0a 1b", &[]);
+}
+
+/// Compares the anomalies of a script whose clients must complete their work with the expected ones.
+/// Without that condition, it has none.
+#[track_caller]
+fn check_complete(script: &str, whole: &str, ends: &str, expected: &[Kind]) {
+    check_both(script, whole, ends, &[]);
+    let script = format!("{script}\n9 start\n9 poll {whole}\n9 drained {ends}");
+    let report = check_history(&lines(&script), Progress::Complete).expect("it can be checked");
+    let found: Vec<Kind> = report.anomalies.iter().map(|anomaly| anomaly.kind).collect();
+    assert_eq!(found, expected, "{report}");
+}
+
+#[test]
+fn records_that_a_producer_gives_up() {
+    for result in ["1 fail b", "1 unknown b", ""] {
+        let script = format!("1 send a b c\n1 ack a 0\n{result}\n1 ack c 1");
+        check_complete(&script, "0a 1c", "2 0", &[Kind::Unacknowledged]);
+    }
+}
+
+#[test]
+fn gaps_in_offsets() {
+    check_complete("1 send a b\n1 ack a 0\n1 ack b 5", "0a 5b", "6 0", &[Kind::OffsetGap]);
+    check_complete("1 send a\n1 ack a 1", "1a", "2 0", &[Kind::OffsetGap]);
+    check_complete(&format!("{TRANSACTION}1 ended fail\n2 send c\n2 ack c 2"), "2c", "3 0", &[]);
+}
+
+#[test]
+fn groups_that_stop_early() {
+    check_complete(READ, "0a 1b 2c", "3 0", &[]);
+    check_complete(&READ.replace("1b 2c", "1b"), "0a 1b 2c", "3 0", &[Kind::Unread]);
+    let script = format!("{INPUTS}2 ended ok\n2 begin g\n2 poll 1b 2c\n2 send u/y\n2 ended info");
+    check_complete(&script, "0a 1b 2c u/0x u/2y", "3 3", &[]);
+    check_complete(&script, "0a 1b 2c u/0x", "3 1", &[Kind::Unread]);
+}
+
+#[test]
+fn a_send_may_be_reported_after_its_record_was_read() {
+    let mut lines =
+        lines("2 start\n2 poll 0a\n1 send a\n1 ack a 0\n9 start\n9 poll 0a\n9 drained 1 0");
+    for line in &mut lines {
+        if let Event::Send { since_ns, .. } = &mut line.event {
+            *since_ns = Some(0);
+        }
+    }
+    assert_eq!(check_history(&lines, Progress::Partial).unwrap().anomalies, []);
 }

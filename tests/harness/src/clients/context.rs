@@ -1,17 +1,18 @@
 //! What all clients need: the addresses of the brokers, the recorder, and the signals to stop.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use varve_client::Client;
 
-use crate::bed::recorder::HistoryRecorder;
 use crate::checker::At;
+use crate::recorder::HistoryRecorder;
 
 /// How long the clients may take to end.
-pub(super) const END_LIMIT: Duration = Duration::from_secs(30);
+pub(super) const END_LIMIT: Duration = Duration::from_secs(60);
 /// The pause between two checks of the flags.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a client waits before it retries a failed operation.
@@ -23,56 +24,78 @@ pub const CRATE: &str = "crate";
 /// The name of librdkafka in a history.
 pub const LIBRDKAFKA: &str = "librdkafka";
 
+/// A topic of a history.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TestTopic {
+    pub name: String,
+    pub partition_count: i32,
+}
+
+impl TestTopic {
+    pub fn new(name: impl Into<String>, partition_count: i32) -> Self {
+        Self { name: name.into(), partition_count }
+    }
+
+    pub fn partitions(&self) -> Vec<At> {
+        (0..self.partition_count).map(|partition| At::new(&self.name, partition)).collect()
+    }
+}
+
 /// What a client needs to connect and to record its history.
 #[derive(Clone, Debug)]
 pub struct ClientContext {
     /// The addresses of the brokers.
     pub bootstrap: String,
+    /// The CA of the brokers' certificates, for clients that use QUIC.
+    pub ca: Option<PathBuf>,
     /// The topic of producers without transactions.
-    pub topic: String,
-    /// The topic that transactions write to.
-    pub transactional_topic: String,
-    /// The number of partitions of each topic.
-    pub partitions: i32,
-    /// Records what the clients do and see.
+    pub topic: TestTopic,
+    /// The topic that transactions write to. If there is one, consumers read committed records only.
+    pub transactional_topic: Option<TestTopic>,
     pub recorder: Arc<HistoryRecorder>,
-    /// The folder for the logs of clients.
+    /// The folder for the history and the logs of clients.
     pub folder: PathBuf,
 }
 
 impl ClientContext {
-    /// All partitions of both topics.
-    pub(super) fn places(&self) -> Vec<At> {
-        self.topics().into_iter().flat_map(|topic| self.places_of(topic)).collect()
+    /// Starts a history without transactions in `folder`. `about` is its description.
+    pub fn new(bootstrap: String, topic: TestTopic, folder: &Path, about: &str) -> Self {
+        let path = folder.join(format!("history-{}.jsonl", topic.name));
+        let recorder = Arc::new(HistoryRecorder::begin(&path, about));
+        let folder = folder.to_owned();
+        Self { bootstrap, ca: None, topic, transactional_topic: None, recorder, folder }
     }
 
-    /// All partitions of a topic.
-    pub(super) fn places_of(&self, topic: &str) -> Vec<At> {
-        (0..self.partitions).map(|partition| At::new(topic, partition)).collect()
+    pub fn topics(&self) -> impl Iterator<Item = &TestTopic> {
+        [&self.topic].into_iter().chain(&self.transactional_topic)
     }
 
-    pub(super) fn topics(&self) -> [&str; 2] {
-        [&self.topic, &self.transactional_topic]
+    /// All partitions of all topics.
+    pub fn partitions(&self) -> Vec<At> {
+        self.topics().flat_map(TestTopic::partitions).collect()
     }
 
-    /// Where value number `count` of a process is sent in this topic: its partitions take turns.
-    pub(super) fn place(&self, topic: &str, count: u64) -> At {
-        let partition = i32::try_from(count % self.partitions as u64).unwrap_or_default();
-        At::new(topic, partition)
+    /// Connects a client of the crate.
+    pub(super) async fn connect(&self) -> Result<Client, String> {
+        let mut builder = Client::builder(&self.bootstrap);
+        if let Some(ca) = self.ca.as_ref().filter(|_| self.bootstrap.starts_with("quic://")) {
+            builder = builder.ca_file(ca);
+        }
+        builder.build().await.map_err(|error| error.to_string())
     }
 }
 
 /// Flags that control the clients.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ClientControl {
-    /// Whether producers may send.
-    pub(super) is_open: AtomicBool,
+    /// Whether producers must not send.
+    pub(super) is_held: AtomicBool,
     pub(super) is_over: AtomicBool,
 }
 
 impl ClientControl {
     pub(super) fn is_open(&self) -> bool {
-        self.is_open.load(Ordering::Acquire)
+        !self.is_held.load(Ordering::Acquire)
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -99,14 +122,14 @@ impl ClientControl {
         while !self.is_over() {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
-        tokio::time::sleep(END_LIMIT / 2).await;
+        tokio::time::sleep(END_LIMIT / 4).await;
     }
 }
 
 /// Connects a client of the crate, and retries until a broker answers or the run ends.
 pub(super) async fn connect(context: &ClientContext, control: &ClientControl) -> Option<Client> {
     while !control.is_over() {
-        if let Ok(client) = Client::connect(&context.bootstrap).await {
+        if let Ok(client) = context.connect().await {
             return Some(client);
         }
         tokio::time::sleep(RETRY_PAUSE).await;

@@ -5,16 +5,22 @@
 //! ```text
 //! value (16 hex digits) space topic-partition space padding space FNV-1a of all before (16 hex digits)
 //! ```
-//! `peers/librdkafka_history.py` writes and reads the same format.
+//! `peers/librdkafka_history.py` writes and reads the same format. Kafka's verifiable producer, and
+//! the clients that imitate it, write only the number of their process, a dot, and a counter.
 
-use crate::checker::At;
+use crate::checker::{At, value};
 
 /// Builds the payload of a value.
 pub(super) fn write(value: u64, at: &At, padding: usize) -> Vec<u8> {
-    let mut text = format!("{value:016x} {at} ").into_bytes();
     // The pattern differs for neighbouring values.
     let pad = (0_u64..).zip(0..padding).map(|(index, _)| b'a' + ((value + index) % 26) as u8);
-    text.extend(pad);
+    write_padded(value, at, pad)
+}
+
+/// As [`write()`], with this padding, which must be ASCII.
+pub(super) fn write_padded(value: u64, at: &At, padding: impl Iterator<Item = u8>) -> Vec<u8> {
+    let mut text = format!("{value:016x} {at} ").into_bytes();
+    text.extend(padding);
     text.push(b' ');
     let sum = fnv1a(&text);
     text.extend(format!("{sum:016x}").into_bytes());
@@ -24,6 +30,15 @@ pub(super) fn write(value: u64, at: &At, padding: usize) -> Vec<u8> {
 /// Returns the value in a payload that was read from `at`, or `None` if no client wrote this
 /// payload there.
 pub(super) fn read(payload: &[u8], at: &At) -> Option<u64> {
+    read_checked(payload, at).or_else(|| read_verifiable(payload))
+}
+
+fn read_verifiable(payload: &[u8]) -> Option<u64> {
+    let (process, count) = str::from_utf8(payload).ok()?.split_once('.')?;
+    Some(value(process.parse::<u16>().ok()?.into(), count.parse::<u32>().ok()?.into()))
+}
+
+fn read_checked(payload: &[u8], at: &At) -> Option<u64> {
     let (body, sum) = payload.split_at_checked(payload.len().checked_sub(16)?)?;
     if u64::from_str_radix(str::from_utf8(sum).ok()?, 16).ok()? != fnv1a(body) {
         return None;
@@ -56,6 +71,14 @@ mod tests {
             }
         }
         assert_eq!(read(b"", &at), None);
+    }
+
+    #[test]
+    fn values_of_verifiable_producers_are_read() {
+        assert_eq!(read(b"3.14", &At::new("t", 0)), Some(value(3, 14)));
+        for wrong in [&b"3"[..], b"3.", b".1", b"x.1", b"1.2.3", b"\xff.1"] {
+            assert_eq!(read(wrong, &At::new("t", 0)), None);
+        }
     }
 
     /// The expected bytes are what `peers/librdkafka_history.py` writes.

@@ -3,7 +3,7 @@
 use crate::cluster::Cluster;
 
 /// A fault that affects the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum LeaderFault {
     /// SIGKILL.
     Kill,
@@ -16,27 +16,11 @@ pub enum LeaderFault {
 }
 
 impl LeaderFault {
-    /// The name on the command line.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Kill => "kill",
-            Self::Pause => "pause",
-            Self::Terminate => "terminate",
-            Self::KillAll => "kill-all",
-        }
-    }
-
-    /// Returns the variant with this name.
-    pub fn parse(name: &str) -> Option<Self> {
-        let all = [Self::Kill, Self::Pause, Self::Terminate, Self::KillAll];
-        all.into_iter().find(|leader_fault| leader_fault.name() == name)
-    }
-
     /// Injects the fault into broker `victim`, or into all brokers.
     ///
     /// # Panics
     /// If the broker does not end as expected.
-    pub fn hit(self, cluster: &mut Cluster, victim: i32) {
+    pub fn inject(self, cluster: &mut Cluster, victim: i32) {
         match self {
             Self::Kill => cluster.broker(victim).kill(),
             Self::Pause => cluster.broker(victim).pause(),

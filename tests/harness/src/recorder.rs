@@ -1,15 +1,15 @@
-//! The recorder writes the history of all clients of a cluster. It keeps the history in memory for
-//! the check after each round, and writes it to a file for the final check, which reads the
-//! file back.
+//! The recorder collects the history of all clients of a cluster. It keeps the history in memory, and
+//! writes it to a file that `check-history` can read. It also tracks the progress of the clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::BufWriter;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::checker::{At, Event, Line, file::HistoryFile, process_of};
+use crate::checker::{At, Event, Line, TransactionOutcome, file::HistoryFile, process_of};
 use crate::clock::monotonic_ns;
 
 /// Records what clients do and see.
@@ -19,15 +19,17 @@ pub struct HistoryRecorder {
     inner: Mutex<Inner>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Inner {
     lines: Vec<Line>,
-    file: HistoryFile<BufWriter<File>>,
+    /// `None` after the end of the history.
+    file: Option<HistoryFile<BufWriter<File>>>,
     processes: u32,
     clients: BTreeMap<u32, String>,
     /// The destination and the send time of each value that has no result yet.
     waiting: BTreeMap<u64, (At, u64)>,
     acks: Vec<Ack>,
+    acked_end: i64,
     /// The reader name of each process: its group, or [`READER`].
     readers: BTreeMap<u32, String>,
     /// The next offset to read, for each reader name and partition.
@@ -41,7 +43,7 @@ struct Inner {
 }
 
 /// The reader name of processes that read without a group.
-const READER: &str = "reader";
+pub const READER: &str = "reader";
 
 /// An acknowledgement.
 #[derive(Clone, Debug)]
@@ -65,19 +67,7 @@ impl HistoryRecorder {
     /// If the file cannot be created.
     pub fn begin(path: &Path, about: &str) -> Self {
         let file = HistoryFile::create(path, about).expect("the history can be written");
-        let inner = Inner {
-            lines: Vec::new(),
-            file,
-            processes: 0,
-            clients: BTreeMap::new(),
-            waiting: BTreeMap::new(),
-            acks: Vec::new(),
-            readers: BTreeMap::new(),
-            read_to: BTreeMap::new(),
-            in_transaction: BTreeSet::new(),
-            unread: BTreeMap::new(),
-            committed: BTreeMap::new(),
-        };
+        let inner = Inner { file: Some(file), ..Inner::default() };
         Self { path: path.to_owned(), inner: Mutex::new(inner) }
     }
 
@@ -103,9 +93,27 @@ impl HistoryRecorder {
         self.inner.lock().put(process, ns, event);
     }
 
-    /// All lines so far.
+    /// Records that the program of a process has ended. A transaction that it left open may have
+    /// been committed at any time after its last line.
+    pub fn retire(&self, process: u32) {
+        let mut inner = self.inner.lock();
+        if inner.in_transaction.contains(&process) {
+            let last = inner.lines.iter().rfind(|line| line.process == process);
+            let since_ns = last.map_or(0, |line| line.ns);
+            let event = Event::EndTransaction { since_ns, outcome: TransactionOutcome::Unknown };
+            inner.put(process, monotonic_ns(), event);
+        }
+        inner.put(process, monotonic_ns(), Event::Retired);
+    }
+
+    /// A copy of all lines so far.
     pub fn lines(&self) -> Vec<Line> {
         self.inner.lock().lines.clone()
+    }
+
+    /// Calls `inspect` with all lines so far. The clients wait meanwhile.
+    pub fn with_lines<T>(&self, inspect: impl FnOnce(&[Line]) -> T) -> T {
+        inspect(&self.inner.lock().lines)
     }
 
     /// The number of values and transactions without a result.
@@ -131,51 +139,60 @@ impl HistoryRecorder {
         self.inner.lock().acks.get(first..).unwrap_or_default().to_vec()
     }
 
-    /// Returns every reader (a group, or `reader`) and partition where the reader has not reached
-    /// the given end offset.
-    pub fn behind(&self, ends: &[(At, i64)]) -> Vec<String> {
+    /// The highest acknowledged offset plus 1, in any partition.
+    pub fn acked_end(&self) -> i64 {
+        self.inner.lock().acked_end
+    }
+
+    /// The longest time between two acknowledgements, of which the second arrived after `since_ns`.
+    pub fn longest_silence(&self, since_ns: u64) -> Duration {
         let inner = self.inner.lock();
-        let names: BTreeSet<&String> = inner.readers.values().collect();
-        names.into_iter().flat_map(|name| inner.behind(name, ends)).collect()
+        let pairs = inner.acks.windows(2).filter(|pair| pair[1].ns >= since_ns);
+        Duration::from_nanos(pairs.map(|pair| pair[1].ns - pair[0].ns).max().unwrap_or_default())
     }
 
-    /// As [`Self::behind`], but only for the reader without a group.
-    pub fn reader_behind(&self, ends: &[(At, i64)]) -> Vec<String> {
-        self.inner.lock().behind(READER, ends)
+    /// The names of all active readers: groups, and [`READER`].
+    pub fn readers(&self) -> BTreeSet<String> {
+        self.inner.lock().readers.values().cloned().collect()
     }
 
-    /// Ends the history. The file is readable only after that.
+    /// Checks whether a reader has reached these end offsets.
+    ///
+    /// # Errors
+    /// The first partition in which it has not.
+    pub fn has_read(&self, reader: &str, ends: &[(At, i64)]) -> Result<(), String> {
+        let inner = self.inner.lock();
+        for (at, end) in ends {
+            let read = inner.read_to.get(&(reader.to_owned(), at.clone())).copied().unwrap_or(0);
+            if read < *end {
+                return Err(format!("{reader} has read {at} up to {read} of {end}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the history, and returns its file. The file is readable only after that.
     ///
     /// # Panics
     /// If the file cannot be written.
-    pub fn finish(self) -> PathBuf {
-        let file = self.inner.into_inner().file;
+    pub fn finish(&self) -> &Path {
+        let file = self.inner.lock().file.take().expect("a history ends once");
         file.finish().expect("the history can be written");
-        self.path
+        &self.path
     }
 }
 
 impl Inner {
-    fn behind(&self, name: &str, ends: &[(At, i64)]) -> Vec<String> {
-        let mut behind = Vec::new();
-        for (at, end) in ends {
-            let read = self.read_to.get(&(name.to_owned(), at.clone())).copied().unwrap_or(0);
-            if read < *end {
-                behind.push(format!("{name} has read {at} up to {read} of {end}"));
-            }
-        }
-        behind
-    }
-
     fn put(&mut self, process: u32, ns: u64, event: Event) {
         match &event {
-            Event::Send { at, value } => {
+            Event::Send { at, value, .. } => {
                 self.waiting.insert(*value, (at.clone(), ns));
                 if self.in_transaction.contains(&process) {
                     self.unread.insert(*value, ns);
                 }
             }
-            Event::Acked { value, .. } => {
+            Event::Acked { value, offset } => {
+                self.acked_end = self.acked_end.max(offset.map_or(0, |offset| offset + 1));
                 if let Some((at, sent_ns)) = self.waiting.remove(value) {
                     let client = self.clients.get(&process).cloned().unwrap_or_default();
                     self.acks.push(Ack { ns, sent_ns, at, process, client });
@@ -200,8 +217,8 @@ impl Inner {
                 self.waiting.retain(|value, _| process_of(*value) != process);
             }
             Event::Retired => {
-                // The reader that reads everything at the end does not follow the log, so `behind`
-                // ignores it.
+                // The reader that reads everything at the end does not follow the log, so
+                // nobody waits for it.
                 self.readers.remove(&process);
             }
             Event::Poll { found, .. } => {
@@ -224,7 +241,8 @@ impl Inner {
             _ => {}
         }
         let line = Line { n: self.lines.len() as u64, ns, process, event };
-        self.file.write(&line).expect("the history can be written");
+        let file = self.file.as_mut().expect("all clients end before their history");
+        file.write(&line).expect("the history can be written");
         self.lines.push(line);
     }
 }

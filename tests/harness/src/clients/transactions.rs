@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use varve_client::{Consumer, ProduceError, Producer, ProducerRecord, Transaction};
+use varve_client::{Consumer, ProduceError, Producer, Transaction};
 
-use crate::bed::clients::context::{
-    ClientContext, ClientControl, RETRY_PAUSE, TRANSACTION_TIMEOUT, connect,
+use super::context::{
+    ClientContext, ClientControl, RETRY_PAUSE, TRANSACTION_TIMEOUT, TestTopic, connect,
 };
-use crate::bed::clients::reader::{assign, poll};
-use crate::bed::payload;
-use crate::checker::{Event, TransactionOutcome, value};
+use super::process_history::ProcessHistory;
+use super::reader::{assign, poll};
+use crate::checker::{Event, TransactionOutcome};
 use crate::clock::{monotonic_ns, now};
 
 /// The maximum number of records in a transaction.
@@ -22,6 +22,7 @@ const PADDING_BYTES: usize = 20;
 /// Runs transactions until the run ends. After a fatal error, a new producer with the same
 /// transactional ID replaces the failed one.
 pub(super) async fn work(name: &str, rate: u64, context: &ClientContext, control: &ClientControl) {
+    let topic = context.transactional_topic.as_ref().expect("the history has transactions");
     let Some(client) = connect(context, control).await else { return };
     while !control.is_over() {
         let producer = client
@@ -35,56 +36,38 @@ pub(super) async fn work(name: &str, rate: u64, context: &ClientContext, control
             tokio::time::sleep(RETRY_PAUSE).await;
             continue;
         };
-        let places = context.places_of(&context.transactional_topic);
-        let consumer = assign(&client, &places, || control.is_over()).await;
+        let partitions = topic.partitions();
+        let consumer = assign(&client, &partitions, context, || control.is_over()).await;
         let Some(consumer) = consumer else { return };
-        let process = context.recorder.open(name);
-        context.recorder.note(process, Event::AssignFromStart { partitions: places });
-        let sender = TransactionSender { process, count: 0, context };
-        let mut worker = Worker { producer, consumer, sender, control };
+        let history = ProcessHistory::open(&context.recorder, name);
+        history.note(Event::AssignFromStart { partitions });
+        let mut worker = Worker { producer, consumer, history, topic, control };
         worker.run(rate).await;
-        context.recorder.note(process, Event::Retired);
         // There is nothing left to send.
         let _ = tokio::time::timeout(Duration::from_secs(1), worker.producer.close()).await;
     }
 }
 
-/// Sends the values of a process in transactions, and records them.
-pub(super) struct TransactionSender<'a> {
-    pub(super) process: u32,
-    /// The number of values that were sent.
-    pub(super) count: u64,
-    pub(super) context: &'a ClientContext,
-}
-
-impl TransactionSender<'_> {
-    /// Sends the next value.
-    ///
-    /// # Errors
-    /// If the value was not acknowledged. The caller must abort the transaction.
-    pub(super) async fn send(&mut self, transaction: &Transaction) -> Result<(), ProduceError> {
-        let topic = &self.context.transactional_topic;
-        let at = self.context.place(topic, self.count);
-        let value = value(self.process, self.count);
-        self.count += 1;
-        let payload = payload::write(value, &at, PADDING_BYTES);
-        let record = ProducerRecord::new(topic.clone(), payload).partition(at.partition);
-        self.note(Event::Send { at, value });
-        let written = transaction.send(record).await?;
-        self.note(Event::Acked { value, offset: (written.offset >= 0).then_some(written.offset) });
-        Ok(())
-    }
-
-    pub(super) fn note(&self, event: Event) {
-        self.context.recorder.note(self.process, event);
-    }
+/// Sends the next value of a process in a transaction, and waits for its acknowledgement.
+///
+/// # Errors
+/// If the value was not acknowledged. The caller must abort the transaction.
+pub(super) async fn send(
+    history: &ProcessHistory,
+    topic: &TestTopic,
+    transaction: &Transaction,
+) -> Result<(), ProduceError> {
+    let (value, record) = history.send_record(&history.next_partition(topic), PADDING_BYTES);
+    history.acked(value, transaction.send(record).await?.offset);
+    Ok(())
 }
 
 /// A producer and a consumer that run transactions together.
 struct Worker<'a> {
     producer: Producer,
     consumer: Consumer,
-    sender: TransactionSender<'a>,
+    history: ProcessHistory,
+    topic: &'a TestTopic,
     control: &'a ClientControl,
 }
 
@@ -123,7 +106,7 @@ impl Worker<'_> {
     }
 
     async fn complete(&mut self, transaction: Transaction, records: u32, is_commit: bool) {
-        self.sender.note(Event::BeginTransaction { group: None });
+        self.history.note(Event::BeginTransaction { group: None });
         let is_written = self.write_and_read(&transaction, records).await.is_ok();
         let since_ns = monotonic_ns();
         let outcome = if is_written && is_commit {
@@ -133,7 +116,7 @@ impl Worker<'_> {
             let _ = transaction.abort().await;
             TransactionOutcome::Aborted
         };
-        self.sender.note(Event::EndTransaction { since_ns, outcome });
+        self.history.note(Event::EndTransaction { since_ns, outcome });
     }
 
     async fn write_and_read(
@@ -142,12 +125,11 @@ impl Worker<'_> {
         records: u32,
     ) -> Result<(), ProduceError> {
         for _ in 0..records {
-            self.sender.send(transaction).await?;
+            send(&self.history, self.topic, transaction).await?;
         }
         // Other transactions are visible now if they are committed, and this one is not. The next
         // transaction repeats a failed poll.
-        let TransactionSender { process, context, .. } = self.sender;
-        let _ = poll(process, &mut self.consumer, context, || {}).await;
+        let _ = poll(&self.history, &mut self.consumer, || {}).await;
         Ok(())
     }
 
