@@ -48,7 +48,7 @@ compare-clients *options:
     cargo build --release -p varve-cli
     cargo run --release -p varve-benches --features compare-clients -- compare-clients {{options}}
 
-# The answers of varve and of Apache Kafka to the same requests of transactions, in every version (needs Java 17 and Maven)
+# The responses of varve and of Apache Kafka to the same requests of transactions, in every version (needs Java 17 and Maven)
 compare-answers *options:
     tests/suites/compare-answers {{options}}
 

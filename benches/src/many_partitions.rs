@@ -12,7 +12,7 @@ use bytes::Bytes;
 use varve_client::{Client, ProducerRecord};
 use varve_protocol::messages::metadata::MetadataResponsePartition;
 
-use varve_harness::clock::{now, pause, wait_for};
+use varve_harness::clock::{now, sleep, wait_for};
 use varve_harness::cluster::Cluster;
 use varve_harness::process::DEFAULT_JOURNAL;
 use varve_harness::runtime::block_on;
@@ -90,13 +90,13 @@ fn measure_failover(folder: &Path, partitions: i32) -> bool {
     let mut cluster = Cluster::start(folder, 3, &[DEFAULT_JOURNAL]);
     let created_in = create_topic(&cluster, TOPIC, partitions);
     println!("created in {created_in:?}");
-    pause(FIRST_CHECKPOINT);
+    sleep(FIRST_CHECKPOINT);
     let is_over = Arc::new(AtomicBool::new(false));
     let producer = spawn::thread("producer", {
         let (bootstrap, is_over) = (cluster.bootstrap(), Arc::clone(&is_over));
         move || block_on(produce(&bootstrap, partitions, &is_over))
     });
-    pause(LOAD_TIME);
+    sleep(LOAD_TIME);
     let victim = 1;
     let before = partitions_of(&cluster, TOPIC, None);
     let led = before.iter().filter(|it| it.leader_id == victim).count();
@@ -146,10 +146,10 @@ async fn produce(bootstrap: &str, partitions: i32, is_over: &AtomicBool) -> u64 
 fn idle_cost(folder: &Path, partitions: i32, time: Duration) -> Vec<f64> {
     let cluster = Cluster::start(folder, 3, &[DEFAULT_JOURNAL]);
     create_topic(&cluster, TOPIC, partitions);
-    pause(FIRST_CHECKPOINT);
+    sleep(FIRST_CHECKPOINT);
     let cpu = || cluster.brokers().iter().map(|broker| broker.figures().cpu);
     let (before, began): (Vec<_>, _) = (cpu().collect(), now());
-    pause(time);
+    sleep(time);
     let took = (now() - began).as_secs_f64();
     cpu().zip(before).map(|(after, before)| (after - before).as_secs_f64() / took).collect()
 }
@@ -199,14 +199,14 @@ fn wait_for_all(
         let found = partitions_of(cluster, topic, excluded);
         let is_done = !found.is_empty() && found.iter().all(&condition);
         if !is_done {
-            pause(Duration::from_millis(50));
+            sleep(Duration::from_millis(50));
         }
         is_done.then_some(())
     });
 }
 
 /// The partitions of a topic as a broker other than `excluded` reports them. Returns none if the
-/// broker does not answer.
+/// broker does not respond.
 fn partitions_of(
     cluster: &Cluster,
     topic: &str,

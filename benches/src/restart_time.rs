@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use varve_harness::clock::{now, pause, wall_ms};
+use varve_harness::clock::{now, sleep, wall_ms};
 use varve_harness::connection::{Connection, PRODUCE_VERSION, only_partition, produce_request};
 use varve_harness::process::{BrokerProcess, DEFAULT_JOURNAL};
 use varve_harness::spawn;
@@ -57,7 +57,7 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     // The broker is killed under load, so that there is a tail of the log to recover.
     let is_over = Arc::new(AtomicBool::new(false));
     let load = start_load(broker.address(), partitions, is_over.clone());
-    pause(Duration::from_millis(500));
+    sleep(Duration::from_millis(500));
     broker.kill();
     is_over.store(true, Ordering::Release);
     load.join().expect("the load ends");
@@ -67,8 +67,8 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     let mut connection = broker.connect();
     let batch = make_batch(1);
     loop {
-        let answer = connection.produce(TOPIC, partitions - 1, batch.clone());
-        if answer.is_ok_and(|answer| answer.error_code == 0) {
+        let response = connection.produce(TOPIC, partitions - 1, batch.clone());
+        if response.is_ok_and(|response| response.error_code == 0) {
             break;
         }
         assert!(now() - begun < Duration::from_secs(120), "no record is acknowledged");
@@ -119,11 +119,11 @@ fn fill(address: SocketAddr, partitions: i32, bytes: i64) {
                     }
                     if flight.len() == IN_FLIGHT || is_done {
                         let Some(id) = flight.pop_front() else { return };
-                        let answer = connection
+                        let response = connection
                             .receive::<ProduceRequest>(PRODUCE_VERSION, id)
                             .and_then(only_partition)
-                            .expect("it is answered");
-                        assert_eq!(answer.error_code, 0, "partition {}", answer.index);
+                            .expect("the broker responds");
+                        assert_eq!(response.error_code, 0, "partition {}", response.index);
                     }
                 }
             })

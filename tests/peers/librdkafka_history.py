@@ -27,7 +27,7 @@ CALL_TIMEOUT = 5
 RETURN_TIMEOUT = 15
 
 output_lock = threading.Lock()
-state = {"is_open": True, "is_over": False, "holds": 0, "answered": 0}
+state = {"is_open": True, "is_over": False, "holds": 0, "confirmed": 0}
 
 
 def emit(event, ns=None):
@@ -38,16 +38,16 @@ def emit(event, ns=None):
 
 def listen():
     for line in sys.stdin:
-        # Each is answered, also one that follows a `go` at once.
+        # Each is confirmed, also one that follows a `go` at once.
         state["holds"] += line.strip() == "hold"
         state["is_open"] = line.strip() != "hold"
     state["is_over"] = True
 
 
-def answer_holds():
+def confirm_holds():
     holds = state["holds"]
-    if state["answered"] < holds:
-        state["answered"] = holds
+    if state["confirmed"] < holds:
+        state["confirmed"] = holds
         with output_lock:
             sys.stdout.write('{"held": true}\n')
             sys.stdout.flush()
@@ -88,7 +88,7 @@ def produce(process, bootstrap, topic, rate):
     topic, partitions = topic["name"], topic["partition_count"]
     waiting = set()
 
-    def answered(error, message, value):
+    def on_delivery(error, message, value):
         waiting.discard(value)
         if error is None:
             emit({"acked": {"value": value, "offset": message.offset()}})
@@ -103,7 +103,7 @@ def produce(process, bootstrap, topic, rate):
         if not state["is_open"]:
             producer.poll(0.02)
             if not waiting:
-                answer_holds()
+                confirm_holds()
             continue
         until = time.monotonic() + 1 / rate
         partition, value = count % partitions, (process << 40) + count
@@ -113,7 +113,7 @@ def produce(process, bootstrap, topic, rate):
         emit({"send": {"at": at, "value": value}})
         try:
             producer.produce(topic, write(value, at, 20 + count % 200), partition=partition,
-                             on_delivery=lambda error, message, value=value: answered(error, message, value))
+                             on_delivery=lambda error, message, value=value: on_delivery(error, message, value))
         except (BufferError, KafkaException) as error:
             waiting.discard(value)
             emit({"failed": {"value": value, "error": str(error)}})
@@ -148,7 +148,7 @@ def emit_poll(since, found):
     emit({"poll": {"since_ns": since, "found": [{"at": at, "records": records} for at, records in found.items()]}})
 
 
-def place(at, offset):
+def topic_partition(at, offset):
     topic, partition = at.rsplit("-", 1)
     return TopicPartition(topic, int(partition), offset)
 
@@ -177,7 +177,7 @@ def commit(consumer, group, ends):
     for at, end in ends.items():
         emit({"commit_sent": {"group": group, "at": at, "offset": end}})
     try:
-        for found in consumer.commit(offsets=[place(at, end) for at, end in ends.items()], asynchronous=False):
+        for found in consumer.commit(offsets=[topic_partition(at, end) for at, end in ends.items()], asynchronous=False):
             if found.error is None:
                 emit({"commit_acked": {"group": group, "at": f"{found.topic}-{found.partition}", "offset": found.offset}})
     except KafkaException as error:
@@ -200,7 +200,7 @@ def copy(process, **job):
                 if state["is_open"]:
                     copier.copy(is_commit=not job["abort_interval"] or next(numbers) % job["abort_interval"] != 0)
                 else:
-                    answer_holds()
+                    confirm_holds()
                     time.sleep(0.01)
         except (KafkaException, TimeoutError) as error:
             # The next producer has the same transactional ID and therefore fences this one.
@@ -282,7 +282,7 @@ class Copier:
             self.producer.begin_transaction()
             self.write(max(COPIES_MIN, min(len(self.messages), self.job["copies_max"])))
             time.sleep(self.job["open_ms"] / 1000)
-            ends = [place(at, records[-1][0] + 1) for at, records in found.items()]
+            ends = [topic_partition(at, records[-1][0] + 1) for at, records in found.items()]
             repeat(self.producer.send_offsets_to_transaction, ends, self.consumer.consumer_group_metadata())
             if is_commit:
                 requested, outcome = time.monotonic_ns(), "unknown"
@@ -299,7 +299,7 @@ class Copier:
             emit({"end_transaction": {"since_ns": requested or time.monotonic_ns(), "outcome": outcome}})
         if outcome == "aborted":
             for at, records in found.items():
-                self.consumer.seek(place(at, records[0][0]))
+                self.consumer.seek(topic_partition(at, records[0][0]))
 
     def receive(self):
         self.messages.clear()

@@ -132,7 +132,7 @@ const checks = {
     await produce(topic, [{ value: 'x' }], { producer: { allowAutoTopicCreation: true } });
     assert.strictEqual((await consume(topic, 1)).length, 1);
   },
-  'large message is refused by its size': async () => {
+  'large message is rejected by its size': async () => {
     const topic = await made();
     await assert.rejects(
       produce(topic, [{ value: 'x'.repeat(2 << 20) }], { producer: { retry: { retries: 0 } } }),

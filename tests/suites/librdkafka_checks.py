@@ -52,7 +52,7 @@ def made(partitions=1, **config):
     topic = fresh("topic")
     config = {name.replace("_", "."): value for name, value in config.items()}
     results(ADMIN.create_topics([NewTopic(topic, partitions, 1, config=config)]))
-    # Apache Kafka answers before every part of it knows the topic.
+    # Apache Kafka responds before every part of it knows the topic.
     eventually(lambda: topic in ADMIN.list_topics(topic, timeout=10).topics
                and ADMIN.list_topics(topic, timeout=10).topics[topic].error is None)
     return topic
@@ -157,7 +157,7 @@ def append_time_is_the_brokers():
 
 
 @check
-def too_large_a_message_is_refused():
+def too_large_a_message_is_rejected():
     topic = made(max_message_bytes="1000")
     try:
         produce(topic, [{"value": os.urandom(5000)}])
@@ -168,7 +168,7 @@ def too_large_a_message_is_refused():
 
 
 @check
-def keyless_message_to_a_compacted_topic_is_refused():
+def keyless_message_to_a_compacted_topic_is_rejected():
     topic = made(cleanup_policy="compact")
     produce(topic, [{"key": b"k", "value": b"v"}])
     try:
@@ -207,7 +207,7 @@ def topic_that_exists_is_not_made_again():
 
 
 @check
-def invalid_topics_are_refused():
+def invalid_topics_are_rejected():
     for topic, code in ((NewTopic("no spaces", 1, 1), KafkaError.TOPIC_EXCEPTION),
                         (NewTopic(fresh("t"), 0, 1), KafkaError.INVALID_PARTITIONS),
                         (NewTopic(fresh("t"), 1, 100), KafkaError.INVALID_REPLICATION_FACTOR),
@@ -460,7 +460,7 @@ def recreated_topic_is_read_from_its_start():
 
 @check
 def idempotent_producer_continues_in_a_recreated_topic():
-    """The new log refuses a first batch whose sequence is not 0."""
+    """The new log rejects a first batch whose sequence is not 0."""
     topic = made()
     producer = Producer(client(enable_idempotence=True, batch_num_messages=1))
     values = [str(index).encode() for index in range(50)]

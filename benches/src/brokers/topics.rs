@@ -12,7 +12,7 @@ use crate::Failure;
 /// Creates `topic`, and waits until every partition has a leader.
 ///
 /// # Errors
-/// The brokers refuse the topic, or a partition has no leader after 30 s.
+/// The brokers reject the topic, or a partition has no leader after 30 s.
 pub fn create(
     bootstrap: &str,
     topic: &str,
@@ -37,7 +37,7 @@ pub fn create(
 /// Deletes topics.
 ///
 /// # Errors
-/// The brokers refuse to delete one of them.
+/// The brokers reject to delete one of them.
 pub fn delete(bootstrap: &str, topics: &[String]) -> Result<(), Failure> {
     let admin: AdminClient<DefaultClientContext> =
         ClientConfig::new().set("bootstrap.servers", bootstrap).create()?;

@@ -167,7 +167,7 @@ impl Brokers for Varve {
     }
 
     fn processes(&self) -> Processes {
-        let ids = self.process_ids().expect("varve dev writes brokers.json before it answers");
+        let ids = self.process_ids().expect("varve dev writes brokers.json before it responds");
         Processes(ids.into_iter().map(|id| Process { id }).collect())
     }
 

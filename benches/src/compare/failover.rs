@@ -13,7 +13,7 @@ use rdkafka::producer::{BaseRecord, Producer as _, ProducerContext, ThreadedProd
 
 use crate::Failure;
 
-/// The pause between two records.
+/// The time between two records.
 const PACE: Duration = Duration::from_millis(1);
 /// How many acknowledgements must arrive after a kill before it is evaluated.
 const RECOVERED_RECORDS: usize = 500;

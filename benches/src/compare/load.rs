@@ -43,8 +43,6 @@ pub(crate) struct Produce<'a> {
     /// How long each transaction is open. `None` means without transactions.
     pub(crate) transaction: Option<Duration>,
 }
-
-/// The result.
 #[derive(Default)]
 pub(crate) struct Outcome {
     pub(crate) records: u64,

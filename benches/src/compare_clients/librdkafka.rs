@@ -123,11 +123,11 @@ fn send(producer: &Producer, mut record: Record<'_>) -> Result<(), Failure> {
     loop {
         match producer.send(record) {
             Ok(()) => return Ok(()),
-            Err((error, refused)) => {
+            Err((error, rejected)) => {
                 if error.rdkafka_error_code() != Some(RDKafkaErrorCode::QueueFull) {
                     return Err(error.into());
                 }
-                record = refused;
+                record = rejected;
                 std::thread::sleep(Duration::from_millis(1));
             }
         }

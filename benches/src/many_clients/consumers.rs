@@ -24,10 +24,10 @@ pub(super) type Assignments = BTreeMap<usize, Vec<i32>>;
 /// Consumers that subscribe to one topic.
 pub(super) struct Consumers {
     clients: ClientThread,
-    shared: Arc<Shared>,
+    shared: Arc<ConsumerState>,
 }
 
-struct Shared {
+struct ConsumerState {
     bootstrap: String,
     topic: &'static str,
     assignments: Mutex<Assignments>,
@@ -40,7 +40,7 @@ struct Shared {
 impl Consumers {
     /// Starts a consumer for each name in `groups`, as a member of that group.
     pub(super) fn start(cluster: &Cluster, topic: &'static str, groups: Vec<String>) -> Self {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(ConsumerState {
             bootstrap: cluster.bootstrap(),
             topic,
             assignments: Mutex::default(),
@@ -83,7 +83,7 @@ impl Consumers {
 }
 
 /// Consumes until a notification closes this consumer.
-async fn consume(shared: Arc<Shared>, index: usize, group: String) {
+async fn consume(shared: Arc<ConsumerState>, index: usize, group: String) {
     let client = Client::connect(&shared.bootstrap).await.expect("a broker accepts the client");
     let consumer = client
         .consumer(group)

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::cost::{Cost, IdleUsage};
 use super::producer::FixedRateProducer;
-use varve_harness::clock::{now, pause};
+use varve_harness::clock::{now, sleep};
 use varve_harness::cluster::Cluster;
 
 /// The wait before each idle period. Background work after the creation of topics and clients is
@@ -44,11 +44,11 @@ impl Measurement<'_> {
     }
 
     fn idle_usage(&mut self) -> IdleUsage {
-        pause(SETTLE_TIME);
+        sleep(SETTLE_TIME);
         let (cpu_before, began) = (cpu(self.cluster), now());
         let acknowledgements = self.producer.as_mut().map(|producer| producer.run(self.idle_time));
         if acknowledgements.is_none() {
-            pause(self.idle_time);
+            sleep(self.idle_time);
         }
         let cpu_time = cpu(self.cluster) - cpu_before;
         let cpu_share = cpu_time.as_secs_f64() / (now() - began).as_secs_f64();

@@ -8,7 +8,7 @@ use varve_protocol::vocabulary::TimestampMs;
 
 use super::cost::Acknowledgements;
 use crate::many_partitions::leaders;
-use varve_harness::clock::{now, pause, wall_ms};
+use varve_harness::clock::{now, sleep, wall_ms};
 use varve_harness::cluster::Cluster;
 use varve_harness::connection::Connection;
 
@@ -28,7 +28,7 @@ impl FixedRateProducer {
     /// in each `interval`.
     ///
     /// # Panics
-    /// If a leader refuses the connection.
+    /// If a leader rejects the connection.
     pub(super) fn new(
         cluster: &Cluster,
         topic: &'static str,
@@ -61,7 +61,7 @@ impl FixedRateProducer {
             let error_code = response.expect("the leader responds").error_code;
             assert_eq!(error_code, 0, "failed to produce to {}-{partition}", self.topic);
             next_at += self.interval;
-            pause(next_at.saturating_duration_since(now()));
+            sleep(next_at.saturating_duration_since(now()));
         }
         latencies.sort_unstable();
         let percentile = |percent: usize| latencies[latencies.len() * percent / 100];

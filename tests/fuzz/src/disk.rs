@@ -23,9 +23,7 @@ const PAGE: usize = 4096;
 /// The files that an input changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Segments.
     Segment,
-    /// Journals.
     Journal,
     /// The entry log.
     Entries,
@@ -105,7 +103,7 @@ fn read(disk: &SimDisk, path: &str, is_forged: bool) {
     let report = check(disk, 1, |_| {});
     if path.starts_with(ENTRIES_DIR) {
         let opened = EntryLog::open(disk.clone(), ENTRIES_DIR);
-        let is_intact = report.expect("the disk answers").is_intact();
+        let is_intact = report.expect("the disk responds").is_intact();
         assert_eq!(is_intact, opened.is_ok(), "check and start disagree: {:?}", opened.err());
         return;
     }

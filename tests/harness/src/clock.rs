@@ -27,7 +27,7 @@ pub fn monotonic_ns() -> u64 {
 }
 
 /// Sleeps. Tests use it to choose the time of a fault, and between two checks of a condition.
-pub fn pause(duration: Duration) {
+pub fn sleep(duration: Duration) {
     std::thread::sleep(duration);
 }
 
@@ -39,11 +39,11 @@ pub fn pause(duration: Duration) {
 pub fn wait_for<T>(what: &str, limit: Duration, mut condition: impl FnMut() -> Option<T>) -> T {
     let until = now() + limit;
     loop {
-        if let Some(answer) = condition() {
-            return answer;
+        if let Some(response) = condition() {
+            return response;
         }
         assert!(now() < until, "waited {limit:?} for {what}");
-        pause(Duration::from_millis(2));
+        sleep(Duration::from_millis(2));
     }
 }
 
@@ -60,7 +60,7 @@ pub fn retry<T>(
         match attempt() {
             Ok(output) => return Ok(output),
             Err(error) if now() > until => return Err(format!("after {limit:?}: {error}")),
-            Err(_) => pause(Duration::from_millis(10)),
+            Err(_) => sleep(Duration::from_millis(10)),
         }
     }
 }

@@ -228,7 +228,8 @@ impl Cluster {
     #[track_caller]
     pub fn wait_for_state(
         &self,
-        (topic, partition): (&str, i32),
+        topic: &str,
+        partition: i32,
         excluded: Option<i32>,
         what: &str,
         condition: impl Fn(&PartitionState) -> bool,
@@ -245,7 +246,7 @@ impl Cluster {
     /// If there is none after [`PATIENCE`].
     #[track_caller]
     pub fn leader(&self, topic: &str, partition: i32) -> i32 {
-        self.wait_for_state((topic, partition), None, "a leader", |state| state.leader >= 0).leader
+        self.wait_for_state(topic, partition, None, "a leader", |state| state.leader >= 0).leader
     }
 
     /// The active controller.
@@ -270,7 +271,7 @@ impl Cluster {
     /// If it does not within [`PATIENCE`].
     #[track_caller]
     pub fn wait_for_isr(&self, topic: &str, partition: i32, count: usize) {
-        self.wait_for_state((topic, partition), None, "in-sync replicas", |state| {
+        self.wait_for_state(topic, partition, None, "in-sync replicas", |state| {
             state.isr.len() == count
         });
     }

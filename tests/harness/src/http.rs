@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 /// How long a response may take.
-const ANSWER_MAX: Duration = Duration::from_secs(30);
+const RESPONSE_MAX: Duration = Duration::from_secs(30);
 
 /// Requests `path` and returns the status and the body.
 ///
@@ -13,12 +13,12 @@ const ANSWER_MAX: Duration = Duration::from_secs(30);
 /// If there is no response.
 pub fn get(address: SocketAddr, path: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).expect("the port is open");
-    stream.set_read_timeout(Some(ANSWER_MAX)).expect("a time that is not zero");
+    stream.set_read_timeout(Some(RESPONSE_MAX)).expect("a time that is not zero");
     let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("the request is taken");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("an answer comes");
-    let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok());
-    let body = answer.split_once("\r\n\r\n").map(|(_, body)| body.to_owned());
-    (status.expect("an answer has a status"), body.expect("an answer has a body"))
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("a response comes");
+    let status = response.split(' ').nth(1).and_then(|status| status.parse().ok());
+    let body = response.split_once("\r\n\r\n").map(|(_, body)| body.to_owned());
+    (status.expect("a response has a status"), body.expect("a response has a body"))
 }

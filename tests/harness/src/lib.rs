@@ -10,7 +10,6 @@
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "users do not import this crate")]
 
-pub mod answers;
 pub mod bed;
 pub mod certificates;
 pub mod checker;
@@ -25,6 +24,7 @@ pub mod ports;
 pub mod process;
 pub mod recorder;
 pub mod replicas;
+pub mod responses;
 pub mod runtime;
 pub mod scenarios;
 pub mod spawn;

@@ -27,13 +27,13 @@ const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// A UDP proxy that drops datagrams. It ends when it is dropped.
 #[derive(Debug)]
 pub struct LossyProxy {
-    shared: Arc<Shared>,
+    shared: Arc<Relay>,
     address: SocketAddr,
     thread: Option<JoinHandle<()>>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct Relay {
     target: Mutex<Option<SocketAddr>>,
     /// The loss rate, in datagrams per million.
     loss_ppm: u32,
@@ -51,7 +51,7 @@ impl LossyProxy {
     pub fn start(loss_ppm: u32, seed: u64) -> LossyProxy {
         let socket = Arc::new(udp(SocketAddr::from(([127, 0, 0, 1], 0))).expect("a UDP socket"));
         let address = socket.local_addr().expect("it is bound");
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(Relay {
             target: Mutex::new(None),
             loss_ppm,
             seed,
@@ -91,7 +91,7 @@ impl Drop for LossyProxy {
     }
 }
 
-impl Shared {
+impl Relay {
     fn is_over(&self) -> bool {
         self.is_over.load(Ordering::Acquire)
     }

@@ -11,7 +11,7 @@ use varve_harness::bed::{self, Fault, sandbox};
 use varve_harness::checker::{Progress, check_file};
 use varve_harness::clients::{ClientKind, run_copier};
 use varve_harness::scenarios::{crash, exactly_once, failover};
-use varve_harness::{answers, peers};
+use varve_harness::{peers, responses};
 
 /// The input is not a history that can be checked (EX_DATAERR).
 const INVALID: u8 = 65;
@@ -108,7 +108,7 @@ fn main() -> ExitCode {
         }
         Command::FaultBed { plan, .. } => fault_bed(plan, run),
         Command::CheckHistory(options) => check_histories(&options),
-        Command::CompareAnswers { only } => compare_answers(&only, run.folder.as_deref()),
+        Command::CompareAnswers { only } => compare_responses(&only, run.folder.as_deref()),
         Command::Copier { process, job } => {
             run_copier(process, &job);
             ExitCode::SUCCESS
@@ -184,15 +184,15 @@ fn check_histories(options: &CheckHistory) -> ExitCode {
 }
 
 fn parse_scripts(only: &str) -> Result<String, String> {
-    if answers::names(only).is_empty() {
-        return Err(format!("the scripts are {}", answers::names("").join(", ")));
+    if responses::names(only).is_empty() {
+        return Err(format!("the scripts are {}", responses::names("").join(", ")));
     }
     Ok(only.to_owned())
 }
 
-fn compare_answers(only: &str, folder: Option<&Path>) -> ExitCode {
+fn compare_responses(only: &str, folder: Option<&Path>) -> ExitCode {
     let temporary = tempfile::tempdir().expect("a temporary folder");
-    match answers::compare(folder.unwrap_or(temporary.path()), only) {
+    match responses::compare(folder.unwrap_or(temporary.path()), only) {
         Ok(report) => {
             println!("{report}");
             exit_code(report.has_passed())

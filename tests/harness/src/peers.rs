@@ -17,7 +17,8 @@ use crate::spawn;
 /// If it is missing although `VARVE_TEST_PEERS=required`.
 pub fn find(test: &str, program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path).map(|place| place.join(program)).find(|p| p.is_file());
+    let found =
+        std::env::split_paths(&path).map(|folder| folder.join(program)).find(|p| p.is_file());
     if found.is_none() {
         report_missing(test, &format!("{program} is not installed"));
     }

@@ -108,7 +108,7 @@ impl BrokerProcess {
     /// Opens a connection.
     ///
     /// # Panics
-    /// If it is refused.
+    /// If it is rejected.
     pub fn connect(&self) -> Connection {
         Connection::open(self.address()).expect("a running broker takes connections")
     }
@@ -208,7 +208,7 @@ impl BrokerProcess {
     pub fn restart_and_kill(&mut self, after: Duration) {
         let mut spawned = spawn_broker(&self.folder, &self.settings, self.ports);
         spawned.say_begin();
-        crate::clock::pause(after);
+        crate::clock::sleep(after);
         self.child = spawned.into_child();
         self.kill();
     }
@@ -264,9 +264,9 @@ impl StartingBroker {
     ///
     /// # Panics
     /// If it serves, or does not end in time.
-    pub fn wait_refused(mut self) -> String {
+    pub fn wait_rejected(mut self) -> String {
         let child = self.spawned.child();
-        let status = wait_for("a broker that is refused to end", END_LIMIT, || {
+        let status = wait_for("a broker that is rejected to end", END_LIMIT, || {
             child.try_wait().expect("the process can be waited for")
         });
         assert!(!status.success() && status.signal().is_none(), "it ended with {status}");
@@ -281,9 +281,9 @@ impl StartingBroker {
         let log = self.folder.join("broker.log");
         let from = self.spawned.log_begins_at;
         wait_for(text, START_LIMIT, || {
-            let said = fs::read(&log).unwrap_or_default();
-            let said = said.get(from..).unwrap_or_default();
-            String::from_utf8_lossy(said).contains(text).then_some(())
+            let text = fs::read(&log).unwrap_or_default();
+            let text = text.get(from..).unwrap_or_default();
+            String::from_utf8_lossy(text).contains(text).then_some(())
         });
     }
 
@@ -491,9 +491,7 @@ pub struct Figures {
     pub resident_peak_bytes: u64,
     /// Resident memory in bytes that belongs to no file.
     pub anonymous_bytes: u64,
-    /// Threads.
     pub threads: u64,
-    /// Open descriptors.
     pub descriptors: usize,
 }
 
@@ -503,9 +501,9 @@ impl Figures {
     /// # Panics
     /// When there is no such process.
     pub fn of(id: u32) -> Self {
-        let place = PathBuf::from(format!("/proc/{id}"));
+        let folder = PathBuf::from(format!("/proc/{id}"));
         let read = |name: &str| {
-            fs::read_to_string(place.join(name))
+            fs::read_to_string(folder.join(name))
                 .unwrap_or_else(|error| panic!("process {id}, {name}: {error}"))
         };
         let stat = read("stat");
@@ -529,7 +527,7 @@ impl Figures {
             resident_peak_bytes: number("VmHWM:") * 1_024,
             anonymous_bytes: number("RssAnon:") * 1_024,
             threads: number("Threads:"),
-            descriptors: fs::read_dir(place.join("fd")).map(Iterator::count).unwrap_or(0),
+            descriptors: fs::read_dir(folder.join("fd")).map(Iterator::count).unwrap_or(0),
         }
     }
 }

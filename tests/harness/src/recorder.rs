@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::checker::{At, Event, Line, TransactionOutcome, file::HistoryFile, process_of};
+use crate::checker::{
+    Event, Line, PartitionName, TransactionOutcome, file::HistoryFile, process_of,
+};
 use crate::clock::monotonic_ns;
 
 /// Records what clients do and see.
@@ -27,13 +29,13 @@ struct Inner {
     processes: u32,
     clients: BTreeMap<u32, String>,
     /// The destination and the send time of each value that has no result yet.
-    waiting: BTreeMap<u64, (At, u64)>,
+    waiting: BTreeMap<u64, (PartitionName, u64)>,
     acks: Vec<Ack>,
     acked_end: i64,
     /// The reader name of each process: its group, or [`READER`].
     readers: BTreeMap<u32, String>,
     /// The next offset to read, for each reader name and partition.
-    read_to: BTreeMap<(String, At), i64>,
+    read_to: BTreeMap<(String, PartitionName), i64>,
     /// Processes with an open transaction.
     in_transaction: BTreeSet<u32>,
     /// The send times of the values of transactions that no reader has received.
@@ -44,8 +46,6 @@ struct Inner {
 
 /// The reader name of processes that read without a group.
 pub const READER: &str = "reader";
-
-/// An acknowledgement.
 #[derive(Clone, Debug)]
 pub struct Ack {
     /// When the acknowledgement arrived.
@@ -53,7 +53,7 @@ pub struct Ack {
     /// When the record was sent.
     pub sent_ns: u64,
     /// The partition that the record was sent to.
-    pub at: At,
+    pub at: PartitionName,
     /// The process that sent it.
     pub process: u32,
     /// The client of that process.
@@ -160,7 +160,7 @@ impl HistoryRecorder {
     ///
     /// # Errors
     /// The first partition in which it has not.
-    pub fn has_read(&self, reader: &str, ends: &[(At, i64)]) -> Result<(), String> {
+    pub fn has_read(&self, reader: &str, ends: &[(PartitionName, i64)]) -> Result<(), String> {
         let inner = self.inner.lock();
         for (at, end) in ends {
             let read = inner.read_to.get(&(reader.to_owned(), at.clone())).copied().unwrap_or(0);

@@ -8,7 +8,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Runs a future on this thread. The tasks that it has spawned end with it.
 ///
 /// # Panics
-/// If the system refuses a runtime.
+/// If the system rejects a runtime.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.expect("a runtime");

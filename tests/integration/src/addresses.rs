@@ -35,8 +35,8 @@ fn produce(cluster: &Cluster) {
         let state = cluster.connect_except(None).partition_state(TOPIC, 0).ok()?;
         let leader = usize::try_from(state.leader - 1).ok()?;
         let mut leader = Connection::open(cluster.brokers()[leader].address()).ok()?;
-        let answer = leader.produce(TOPIC, 0, batch.clone()).ok()?;
-        (answer.error_code == 0).then_some(())
+        let response = leader.produce(TOPIC, 0, batch.clone()).ok()?;
+        (response.error_code == 0).then_some(())
     });
 }
 

@@ -22,7 +22,7 @@ const TOPIC: &str = "moved";
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// A cluster with one topic, and a client for it.
-struct World {
+struct Fixture {
     cluster: Cluster,
     runtime: tokio::runtime::Runtime,
     client: Client,
@@ -30,7 +30,7 @@ struct World {
     _folder: tempfile::TempDir,
 }
 
-impl World {
+impl Fixture {
     fn start(replicas: &[&[i32]], configs: &[(&str, &str)]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let cluster = Cluster::start(folder.path(), 3, &[]);
@@ -75,7 +75,7 @@ impl World {
     /// Waits until all brokers have the same metadata.
     fn settle(&self) {
         wait_for("equal metadata", PATIENCE, || {
-            let shown = |broker: &BrokerProcess| {
+            let describe = |broker: &BrokerProcess| {
                 let metrics = http::get(broker.http(), "/metrics").1;
                 let value = |name| {
                     let mut lines = metrics.lines();
@@ -83,7 +83,7 @@ impl World {
                 };
                 (value("varve_raft_applied_index "), value("varve_raft_last_log_index "))
             };
-            let all: Vec<_> = self.cluster.brokers().iter().map(shown).collect();
+            let all: Vec<_> = self.cluster.brokers().iter().map(describe).collect();
             let first = &all[0].0;
             let is_equal = all.iter().all(|(applied, last)| applied == first && last == first);
             (first.is_some() && is_equal).then_some(())
@@ -125,40 +125,40 @@ impl World {
 
 #[test]
 fn replicas_move_and_moves_are_cancelled() {
-    let world = World::start(&[&[1, 2]], &[]);
-    world.produce(100);
-    assert_eq!(world.reassign(None), Some(ErrorCode::NoReassignmentInProgress));
-    assert_eq!(world.reassign(Some(&[9])), Some(ErrorCode::InvalidReplicaAssignment));
-    assert_eq!(world.reassign(Some(&[3, 2])), None);
-    world.wait("the move", |one| one.replicas == [3, 2] && one.isr.len() == 2);
-    assert_eq!(world.moves(), 0);
-    world.wait("its leader", |one| one.leader == Some(3) && one.leader_epoch > 0);
-    world.produce(100);
+    let fixture = Fixture::start(&[&[1, 2]], &[]);
+    fixture.produce(100);
+    assert_eq!(fixture.reassign(None), Some(ErrorCode::NoReassignmentInProgress));
+    assert_eq!(fixture.reassign(Some(&[9])), Some(ErrorCode::InvalidReplicaAssignment));
+    assert_eq!(fixture.reassign(Some(&[3, 2])), None);
+    fixture.wait("the move", |one| one.replicas == [3, 2] && one.isr.len() == 2);
+    assert_eq!(fixture.moves(), 0);
+    fixture.wait("its leader", |one| one.leader == Some(3) && one.leader_epoch > 0);
+    fixture.produce(100);
     // A throttle slows the reassignment down, so that it can be cancelled.
     let throttle = ConfigChange::set("leader.replication.throttled.rate", "1");
     let named = ConfigChange::set("leader.replication.throttled.replicas", "*");
     let alter = |resource, change| {
-        world.runtime.block_on(world.admin.alter_config(&resource, &[change], false)).unwrap();
+        fixture.runtime.block_on(fixture.admin.alter_config(&resource, &[change], false)).unwrap();
     };
     alter(ConfigResource::Topic(TOPIC.to_owned()), named);
     alter(ConfigResource::Cluster, throttle);
-    world.settle();
-    assert_eq!(world.reassign(Some(&[1, 2])), None);
-    world.wait("the added replica", |one| one.replicas == [1, 2, 3]);
-    world.check(&["partitions", "move-status"], 0, "0 of 1");
-    assert_eq!(world.reassign(None), None);
-    world.wait("the end of the move", |one| one.replicas == [2, 3]);
-    assert_eq!(world.moves(), 0);
+    fixture.settle();
+    assert_eq!(fixture.reassign(Some(&[1, 2])), None);
+    fixture.wait("the added replica", |one| one.replicas == [1, 2, 3]);
+    fixture.check(&["partitions", "move-status"], 0, "0 of 1");
+    assert_eq!(fixture.reassign(None), None);
+    fixture.wait("the end of the move", |one| one.replicas == [2, 3]);
+    assert_eq!(fixture.moves(), 0);
     // Without the throttle, the reassignment completes.
-    assert_eq!(world.reassign(Some(&[1, 2])), None);
+    assert_eq!(fixture.reassign(Some(&[1, 2])), None);
     alter(ConfigResource::Cluster, ConfigChange::delete("leader.replication.throttled.rate"));
-    world.wait("the second move", |one| one.replicas == [1, 2] && one.isr.len() == 2);
+    fixture.wait("the second move", |one| one.replicas == [1, 2] && one.isr.len() == 2);
     // The client must not keep asking the former leader. That would take the whole timeout of the
     // call, a minute.
     let began = now();
-    let ends = world.runtime.block_on(async {
+    let ends = fixture.runtime.block_on(async {
         let at = [(TopicPartition::new(TOPIC, 0), OffsetSpec::Latest)];
-        world.admin.list_offsets(&at, IsolationLevel::ReadUncommitted).await.unwrap()
+        fixture.admin.list_offsets(&at, IsolationLevel::ReadUncommitted).await.unwrap()
     });
     assert_eq!(ends[0].1.as_ref().unwrap().offset, 200, "records are lost");
     assert!(now() - began < PATIENCE / 2, "it took {:?}", now() - began);
@@ -166,77 +166,77 @@ fn replicas_move_and_moves_are_cancelled() {
 
 #[test]
 fn leaders_are_elected_on_request() {
-    let mut world = World::start(&[&[1, 2]], &[("min.insync.replicas", "2")]);
-    world.produce(10);
-    assert_eq!(world.elect(ElectionType::Preferred), Some(ErrorCode::ElectionNotNeeded));
-    assert_eq!(world.elect(ElectionType::Unclean), Some(ErrorCode::ElectionNotNeeded));
+    let mut fixture = Fixture::start(&[&[1, 2]], &[("min.insync.replicas", "2")]);
+    fixture.produce(10);
+    assert_eq!(fixture.elect(ElectionType::Preferred), Some(ErrorCode::ElectionNotNeeded));
+    assert_eq!(fixture.elect(ElectionType::Unclean), Some(ErrorCode::ElectionNotNeeded));
     // Broker 2 leaves the ISR, which commits nothing without it. It therefore remains an eligible
     // leader.
-    world.cluster.broker(2).kill();
-    world.wait("broker 2 is eligible", |one| one.isr == [1] && one.eligible == [2]);
-    world.check(&["health"], 10, "1 broker is down");
-    world.cluster.broker(2).restart();
-    world.wait("broker 2 is in sync", |one| one.isr.len() == 2 && one.eligible.is_empty());
+    fixture.cluster.broker(2).kill();
+    fixture.wait("broker 2 is eligible", |one| one.isr == [1] && one.eligible == [2]);
+    fixture.check(&["health"], 10, "1 broker is down");
+    fixture.cluster.broker(2).restart();
+    fixture.wait("broker 2 is in sync", |one| one.isr.len() == 2 && one.eligible.is_empty());
     // The only replica with all records is dead. The other one becomes the leader only through an
     // unclean election.
     let change = ConfigChange::set("min.insync.replicas", "1");
     let resource = ConfigResource::Topic(TOPIC.to_owned());
-    world.runtime.block_on(world.admin.alter_config(&resource, &[change], false)).unwrap();
-    world.cluster.broker(2).kill();
-    world.wait("broker 1 is alone", |one| one.isr == [1] && one.eligible.is_empty());
-    world.produce(10);
-    let began = world.cluster.broker(2).begin_restart();
-    world.cluster.broker(1).kill();
-    *world.cluster.broker(2) = began.wait();
+    fixture.runtime.block_on(fixture.admin.alter_config(&resource, &[change], false)).unwrap();
+    fixture.cluster.broker(2).kill();
+    fixture.wait("broker 1 is alone", |one| one.isr == [1] && one.eligible.is_empty());
+    fixture.produce(10);
+    let began = fixture.cluster.broker(2).begin_restart();
+    fixture.cluster.broker(1).kill();
+    *fixture.cluster.broker(2) = began.wait();
     // Either broker 2 was in sync again before broker 1 failed, or there is no leader.
-    world.wait("the end of broker 1", |one| one.leader != Some(1));
-    if world.partition(0).leader.is_none() {
+    fixture.wait("the end of broker 1", |one| one.leader != Some(1));
+    if fixture.partition(0).leader.is_none() {
         assert_eq!(
-            world.elect(ElectionType::Preferred),
+            fixture.elect(ElectionType::Preferred),
             Some(ErrorCode::PreferredLeaderNotAvailable)
         );
-        world.check(&["partitions", "--leaderless"], 0, TOPIC);
-        world.check(&["partitions", "elect", TOPIC, "--unclean", "--yes"], 0, "ELECTED");
-        world.wait("broker 2 leads", |one| one.leader == Some(2));
+        fixture.check(&["partitions", "--leaderless"], 0, TOPIC);
+        fixture.check(&["partitions", "elect", TOPIC, "--unclean", "--yes"], 0, "ELECTED");
+        fixture.wait("broker 2 leads", |one| one.leader == Some(2));
     }
 }
 
 #[test]
 fn a_broker_is_put_into_maintenance_drained_and_removed() {
-    let mut world = World::start(&[&[1, 2, 3]], &[("min.insync.replicas", "2")]);
+    let mut fixture = Fixture::start(&[&[1, 2, 3]], &[("min.insync.replicas", "2")]);
     let narrow =
         NewTopic::new("narrow").assignment(0, vec![1, 3]).config("min.insync.replicas", "2");
-    world.runtime.block_on(world.admin.create_topic(narrow)).unwrap();
-    world.check(&["health"], 0, "yes");
-    world.check(&["quorum"], 0, "MEMBERS");
-    world.check(&["safe-to-stop", "1"], 10, "narrow/0");
-    world.check(&["safe-to-stop", "9"], 1, "not registered");
-    world.check(&["maintenance", "enter", "1"], 0, "in maintenance");
-    world.wait("others lead", |one| one.leader == Some(2) && one.isr.len() == 3);
-    world.check(&["maintenance", "status", "1"], 0, "yes");
+    fixture.runtime.block_on(fixture.admin.create_topic(narrow)).unwrap();
+    fixture.check(&["health"], 0, "yes");
+    fixture.check(&["quorum"], 0, "MEMBERS");
+    fixture.check(&["safe-to-stop", "1"], 10, "narrow/0");
+    fixture.check(&["safe-to-stop", "9"], 1, "not registered");
+    fixture.check(&["maintenance", "enter", "1"], 0, "in maintenance");
+    fixture.wait("others lead", |one| one.leader == Some(2) && one.isr.len() == 3);
+    fixture.check(&["maintenance", "status", "1"], 0, "yes");
     // Maintenance mode survives a restart.
-    assert!(world.cluster.broker(1).terminate().success());
-    world.cluster.broker(1).restart();
-    world.wait("it is in sync", |one| one.isr.len() == 3);
-    world.check(&["maintenance", "status", "1"], 0, "yes");
-    world.check(&["maintenance", "leave", "1"], 0, "no longer in maintenance");
-    world.wait("it leads again", |one| one.leader == Some(1));
+    assert!(fixture.cluster.broker(1).terminate().success());
+    fixture.cluster.broker(1).restart();
+    fixture.wait("it is in sync", |one| one.isr.len() == 3);
+    fixture.check(&["maintenance", "status", "1"], 0, "yes");
+    fixture.check(&["maintenance", "leave", "1"], 0, "no longer in maintenance");
+    fixture.wait("it leads again", |one| one.leader == Some(1));
 
     // A fourth broker takes over the replicas of the third one.
-    assert_eq!(world.cluster.join(&[]), 4);
-    world.produce(50);
-    world.check(&["brokers"], 0, "rack-4");
-    world.check(&["brokers", "remove", "3", "--yes"], 1, "alive");
-    world.check(&["brokers", "drain", "3"], 0, "[1 2 4]");
-    world.wait("the drained broker holds nothing", |one| one.replicas == [1, 2, 4]);
-    world.wait("all are in sync", |one| one.isr.len() == 3);
-    world.check(&["safe-to-stop", "3"], 0, "can be stopped");
-    let health = http::get(world.cluster.broker(2).http(), "/v1/cluster/health");
+    assert_eq!(fixture.cluster.join(&[]), 4);
+    fixture.produce(50);
+    fixture.check(&["brokers"], 0, "rack-4");
+    fixture.check(&["brokers", "remove", "3", "--yes"], 1, "alive");
+    fixture.check(&["brokers", "drain", "3"], 0, "[1 2 4]");
+    fixture.wait("the drained broker holds nothing", |one| one.replicas == [1, 2, 4]);
+    fixture.wait("all are in sync", |one| one.isr.len() == 3);
+    fixture.check(&["safe-to-stop", "3"], 0, "can be stopped");
+    let health = http::get(fixture.cluster.broker(2).http(), "/v1/cluster/health");
     assert_eq!(health.0, 200, "{}", health.1);
-    assert_eq!(http::get(world.cluster.broker(2).http(), "/v1/brokers/3/safe-to-stop").0, 200);
-    assert!(world.cluster.broker(3).terminate().success());
+    assert_eq!(http::get(fixture.cluster.broker(2).http(), "/v1/brokers/3/safe-to-stop").0, 200);
+    assert!(fixture.cluster.broker(3).terminate().success());
     let metrics = wait_for("the broker to be fenced", PATIENCE, || {
-        let metrics = http::get(world.cluster.broker(2).http(), "/metrics").1;
+        let metrics = http::get(fixture.cluster.broker(2).http(), "/metrics").1;
         metrics.contains("varve_cluster_brokers{state=\"down\"} 1").then_some(metrics)
     });
     assert!(
@@ -246,11 +246,11 @@ fn a_broker_is_put_into_maintenance_drained_and_removed() {
     // The client processes its connections only while it awaits something. A change that it sends
     // on a connection that broker 3 has closed may or may not have been applied, and is not
     // retried.
-    world.runtime.block_on(world.admin.describe_quorum()).unwrap();
-    let refused = world.runtime.block_on(world.admin.unregister_broker(3)).unwrap_err();
-    assert!(refused.to_string().contains("varve cluster quorum remove-voter 3"), "{refused}");
-    world.check(&["brokers", "remove", "3", "--yes"], 1, "--allow-even");
-    world.check(
+    fixture.runtime.block_on(fixture.admin.describe_quorum()).unwrap();
+    let rejected = fixture.runtime.block_on(fixture.admin.unregister_broker(3)).unwrap_err();
+    assert!(rejected.to_string().contains("varve cluster quorum remove-voter 3"), "{rejected}");
+    fixture.check(&["brokers", "remove", "3", "--yes"], 1, "--allow-even");
+    fixture.check(
         &["brokers", "remove", "3", "--yes", "--allow-even"],
         0,
         "removed from the cluster",
@@ -258,13 +258,13 @@ fn a_broker_is_put_into_maintenance_drained_and_removed() {
     // Meanwhile, broker 3 leaves the learners of the quorum, and only one change is possible at a
     // time.
     wait_for("broker 4 to vote", PATIENCE, || {
-        let output = world.varve(&["quorum", "add-voter", "4"]);
+        let output = fixture.varve(&["quorum", "add-voter", "4"]);
         let words = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success() || words.contains("try again"), "{words}");
         output.status.success().then_some(())
     });
-    world.check(&["quorum"], 0, "leader");
-    let brokers = world.varve(&["brokers", "--format", "json"]);
+    fixture.check(&["quorum"], 0, "leader");
+    let brokers = fixture.varve(&["brokers", "--format", "json"]);
     let brokers = String::from_utf8_lossy(&brokers.stdout);
     assert!(!brokers.contains("\"id\": 3"), "{brokers}");
 }
@@ -273,33 +273,33 @@ fn a_broker_is_put_into_maintenance_drained_and_removed() {
 #[test]
 fn acknowledgements_use_the_current_racks() {
     let configs = [("min.insync.replicas", "2"), ("min.insync.domains", "2")];
-    let mut world = World::start(&[&[1, 2]], &configs);
-    world.produce(5);
-    world.cluster.broker(2).kill();
-    world.wait("one is left", |one| one.isr.len() == 1);
-    world.cluster.broker(2).set("rack", "\"rack-1\"");
-    world.cluster.broker(2).restart();
-    world.wait("two in one rack", |one| one.isr.len() == 2 && one.leader == Some(1));
+    let mut fixture = Fixture::start(&[&[1, 2]], &configs);
+    fixture.produce(5);
+    fixture.cluster.broker(2).kill();
+    fixture.wait("one is left", |one| one.isr.len() == 1);
+    fixture.cluster.broker(2).set("rack", "\"rack-1\"");
+    fixture.cluster.broker(2).restart();
+    fixture.wait("two in one rack", |one| one.isr.len() == 2 && one.leader == Some(1));
     let mut builder = BatchBuilder::new(Compression::None);
     let (timestamp, value) = (TimestampMs(wall_ms()), Some(&b"once"[..]));
     builder.push(NewRecord { timestamp, value, ..NewRecord::default() }).unwrap();
-    let refused =
-        world.cluster.broker(1).connect().produce(TOPIC, 0, builder.build().unwrap()).unwrap();
-    assert_eq!(refused.error_code, ErrorCode::NotEnoughReplicas.code(), "{refused:?}");
-    world.check(&["brokers"], 0, "rack-1");
-    world.cluster.broker(2).kill();
-    world.cluster.broker(2).set("rack", "\"rack-2\"");
-    world.cluster.broker(2).restart();
-    world.wait("two in two racks", |one| one.isr.len() == 2);
-    world.produce(5);
+    let rejected =
+        fixture.cluster.broker(1).connect().produce(TOPIC, 0, builder.build().unwrap()).unwrap();
+    assert_eq!(rejected.error_code, ErrorCode::NotEnoughReplicas.code(), "{rejected:?}");
+    fixture.check(&["brokers"], 0, "rack-1");
+    fixture.cluster.broker(2).kill();
+    fixture.cluster.broker(2).set("rack", "\"rack-2\"");
+    fixture.cluster.broker(2).restart();
+    fixture.wait("two in two racks", |one| one.isr.len() == 2);
+    fixture.produce(5);
 }
 
 #[test]
 fn kafkas_tools_elect_and_move() {
     let Some(kafka) = kafka_tools("control::kafkas_tools_elect_and_move") else { return };
-    let world = World::start(&[&[1, 2]], &[]);
-    world.produce(10);
-    let bootstrap = world.cluster.bootstrap();
+    let fixture = Fixture::start(&[&[1, 2]], &[]);
+    fixture.produce(10);
+    let bootstrap = fixture.cluster.bootstrap();
     let tool = |class: &str, arguments: &[&str]| {
         let mut command = Command::new(&kafka);
         command.arg("tool").arg(format!("org.apache.kafka.{class}"));
@@ -316,17 +316,17 @@ fn kafkas_tools_elect_and_move() {
     );
     let reassign = "tools.reassign.ReassignPartitionsCommand";
     tool(reassign, &["--reassignment-json-file", file, "--execute", "--throttle", "10000000"]);
-    world.wait("the move", |one| one.replicas == [3, 2] && one.isr.len() == 2);
+    fixture.wait("the move", |one| one.replicas == [3, 2] && one.isr.len() == 2);
     let verified = tool(reassign, &["--reassignment-json-file", file, "--verify"]);
     assert!(verified.contains("is completed"), "{verified}");
-    assert_eq!(world.reassign(Some(&[2, 3])), None);
+    assert_eq!(fixture.reassign(Some(&[2, 3])), None);
     let elect = ["--topic", TOPIC, "--partition", "0", "--election-type", "preferred"];
     let elected = tool("tools.LeaderElectionCommand", &elect);
     // On a slow machine, the controller may have restored the preferred leader before the tool
     // starts.
-    let answers = ["Successfully completed leader election", "Valid replica already elected"];
-    assert!(answers.iter().any(|answer| elected.contains(answer)), "{elected}");
-    assert_eq!(world.partition(0).leader, Some(2));
+    let messages = ["Successfully completed leader election", "Valid replica already elected"];
+    assert!(messages.iter().any(|message| elected.contains(message)), "{elected}");
+    assert_eq!(fixture.partition(0).leader, Some(2));
     let quorum = tool("tools.MetadataQuorumCommand", &["describe", "--status"]);
     assert!(quorum.contains("LeaderId:") && quorum.contains("CurrentVoters:"), "{quorum}");
 }

@@ -38,7 +38,7 @@ const TOPIC: &str = "forged";
 /// This requires more in-sync replicas than exist, so only a forged request could advance the high
 /// watermark.
 const CONFIGS: [(&str, &str); 1] = [("min.insync.replicas", "3")];
-const REFUSED: i16 = 31;
+const REJECTED: i16 = 31;
 /// How long a connection to the internal listener may take to send its hello.
 const HELLO_MAX: Duration = Duration::from_secs(5);
 
@@ -91,13 +91,13 @@ impl Scene {
         let dead = if leader == 3 { 2 } else { 3 };
         cluster.broker(dead).kill();
         let what = "the dead broker to be out of sync";
-        let state = cluster.wait_for_state((TOPIC, 0), Some(dead), what, |state| {
+        let state = cluster.wait_for_state(TOPIC, 0, Some(dead), what, |state| {
             state.leader == leader && state.isr.len() == 2
         });
         let mut connection = connect(&cluster, leader);
         let request = ProduceRequest { acks: 1, ..produce_request(TOPIC, 0, batch()) };
-        let answer = connection.call(PRODUCE_VERSION, &request).unwrap();
-        assert_eq!(answer.responses[0].partition_responses[0].error_code, 0);
+        let response = connection.call(PRODUCE_VERSION, &request).unwrap();
+        assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
         let topic_id = TopicId::parse(&connection.topic_id(TOPIC).unwrap()).unwrap();
         let scene = Scene { cluster, leader, dead, state, topic_id, log_end: 1 };
         scene.assert_unchanged();
@@ -128,7 +128,7 @@ impl Scene {
             // The connection may already be closed.
             let _ = stream.write_all(frame);
         }
-        assert!(is_closed(&mut stream), "{why}: it was answered");
+        assert!(is_closed(&mut stream), "{why}: it got a response");
         let line = wait_for("a line about it", PATIENCE, || {
             (self.lines(broker, &from) > 0).then(|| self.lines(broker, &from))
         });
@@ -280,9 +280,9 @@ fn pretend_to_follow(scene: &Scene, replica_id: i32) {
             topics: vec![topic],
             ..FetchRequest::default()
         };
-        let answer = connection.call(version, &request).unwrap();
-        let partition = &answer.responses[0].partitions[0];
-        assert_eq!(partition.error_code, REFUSED, "Fetch v{version}: {partition:?}");
+        let response = connection.call(version, &request).unwrap();
+        let partition = &response.responses[0].partitions[0];
+        assert_eq!(partition.error_code, REJECTED, "Fetch v{version}: {partition:?}");
         assert!(partition.records.is_empty(), "Fetch v{version}");
     }
     for version in versions(ApiKey::ListOffsets) {
@@ -290,9 +290,9 @@ fn pretend_to_follow(scene: &Scene, replica_id: i32) {
         let topic = ListOffsetsTopic { name: TOPIC.to_owned(), partitions: vec![partition] };
         let request =
             ListOffsetsRequest { replica_id, topics: vec![topic], ..ListOffsetsRequest::default() };
-        let answer = connection.call(version, &request).unwrap();
-        let partition = &answer.topics[0].partitions[0];
-        assert_eq!(partition.error_code, REFUSED, "ListOffsets v{version}: {partition:?}");
+        let response = connection.call(version, &request).unwrap();
+        let partition = &response.topics[0].partitions[0];
+        assert_eq!(partition.error_code, REJECTED, "ListOffsets v{version}: {partition:?}");
     }
     // Before version 3, the request has no replica id.
     for version in versions(ApiKey::OffsetForLeaderEpoch).filter(|version| *version >= 3) {
@@ -300,9 +300,12 @@ fn pretend_to_follow(scene: &Scene, replica_id: i32) {
         let partition = OffsetForLeaderPartition { leader_epoch, ..Default::default() };
         let topic = OffsetForLeaderTopic { topic: TOPIC.to_owned(), partitions: vec![partition] };
         let request = OffsetForLeaderEpochRequest { replica_id, topics: vec![topic] };
-        let answer = connection.call(version, &request).unwrap();
-        let partition = &answer.topics[0].partitions[0];
-        assert_eq!(partition.error_code, REFUSED, "OffsetForLeaderEpoch v{version}: {partition:?}");
+        let response = connection.call(version, &request).unwrap();
+        let partition = &response.topics[0].partitions[0];
+        assert_eq!(
+            partition.error_code, REJECTED,
+            "OffsetForLeaderEpoch v{version}: {partition:?}"
+        );
     }
 }
 
@@ -347,8 +350,8 @@ fn internal(cluster: &Cluster, broker: i32) -> SocketAddr {
 /// Sends a hello on a new connection, and returns the response.
 fn hello(address: SocketAddr, hello: &PeerHelloRequest) -> (Connection, PeerHelloResponse) {
     let mut connection = Connection::open(address).unwrap();
-    let answer = connection.call(0, hello).unwrap();
-    (connection, answer)
+    let response = connection.call(0, hello).unwrap();
+    (connection, response)
 }
 
 #[test]
@@ -386,17 +389,17 @@ fn an_unknown_peer_on_the_internal_listener_is_rejected() {
         assert!(is_closed(&mut stream));
     }
     scene.assert_unchanged();
-    refused_hellos(&scene, address);
+    rejected_hellos(&scene, address);
     check_impersonation(&scene, address);
     scene.assert_unchanged();
 }
 
-fn refused_hellos(scene: &Scene, address: SocketAddr) {
+fn rejected_hellos(scene: &Scene, address: SocketAddr) {
     let living = (1..=3).find(|id| ![scene.leader, scene.dead].contains(id)).unwrap();
     let nobody = PeerHelloRequest { broker_id: 99, incarnation: TopicId(5), ..Default::default() };
     let says = |broker_id| PeerHelloRequest { broker_id, ..nobody.clone() };
     let other = "AAAAAAAAAAAAAAAAAAAAAg".to_owned();
-    for (said, code, sentence) in [
+    for (text, code, sentence) in [
         (
             PeerHelloRequest { cluster_id: other, ..says(scene.dead) },
             ErrorCode::InconsistentClusterId,
@@ -424,9 +427,9 @@ fn refused_hellos(scene: &Scene, address: SocketAddr) {
             "connection type 9".to_owned(),
         ),
     ] {
-        let (mut connection, answer) = hello(address, &said);
-        let words = answer.error_message.unwrap_or_default();
-        assert_eq!(ErrorCode::from_code(answer.error_code), code, "{words}");
+        let (mut connection, response) = hello(address, &text);
+        let words = response.error_message.unwrap_or_default();
+        assert_eq!(ErrorCode::from_code(response.error_code), code, "{words}");
         assert!(words.contains(&sentence), "{words}");
         assert!(scene.lines(scene.leader, &sentence) > 0, "{sentence}");
         // The broker does not accept a second hello.
@@ -443,18 +446,18 @@ fn check_impersonation(scene: &Scene, address: SocketAddr) {
         if matches!(api, ApiKey::ReplicaFetch | ApiKey::ReplicaProgress) {
             continue;
         }
-        let (mut connection, answer) = hello(address, &newcomer);
-        assert_eq!(answer.error_code, 0, "{:?}", answer.error_message);
+        let (mut connection, response) = hello(address, &newcomer);
+        assert_eq!(response.error_code, 0, "{:?}", response.error_message);
         connection.stream().write_all(&frame).unwrap();
         assert!(connection.receive_frame().is_err(), "{}", api.name());
     }
     // Before its registration, the broker can read and change nothing.
     let (mut connection, _) = hello(address, &PeerHelloRequest { lane: 1, ..newcomer.clone() });
     connection.send(0, &replica_progress(scene)).unwrap();
-    let answer = connection.call(0, &replica_fetch(scene)).unwrap();
-    let code = ErrorCode::from_code(answer.error_code);
+    let response = connection.call(0, &replica_fetch(scene)).unwrap();
+    let code = ErrorCode::from_code(response.error_code);
     assert_eq!(code, ErrorCode::BrokerIdNotRegistered);
-    assert!(answer.partitions.is_empty());
+    assert!(response.partitions.is_empty());
     // An observer must not send such requests.
     let (mut connection, _) = hello(address, &PeerHelloRequest { lane: 3, ..newcomer });
     connection.send(0, &replica_fetch(scene)).unwrap();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use varve_client::{Client, ConfigChange, ConfigResource, ProducerRecord, TopicPartition};
-use varve_harness::clock::{now, pause, wait_for};
+use varve_harness::clock::{now, sleep, wait_for};
 use varve_harness::http;
 use varve_harness::peers::find;
 use varve_harness::process::BrokerProcess;
@@ -46,14 +46,14 @@ fn a_full_ext4_can_be_recovered_in_three_ways() {
     recover_in_all_ways(name, folder.path());
 }
 
-fn recover_in_all_ways(test: &str, place: &Path) {
+fn recover_in_all_ways(test: &str, mount_point: &Path) {
     let settings = [("shards", "1"), ("storage.free_bytes_min", "\"12MiB\"")];
-    let mut broker = BrokerProcess::start(&place.join("broker"), &settings);
+    let mut broker = BrokerProcess::start(&mount_point.join("broker"), &settings);
     broker.connect().create_topic("live", 1, &[]).unwrap();
     for remedy in [Remedy::DeleteTopic, Remedy::DeleteRecords, Remedy::LowerRetention] {
         fill(&broker, &format!("{remedy:?}"));
         // Another program uses the rest of the space, down to the last byte.
-        let ballast = place.join("ballast");
+        let ballast = mount_point.join("ballast");
         fill_up(&ballast);
         let elapsed = recover(remedy, &broker, test);
         println!("{remedy:?}: producers resumed after {elapsed:?}");
@@ -71,11 +71,11 @@ fn fill(broker: &BrokerProcess, topic: &str) {
     connection.create_topic(topic, 1, &[("retention.ms", "-1")]).unwrap();
     let batch = batch(&mut StdRng::seed_from_u64(5), 10, 100_000);
     for number in 0..1_000 {
-        let answer = connection.produce(topic, 0, batch.clone()).unwrap();
-        if answer.error_code != 0 {
+        let response = connection.produce(topic, 0, batch.clone()).unwrap();
+        if response.error_code != 0 {
             assert!(number > 20, "{topic} has room for {number} batches only");
-            assert_eq!(ErrorCode::from_code(answer.error_code), ErrorCode::KafkaStorageError);
-            let message = answer.error_message.unwrap_or_default();
+            assert_eq!(ErrorCode::from_code(response.error_code), ErrorCode::KafkaStorageError);
+            let message = response.error_message.unwrap_or_default();
             // A fast writer may reach the end of the disk before the broker checks its free space
             // again.
             let is_explained =
@@ -119,11 +119,11 @@ fn recover(remedy: Remedy, broker: &BrokerProcess, test: &str) -> Duration {
         child.stdin.take().unwrap().write_all(b"waits for room too\n").unwrap();
         child
     });
-    let refused = figure(broker, "varve_disk_full_total");
-    wait_for("both producers to be refused", Duration::from_secs(30), || {
-        pause(Duration::from_millis(50));
+    let rejected = figure(broker, "varve_disk_full_total");
+    wait_for("both producers to be rejected", Duration::from_secs(30), || {
+        sleep(Duration::from_millis(50));
         let is_alert = figure(broker, "varve_disk_space_alert") == 2;
-        (is_alert && figure(broker, "varve_disk_full_total") >= refused + 4).then_some(())
+        (is_alert && figure(broker, "varve_disk_full_total") >= rejected + 4).then_some(())
     });
     assert!(!producer.is_finished(), "a record was acknowledged although the disk is full");
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
-use varve_harness::clock::{now, pause, wait_for, wall_ms};
+use varve_harness::clock::{now, sleep, wait_for, wall_ms};
 use varve_harness::connection::Connection;
 use varve_harness::peers::skip;
 use varve_harness::process::BrokerProcess;
@@ -69,8 +69,8 @@ fn idle_and_slow_connections_do_not_affect_others() {
             let (mut produced, mut longest) = (0_i64, Duration::ZERO);
             while !is_over.load(Ordering::Acquire) {
                 let begun = now();
-                let answer = connection.produce("load", partition, batch.clone()).unwrap();
-                assert_eq!(answer.error_code, 0);
+                let response = connection.produce("load", partition, batch.clone()).unwrap();
+                assert_eq!(response.error_code, 0);
                 let (code, _, read) = connection.fetch("load", partition, produced, 1_000).unwrap();
                 assert_eq!(code, ErrorCode::None);
                 assert!(!read.is_empty());
@@ -98,7 +98,7 @@ fn idle_and_slow_connections_do_not_affect_others() {
             // The broker may close connections that are too slow, and then the write fails.
             let _ = stream.write_all(&[0]);
         }
-        pause(Duration::from_millis(500));
+        sleep(Duration::from_millis(500));
     }
     let during = broker.figures();
     // The idle connections still work.
@@ -126,21 +126,26 @@ fn idle_and_slow_connections_do_not_affect_others() {
 pub(crate) struct SmallDisk<'a>(&'a Path);
 
 impl<'a> SmallDisk<'a> {
-    pub(crate) fn tmpfs(test: &str, place: &'a Path, size: &str) -> Option<Self> {
+    pub(crate) fn tmpfs(test: &str, mount_point: &'a Path, size: &str) -> Option<Self> {
         let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"]).arg(place);
-        succeeds(test, "mount", mount).then_some(Self(place))
+        mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"]).arg(mount_point);
+        succeeds(test, "mount", mount).then_some(Self(mount_point))
     }
 
     /// An ext4 file system in `image`, as a loop device; it needs root and a loop device.
-    pub(crate) fn ext4(test: &str, image: &Path, place: &'a Path, bytes: u64) -> Option<Self> {
+    pub(crate) fn ext4(
+        test: &str,
+        image: &Path,
+        mount_point: &'a Path,
+        bytes: u64,
+    ) -> Option<Self> {
         std::fs::File::create(image).unwrap().set_len(bytes).unwrap();
         let mut make = Command::new("mkfs.ext4");
         make.args(["-q", "-F", "-m", "0"]).arg(image);
         let mut mount = Command::new("mount");
-        mount.args(["-t", "ext4", "-o", "loop"]).arg(image).arg(place);
+        mount.args(["-t", "ext4", "-o", "loop"]).arg(image).arg(mount_point);
         let is_mounted = succeeds(test, "mkfs.ext4", make) && succeeds(test, "mount", mount);
-        is_mounted.then_some(Self(place))
+        is_mounted.then_some(Self(mount_point))
     }
 }
 
@@ -181,8 +186,8 @@ fn a_full_ext4_is_survived() {
 }
 
 /// Fills the disk at `place` while a broker uses it, and frees space again.
-fn fill_and_resume(place: &Path) {
-    let mut broker = BrokerProcess::start(&place.join("broker"), &[]);
+fn fill_and_resume(mount_point: &Path) {
+    let mut broker = BrokerProcess::start(&mount_point.join("broker"), &[]);
     let mut connection = broker.connect();
     connection.create_topic("full", 2, &[("segment.bytes", "4194304")]).unwrap();
     let mut random = StdRng::seed_from_u64(3);
@@ -190,9 +195,9 @@ fn fill_and_resume(place: &Path) {
     assert_eq!(connection.produce("full", 0, batch.clone()).unwrap().error_code, 0);
 
     // Another program uses most of the space, and the producer uses the rest.
-    let ballast = place.join("ballast");
+    let ballast = mount_point.join("ballast");
     let mut file = std::fs::File::create(&ballast).unwrap();
-    let free = free_bytes(place);
+    let free = free_bytes(mount_point);
     let chunk = vec![1_u8; 1 << 20];
     for _ in 0..free.saturating_sub(24 << 20) >> 20 {
         file.write_all(&chunk).unwrap();
@@ -200,28 +205,28 @@ fn fill_and_resume(place: &Path) {
     let mut acknowledged = 1_i64;
     let code = loop {
         assert!(acknowledged < 1_000, "the disk does not fill up");
-        let answer = connection.produce("full", 0, batch.clone()).unwrap();
-        match ErrorCode::from_code(answer.error_code) {
+        let response = connection.produce("full", 0, batch.clone()).unwrap();
+        match ErrorCode::from_code(response.error_code) {
             ErrorCode::None => acknowledged += 1,
             code => break code,
         }
     };
     println!("after {acknowledged} batches: {code:?}");
-    assert!(code.is_retriable(), "a full disk answers {code:?}, which clients do not retry");
+    assert!(code.is_retriable(), "a full disk returns {code:?}, which clients do not retry");
     broker.assert_running();
 
     // Consumers still work, and every acknowledged record exists.
     assert_eq!(read_to_end(&mut connection, "full"), acknowledged * 10);
     // A small request must either fail with an error or write a durable record.
-    let answer = connection.produce("full", 1, batch.slice(..)).unwrap();
-    println!("the other partition: {:?}", ErrorCode::from_code(answer.error_code));
+    let response = connection.produce("full", 1, batch.slice(..)).unwrap();
+    println!("the other partition: {:?}", ErrorCode::from_code(response.error_code));
 
     // Producing works again without help when there is space.
     drop(file);
     std::fs::remove_file(&ballast).unwrap();
     wait_for("produce to succeed once there is room", Duration::from_secs(30), || {
-        let answer = connection.produce("full", 0, batch.clone()).unwrap();
-        (answer.error_code == 0).then_some(())
+        let response = connection.produce("full", 0, batch.clone()).unwrap();
+        (response.error_code == 0).then_some(())
     });
     acknowledged += 1;
     assert_eq!(read_to_end(&mut connection, "full"), acknowledged * 10);
@@ -230,8 +235,8 @@ fn fill_and_resume(place: &Path) {
     assert_eq!(read_to_end(&mut broker.connect(), "full"), acknowledged * 10);
 }
 
-fn free_bytes(place: &Path) -> usize {
-    let figures = rustix::fs::statvfs(place).unwrap();
+fn free_bytes(mount_point: &Path) -> usize {
+    let figures = rustix::fs::statvfs(mount_point).unwrap();
     usize::try_from(figures.f_bavail * figures.f_frsize).unwrap()
 }
 
@@ -265,15 +270,15 @@ fn broker_survives_a_process_pause() {
     broker.pause();
     let request = varve_harness::connection::produce_request("paused", 0, batch);
     let id = connection.send(varve_harness::connection::PRODUCE_VERSION, &request).unwrap();
-    pause(Duration::from_millis(300));
+    sleep(Duration::from_millis(300));
     broker.resume();
-    let answer = connection
+    let response = connection
         .receive::<varve_protocol::messages::ProduceRequest>(
             varve_harness::connection::PRODUCE_VERSION,
             id,
         )
         .unwrap();
-    assert_eq!(varve_harness::connection::only_partition(answer).unwrap().base_offset, 1);
+    assert_eq!(varve_harness::connection::only_partition(response).unwrap().base_offset, 1);
 }
 
 /// Data of another protocol closes the connection, and has no other effect.
@@ -292,13 +297,13 @@ fn other_protocols_are_rejected() {
         let mut stream = TcpStream::connect(broker.address()).unwrap();
         stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
         stream.write_all(greeting).unwrap();
-        let mut answer = Vec::new();
-        match stream.read_to_end(&mut answer) {
+        let mut response = Vec::new();
+        match stream.read_to_end(&mut response) {
             Ok(_) => {}
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => {}
             Err(error) => panic!("{greeting:?}: {error}"),
         }
-        assert!(answer.is_empty(), "{greeting:?} was answered with {answer:?}");
+        assert!(response.is_empty(), "{greeting:?} got the response {response:?}");
     }
     broker.assert_running();
     broker.connect().call(0, &ApiVersionsRequest::default()).unwrap();
@@ -314,7 +319,7 @@ fn broker_survives_a_low_descriptor_limit() {
     connection.create_topic("kept", 40, &[("segment.bytes", "1048576")]).unwrap();
     let batch = batch(&mut StdRng::seed_from_u64(1), 1, 100);
     let mut crowd = Vec::new();
-    let mut refused = 0;
+    let mut rejected = 0;
     for _ in 0..200 {
         let mut newcomer = Connection::open(broker.address()).unwrap();
         match newcomer.call(0, &ApiVersionsRequest::default()) {
@@ -322,12 +327,12 @@ fn broker_survives_a_low_descriptor_limit() {
             Err(error) => {
                 // The connection must be closed at once, not left open until a timeout.
                 assert_ne!(error.kind(), std::io::ErrorKind::WouldBlock, "{error}");
-                refused += 1;
+                rejected += 1;
             }
         }
     }
-    println!("{} connections served, {refused} refused", crowd.len());
-    assert!(crowd.len() >= 20 && refused >= 60, "{} served, {refused} refused", crowd.len());
+    println!("{} connections served, {rejected} rejected", crowd.len());
+    assert!(crowd.len() >= 20 && rejected >= 60, "{} served, {rejected} rejected", crowd.len());
     // All connections are in use, and the broker accesses more segments than it may have open
     // files.
     for partition in 0..40 {

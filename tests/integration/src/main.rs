@@ -18,7 +18,7 @@ mod odd;
 mod producer_state;
 mod quorum;
 mod readme;
-mod refused;
+mod rejected;
 mod settings;
 mod signals;
 mod simulation;

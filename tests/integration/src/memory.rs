@@ -62,8 +62,8 @@ fn check(broker: &mut BrokerProcess, attack: impl FnOnce(&BrokerProcess) -> Vec<
     // Small requests work during the attack, and all requests work after it.
     broker.connect().partition_state(TOPIC, 0).unwrap();
     drop(attackers);
-    let answer = broker.connect().produce(TOPIC, 0, batch(10_000_000)).unwrap();
-    assert_eq!(answer.error_code, 0, "{answer:?}");
+    let response = broker.connect().produce(TOPIC, 0, batch(10_000_000)).unwrap();
+    assert_eq!(response.error_code, 0, "{response:?}");
     broker.assert_running();
 }
 
@@ -217,7 +217,7 @@ fn incomplete_requests_do_not_block_others() {
 /// `memory.shard_queue_bytes_max`: an overloaded shard rejects batches with an error that every
 /// client retries, and accepts them again later.
 #[test]
-fn a_full_shard_queue_refuses_batches() {
+fn a_full_shard_queue_rejects_batches() {
     let folder = tempfile::tempdir().unwrap();
     let broker = start(folder.path(), &[("memory.shard_queue_bytes_max", "1")]);
     let request = produce_request(TOPIC, 0, batch(1_000_000));
@@ -228,13 +228,14 @@ fn a_full_shard_queue_refuses_batches() {
             .iter_mut()
             .map(|connection| connection.send(PRODUCE_VERSION, &request).unwrap())
             .collect();
-        let answers = connections.iter_mut().zip(ids).map(|(connection, id)| {
+        let responses = connections.iter_mut().zip(ids).map(|(connection, id)| {
             let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION, id).unwrap();
             only_partition(response).unwrap()
         });
-        let refused = answers.filter(|answer| answer.error_code != 0).collect::<Vec<_>>().pop()?;
-        assert_eq!(refused.error_code, 7, "{refused:?}");
-        refused.error_message
+        let rejected =
+            responses.filter(|received| received.error_code != 0).collect::<Vec<_>>().pop()?;
+        assert_eq!(rejected.error_code, 7, "{rejected:?}");
+        rejected.error_message
     });
     assert!(message.contains("memory.shard_queue_bytes_max"), "{message}");
     assert_eq!(connections[0].produce(TOPIC, 0, batch(1_000_000)).unwrap().error_code, 0);

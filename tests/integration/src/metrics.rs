@@ -191,8 +191,8 @@ fn every_required_series_exists() {
     let mut cluster = Cluster::start(folder.path(), 3, &[]);
     use_cluster(&cluster);
     let mut leader = cluster.broker(1).connect();
-    let refused = leader.produce(TOPIC, 0, corrupt_batch()).unwrap();
-    assert_eq!(refused.error_code, 2, "{refused:?}");
+    let rejected = leader.produce(TOPIC, 0, corrupt_batch()).unwrap();
+    assert_eq!(rejected.error_code, 2, "{rejected:?}");
     // The client's software is counted as long as a connection is open.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let client = runtime.block_on(Client::connect(&cluster.bootstrap())).unwrap();

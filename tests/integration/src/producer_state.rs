@@ -1,5 +1,5 @@
 //! What logs know about their producers: first sequences, markers in the offsets topic, and the
-//! answers of followers (KIP-98, KIP-664).
+//! responses of followers (KIP-98, KIP-664).
 
 use bytes::Bytes;
 use varve_harness::cluster::Cluster;
@@ -48,7 +48,7 @@ fn producers(connection: &mut Connection, topic: &str) -> Vec<ProducerState> {
     partition.active_producers
 }
 
-/// Regression: the second batch was accepted after the first one was refused, and the first was lost.
+/// Regression: the second batch was accepted after the first one was rejected, and the first was lost.
 #[test]
 fn the_first_batch_in_an_added_partition_is_not_overtaken() {
     let folder = tempfile::tempdir().unwrap();

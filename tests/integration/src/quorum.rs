@@ -29,8 +29,8 @@ fn produce(cluster: &Cluster, excluded: Option<i32>, text: &str) {
         let state = cluster.connect_except(excluded).partition_state(TOPIC, 0).ok()?;
         let leader = usize::try_from(state.leader - 1).ok()?;
         let mut leader = Connection::open(cluster.brokers()[leader].address()).ok()?;
-        let answer = leader.produce(TOPIC, 0, batch.clone()).ok()?;
-        (answer.error_code == 0).then_some(())
+        let response = leader.produce(TOPIC, 0, batch.clone()).ok()?;
+        (response.error_code == 0).then_some(())
     });
 }
 
@@ -97,7 +97,7 @@ fn a_broker_that_lost_its_disk_is_restored() {
     produce(&cluster, None, "after");
 }
 
-/// Regression: the controller refused the broker, because it had not fenced its previous process.
+/// Regression: the controller rejected the broker, because it had not fenced its previous process.
 #[test]
 fn a_broker_with_a_new_disk_starts_together_with_the_others() {
     let folder = tempfile::tempdir().unwrap();
@@ -155,22 +155,22 @@ fn unknown_brokers_are_rejected_by_name() {
 
     // The configuration of another cluster.
     let other = format!("\"{OTHER_CLUSTER}\"");
-    let message = cluster.begin_join(4, "stranger", &[("cluster.id", &other)]).wait_refused();
+    let message = cluster.begin_join(4, "stranger", &[("cluster.id", &other)]).wait_rejected();
     let expected =
         format!("belongs to cluster {OTHER_CLUSTER}, but this broker to cluster {CLUSTER}");
     assert!(message.contains(&expected), "{message}");
 
     // The id of a running broker.
-    let message = cluster.begin_join(3, "double", &[]).wait_refused();
+    let message = cluster.begin_join(3, "double", &[]).wait_rejected();
     assert!(message.contains("two processes have the same node.id 3"), "{message}");
 
     // A copy of a data directory: first with the same id while the original is running, and then
     // with another id.
     let (original, twin) = (cluster.folder().join("broker-2"), cluster.folder().join("twin"));
     copy(&original, &twin);
-    let message = cluster.begin_join(2, "twin", &[]).wait_refused();
+    let message = cluster.begin_join(2, "twin", &[]).wait_rejected();
     assert!(message.contains("two processes have the same node.id 2"), "{message}");
-    let message = cluster.begin_join(4, "twin", &[]).wait_refused();
+    let message = cluster.begin_join(4, "twin", &[]).wait_rejected();
     assert!(
         message.contains("the data directory belongs to broker 2, but node.id is 4"),
         "{message}"
@@ -180,10 +180,10 @@ fn unknown_brokers_are_rejected_by_name() {
     // that of a single broker.
     cluster.broker(2).kill();
     // Either the broker itself or another one notices it first.
-    let message = cluster.begin_join(2, "broker-2", &[("cluster.id", &other)]).wait_refused();
+    let message = cluster.begin_join(2, "broker-2", &[("cluster.id", &other)]).wait_rejected();
     let names_clusters = message.contains("belongs to cluster") && message.contains(OTHER_CLUSTER);
     assert!(names_clusters, "{message}");
-    let message = cluster.begin_alone(2, "broker-2").wait_refused();
+    let message = cluster.begin_alone(2, "broker-2").wait_rejected();
     assert!(message.contains("belongs to a cluster with the brokers"), "{message}");
     cluster.broker(2).restart();
 
@@ -387,7 +387,7 @@ fn brokers_with_different_voters_do_not_form_a_cluster() {
         varve_harness::process::BrokerProcess::begin(&folder, &settings)
     };
     let (one, other) = (begin(1, &voters([1, 2, 3])), begin(2, &voters([1, 2, 4])));
-    for message in [one.wait_refused(), other.wait_refused()] {
+    for message in [one.wait_rejected(), other.wait_rejected()] {
         assert!(message.contains("give all brokers the same cluster.voters"), "{message}");
     }
 }

@@ -141,8 +141,8 @@ fn varve_dev_stops_on_a_signal_during_startup() {
         let started = brokers(folder.path(), 3);
         kill_process(process(dev.id()), signal).unwrap();
         let status = wait_for_end(&mut dev, "varve dev to end");
-        let said = fs::read_to_string(folder.path().join("dev.log")).unwrap();
-        assert!(status.success(), "{status}: {said}");
+        let text = fs::read_to_string(folder.path().join("dev.log")).unwrap();
+        assert!(status.success(), "{status}: {text}");
         wait_until_gone(&started);
         fs::remove_file(folder.path().join("brokers.json")).unwrap();
     }
@@ -155,8 +155,8 @@ fn killed_broker_does_not_stop_the_others_during_startup() {
     // The cluster already exists, so two of its brokers serve without the third one.
     let mut first = dev(folder.path(), "3");
     let serves = || {
-        let said = fs::read_to_string(folder.path().join("dev.log")).unwrap();
-        said.contains("Ctrl-C ends the brokers").then_some(())
+        let text = fs::read_to_string(folder.path().join("dev.log")).unwrap();
+        text.contains("Ctrl-C ends the brokers").then_some(())
     };
     wait_for("varve dev to serve", START_MAX, serves);
     kill_process(process(first.id()), Signal::INT).unwrap();

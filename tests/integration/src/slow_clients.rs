@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use varve_harness::certificates::Certificates;
-use varve_harness::clock::{now, pause, wall_ms};
+use varve_harness::clock::{now, sleep, wall_ms};
 use varve_harness::connection::{FETCH_VERSION, fetch_request};
 use varve_harness::process::BrokerProcess;
 use varve_protocol::messages::FetchRequest;
@@ -71,7 +71,7 @@ fn check(mut stream: impl Read + Write) {
         let count = left.min(PIECE_BYTES);
         stream.read_exact(&mut piece[..count]).unwrap();
         left -= count;
-        pause(PAUSE);
+        sleep(PAUSE);
     }
     assert!(now() - began > 2 * TRANSFER, "it was not slow");
 }

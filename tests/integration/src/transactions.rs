@@ -58,7 +58,8 @@ async fn wait_until_committed(client: &Client, id: &str) {
 /// A consumer without a group that starts at the first record.
 async fn reader(
     client: &Client,
-    (topic, partitions): (&'static str, i32),
+    topic: &'static str,
+    partitions: i32,
     level: IsolationLevel,
 ) -> Consumer {
     let partitions = (0..partitions).map(|partition| (topic, partition));
@@ -99,9 +100,9 @@ fn consumers_receive_committed_transactions_only() {
         begin_with(&producer, "c").await.commit().await.unwrap();
         let open = begin_with(&producer, "d").await;
 
-        let mut all = reader(&client, (ORDERS, 2), IsolationLevel::ReadUncommitted).await;
+        let mut all = reader(&client, ORDERS, 2, IsolationLevel::ReadUncommitted).await;
         assert_eq!(receive(&mut all, 8).await, ["a", "a", "b", "b", "c", "c", "d", "d"]);
-        let mut committed = reader(&client, (ORDERS, 2), IsolationLevel::ReadCommitted).await;
+        let mut committed = reader(&client, ORDERS, 2, IsolationLevel::ReadCommitted).await;
         assert_eq!(receive(&mut committed, 4).await, ["a", "a", "c", "c"]);
         let early = committed.recv_batch(1, QUIET).await.unwrap().unwrap();
         assert!(early.is_empty(), "the transaction is still open: {early:?}");
@@ -125,7 +126,7 @@ fn a_second_producer_fences_the_first() {
         let error = first.begin().await.unwrap_err();
         assert!(error.is_fatal(), "{error}");
         begin_with(&second, "kept").await.commit().await.unwrap();
-        let mut committed = reader(&client, (ORDERS, 2), IsolationLevel::ReadCommitted).await;
+        let mut committed = reader(&client, ORDERS, 2, IsolationLevel::ReadCommitted).await;
         assert_eq!(receive(&mut committed, 2).await, ["kept", "kept"]);
     });
 }
@@ -160,8 +161,8 @@ fn unused_transactional_ids_make_room_for_new_ones() {
         for producer in [&first, &second, &third] {
             open.push(begin_with(producer, "c").await);
         }
-        let refused = build("fourth").await.unwrap_err();
-        assert_eq!(refused.code(), Some(ErrorCode::PolicyViolation), "{refused}");
+        let rejected = build("fourth").await.unwrap_err();
+        assert_eq!(rejected.code(), Some(ErrorCode::PolicyViolation), "{rejected}");
         for transaction in open {
             transaction.commit().await.unwrap();
         }
@@ -200,7 +201,7 @@ fn offsets_are_committed_with_the_records() {
         }
         source.send(ProducerRecord::new(ORDERS, "c")).await.unwrap();
         assert_eq!(receive(&mut copier(&client).await, 1).await, ["c"]);
-        let mut copies = reader(&client, (COPIES, 1), IsolationLevel::ReadCommitted).await;
+        let mut copies = reader(&client, COPIES, 1, IsolationLevel::ReadCommitted).await;
         source.send(ProducerRecord::new(COPIES, "end")).await.unwrap();
         assert_eq!(receive(&mut copies, 2).await, ["ab", "end"]);
     });
@@ -232,7 +233,7 @@ fn each_order_is_copied_once_while_brokers_are_killed() {
 /// Kills each broker in turn, and checks the copies of the orders that were sent before and after.
 async fn kill_each_broker(cluster: &mut Cluster, client: &Client) {
     let source = client.producer().build().await.unwrap();
-    let mut copies = reader(client, (COPIES, 1), IsolationLevel::ReadCommitted).await;
+    let mut copies = reader(client, COPIES, 1, IsolationLevel::ReadCommitted).await;
     for broker in 1..=3 {
         for is_killed in [false, true] {
             let orders = (0..ORDERS_SENT).map(|number| format!("{broker} {is_killed} {number:02}"));

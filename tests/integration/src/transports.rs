@@ -254,8 +254,10 @@ fn malicious_quic_clients_are_limited() {
         ] {
             let (mut sending, mut receiving) = connection.open_bi().await.unwrap();
             sending.write_all(bytes).await.unwrap();
-            let answered = tokio::time::timeout(LIMIT, receiving.read_to_end(64)).await;
-            assert!(answered.expect("the stream is ended").is_ok_and(|answer| answer.is_empty()));
+            let received = tokio::time::timeout(LIMIT, receiving.read_to_end(64)).await;
+            assert!(
+                received.expect("the stream is ended").is_ok_and(|response| response.is_empty())
+            );
         }
         assert!(connection.close_reason().is_none(), "{:?}", connection.close_reason());
         // Only two streams are allowed at the same time, and no unidirectional ones.
@@ -263,7 +265,7 @@ fn malicious_quic_clients_are_limited() {
         let third = tokio::time::timeout(Duration::from_millis(300), connection.open_bi()).await;
         assert!(third.is_err(), "a third stream is held back");
         let one_way = tokio::time::timeout(Duration::from_millis(300), connection.open_uni()).await;
-        assert!(one_way.is_err(), "streams without answers do not exist");
+        assert!(one_way.is_err(), "streams without responses do not exist");
         drop(held);
         let client = connect("quic", address, &certificates).await;
         client.admin().describe_cluster().await.unwrap();

@@ -8,7 +8,7 @@ use varve_protocol::messages::MetadataRequest;
 
 use crate::bed::host::Host;
 use crate::bed::network::Network;
-use crate::clock::{now, pause};
+use crate::clock::{now, sleep};
 use crate::connection::Connection;
 
 /// How long a cluster may take to start.
@@ -16,7 +16,7 @@ const START_LIMIT: Duration = Duration::from_secs(60);
 /// How long the cluster may take to recover after a fault ends. It is also the limit for any
 /// response.
 pub(super) const LIVENESS_LIMIT: Duration = Duration::from_secs(60);
-/// The pause between two checks of the cluster.
+/// The time between two checks of the cluster.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A cluster: broker `n` runs on host `n`.
@@ -55,8 +55,6 @@ impl Cluster {
         }
         Ok(Self { hosts })
     }
-
-    /// All hosts.
     pub fn hosts(&mut self) -> &mut [Host] {
         &mut self.hosts
     }
@@ -92,7 +90,7 @@ impl Cluster {
     /// The leader of a partition, according to the first reachable broker.
     ///
     /// # Errors
-    /// If no broker answers, or the partition has no leader.
+    /// If no broker responds, or the partition has no leader.
     pub fn leader(&self, topic: &str, partition: i32) -> Result<u8, String> {
         let state = self.connect()?.partition_state(topic, partition);
         let leader = state.map_err(|error| error.to_string())?.leader;
@@ -123,7 +121,7 @@ impl Cluster {
             if now() - begun > limit {
                 return Err(format!("not in sync after {limit:?}: {missing}"));
             }
-            pause(CHECK_INTERVAL);
+            sleep(CHECK_INTERVAL);
         }
     }
 
@@ -151,9 +149,9 @@ impl Cluster {
 fn metadata(host: &Host) -> Result<Metadata, String> {
     let mut connection = Connection::open(host.address()).map_err(|error| error.to_string())?;
     let request = MetadataRequest { topics: None, ..MetadataRequest::default() };
-    let answer = connection.call(8, &request).map_err(|error| error.to_string())?;
+    let response = connection.call(8, &request).map_err(|error| error.to_string())?;
     let mut known = Metadata::new();
-    for topic in answer.topics {
+    for topic in response.topics {
         let name = topic.name.unwrap_or_default();
         for found in topic.partitions {
             let mut isr = found.isr_nodes;

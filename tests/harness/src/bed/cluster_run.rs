@@ -17,11 +17,11 @@ use crate::bed::operations::Operator;
 use crate::bed::plan::Plan;
 use crate::bed::round::{Round, silences};
 use crate::bed::workload::Workload;
-use crate::checker::{At, CheckReport, Event, Progress, check_file, check_history};
+use crate::checker::{CheckReport, Event, PartitionName, Progress, check_file, check_history};
 use crate::clients::{
     ClientContext, TRANSACTION_TIMEOUT, TestTopic, read_everything, write_end_records,
 };
-use crate::clock::{monotonic_ns, pause, retry};
+use crate::clock::{monotonic_ns, retry, sleep};
 use crate::recorder::READER;
 use crate::replicas::{compare, read_logs};
 use crate::runtime::block_on;
@@ -118,19 +118,19 @@ impl<'a> ClusterRun<'a> {
             fault: fault.to_string(),
             ..Round::default()
         };
-        if let Err(wrong) = self.inject_and_heal(fault, random, &mut round) {
-            round.wrong.push(wrong);
+        if let Err(violations) = self.inject_and_heal(fault, random, &mut round) {
+            round.violations.push(violations);
             self.is_broken = true;
         }
         round.acknowledged = self.context.recorder.acked() - acked;
         if !self.is_broken {
             let report = check_history(&self.context.recorder.lines(), Progress::Partial);
             let report = report.map_err(|error| error.to_string());
-            round.wrong.extend(new_anomalies(report, &mut self.known));
+            round.violations.extend(new_anomalies(report, &mut self.known));
             // Not earlier: the history must have no acknowledgement after its last complete read.
             self.workload.clients.go();
         }
-        round.wrong.extend(self.panics());
+        round.violations.extend(self.panics());
         round
     }
 
@@ -145,7 +145,7 @@ impl<'a> ClusterRun<'a> {
         self.wait_acknowledged(monotonic_ns())?;
         self.wait_committed(monotonic_ns())?;
         self.operator.run(!fault.may_lose_page_cache());
-        pause(Duration::from_millis(random.random_range(100..500)));
+        sleep(Duration::from_millis(random.random_range(100..500)));
         let victim = self.cluster.leader(TOPIC, random.random_range(0..PARTITIONS))?;
         let first = self.context.recorder.acked();
         let hold_ms = random.random_range(fault.duration_ms());
@@ -155,7 +155,7 @@ impl<'a> ClusterRun<'a> {
             FaultContext { cluster: &mut self.cluster, network: self.network, random, victim };
         round.detail = faults::inject(fault, &mut fault_context, hold_ms)?;
         if fault != Fault::Reset {
-            pause(Duration::from_millis(hold_ms));
+            sleep(Duration::from_millis(hold_ms));
         }
         if !fault.may_end_broker() {
             fault_context.cluster.check()?;
@@ -182,7 +182,7 @@ impl<'a> ClusterRun<'a> {
         self.wait_committed(healed_ns)?;
         let report = self.operator.check()?;
         round.operations = report.operations;
-        round.wrong.extend(report.violations);
+        round.violations.extend(report.violations);
         self.wait_until_idle()?;
         self.workload.clients.check()
     }
@@ -210,7 +210,7 @@ impl<'a> ClusterRun<'a> {
     fn wait_acknowledged(&self, since_ns: u64) -> Result<(), String> {
         let due = PARTITIONS as usize * self.workload.producers;
         let mut first = 0;
-        let mut seen: BTreeSet<(u32, At)> = BTreeSet::new();
+        let mut seen: BTreeSet<(u32, PartitionName)> = BTreeSet::new();
         retry(LIVENESS_LIMIT, || {
             let mut acks = self.context.recorder.acks_from(first);
             first += acks.len();
@@ -245,7 +245,7 @@ impl<'a> ClusterRun<'a> {
             let panics = log.lines().filter(|line| line.contains("panicked at"));
             found.extend(panics.map(|line| format!("broker {}: {line}", host.number())));
         }
-        found.into_iter().filter(|words| self.known.insert(words.clone())).collect()
+        found.into_iter().filter(|message| self.known.insert(message.clone())).collect()
     }
 
     fn note(&self, fault: Fault, detail: &str, begins: bool) {
@@ -265,21 +265,21 @@ impl<'a> ClusterRun<'a> {
             held.and_then(|()| read_everything(&context, READ_LIMIT))
         };
         workload.clients.stop();
-        let mut wrong = Vec::new();
+        let mut violations = Vec::new();
         match ready {
-            Ok(ends) if !is_broken => wrong.extend(compare_replicas(&mut cluster, &ends)),
+            Ok(ends) if !is_broken => violations.extend(compare_replicas(&mut cluster, &ends)),
             Ok(_) => {}
-            Err(words) => wrong.push(words),
+            Err(message) => violations.push(message),
         }
         drop(cluster);
         let path = context.recorder.finish();
         if !is_broken {
-            wrong.extend(new_anomalies(check_file(path, Progress::Partial), &mut known));
+            violations.extend(new_anomalies(check_file(path, Progress::Partial), &mut known));
         }
-        if wrong.is_empty() && !is_kept {
+        if violations.is_empty() && !is_kept {
             let _ = fs::remove_dir_all(&context.folder);
         }
-        wrong
+        violations
     }
 }
 
@@ -289,7 +289,7 @@ fn new_anomalies(report: Result<CheckReport, String>, known: &mut BTreeSet<Strin
         Ok(report) => report.anomalies.into_iter().map(|anomaly| anomaly.to_string()),
         Err(error) => return vec![format!("the history cannot be checked: {error}")],
     };
-    let mut new: Vec<String> = found.filter(|words| known.insert(words.clone())).collect();
+    let mut new: Vec<String> = found.filter(|message| known.insert(message.clone())).collect();
     if let Some(more @ 1..) = new.len().checked_sub(REPORTED_MAX) {
         new.truncate(REPORTED_MAX);
         new.push(format!("and {more} more anomalies"));
@@ -325,7 +325,7 @@ fn topic_ids(cluster: &Cluster) -> Result<BTreeMap<&'static str, String>, String
 }
 
 /// Shuts down all brokers and compares their replicas byte by byte.
-fn compare_replicas(cluster: &mut Cluster, ends: &[(At, i64)]) -> Vec<String> {
+fn compare_replicas(cluster: &mut Cluster, ends: &[(PartitionName, i64)]) -> Vec<String> {
     let compared = (|| {
         cluster.wait_until_in_sync(LIVENESS_LIMIT)?;
         let ids = topic_ids(cluster)?;
@@ -339,20 +339,20 @@ fn compare_replicas(cluster: &mut Cluster, ends: &[(At, i64)]) -> Vec<String> {
         for host in cluster.hosts() {
             logs.push(read_logs(&host.data()).map_err(|error| error.to_string())?);
         }
-        let mut wrong = Vec::new();
+        let mut violations = Vec::new();
         for (at, end) in ends {
             // With more than three brokers, three of them have a replica of each partition.
             let name = (ids[at.topic.as_str()].clone(), at.partition);
             let holders: Vec<_> =
                 logs.iter().filter(|logs| logs.contains_key(&name)).cloned().collect();
             if holders.len() != 3 {
-                wrong.push(format!("{at} lies on {} brokers", holders.len()));
+                violations.push(format!("{at} lies on {} brokers", holders.len()));
             }
             if let Err(difference) = compare(&holders, &name, *end, true) {
-                wrong.push(format!("{at}: {difference}"));
+                violations.push(format!("{at}: {difference}"));
             }
         }
-        Ok::<_, String>(wrong)
+        Ok::<_, String>(violations)
     })();
     compared.unwrap_or_else(|error| vec![error])
 }

@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::bed::disk::Disk;
 use crate::bed::network;
-use crate::clock::{now, pause, wait_for};
+use crate::clock::{now, sleep, wait_for};
 use crate::process::binary;
 use crate::spawn;
 
@@ -136,8 +136,6 @@ impl Host {
     pub const fn number(&self) -> u8 {
         self.number
     }
-
-    /// Its disk.
     pub const fn disk(&self) -> &Disk {
         &self.disk
     }
@@ -234,7 +232,7 @@ impl Host {
             if now() >= until {
                 return Err(format!("broker {} does not serve: {}", self.number, self.log_tail()));
             }
-            pause(Duration::from_millis(5));
+            sleep(Duration::from_millis(5));
         }
     }
 
@@ -309,14 +307,14 @@ impl Host {
             if now() - begun > END_LIMIT {
                 break None;
             }
-            pause(Duration::from_millis(2));
+            sleep(Duration::from_millis(2));
         };
         match status {
             Some(status) if status.success() => return Ok(now() - begun),
             Some(status) => {
-                let words = self.log_tail();
+                let message = self.log_tail();
                 return Err(format!(
-                    "broker {} ended with {status} after SIGTERM: {words}",
+                    "broker {} ended with {status} after SIGTERM: {message}",
                     self.number
                 ));
             }
@@ -324,8 +322,11 @@ impl Host {
         }
         let _ = running.child.kill();
         let _ = running.child.wait();
-        let words = self.log_tail();
-        Err(format!("broker {} did not end within {END_LIMIT:?} of SIGTERM: {words}", self.number))
+        let message = self.log_tail();
+        Err(format!(
+            "broker {} did not end within {END_LIMIT:?} of SIGTERM: {message}",
+            self.number
+        ))
     }
 
     /// The log file of the broker.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::checker::At;
+use crate::checker::PartitionName;
 use crate::clients::{CRATE, LIBRDKAFKA};
 use crate::recorder::Ack;
 
@@ -35,7 +35,7 @@ pub struct Round {
     #[serde(default)]
     pub operations: u32,
     /// What is wrong. Empty if the round succeeded.
-    pub wrong: Vec<String>,
+    pub violations: Vec<String>,
 }
 
 impl fmt::Display for Round {
@@ -50,9 +50,9 @@ impl fmt::Display for Round {
             "{cluster_run}.{number} {fault}: {detail}; silence {own} (librdkafka {librdkafka}), \
              recovered in {} ms, {acknowledged} acknowledged, {operations} operations: {}",
             self.healed_in.as_millis(),
-            if self.wrong.is_empty() { "passed" } else { "FAILED" },
+            if self.violations.is_empty() { "passed" } else { "FAILED" },
         )?;
-        self.wrong.iter().try_for_each(|violation| write!(f, "\n    {violation}"))
+        self.violations.iter().try_for_each(|violation| write!(f, "\n    {violation}"))
     }
 }
 
@@ -63,7 +63,7 @@ const RECENT_NS: u64 = 1_000_000_000;
 /// and `until_ns`. The first interval starts at the last acknowledgement before `from_ns`, or at
 /// `from_ns` if there is no recent one.
 pub(super) fn silences(acks: &[Ack], from_ns: u64, until_ns: u64) -> BTreeMap<String, Duration> {
-    let mut last: BTreeMap<(&str, &At), u64> = BTreeMap::new();
+    let mut last: BTreeMap<(&str, &PartitionName), u64> = BTreeMap::new();
     let mut longest: BTreeMap<String, Duration> = BTreeMap::new();
     let mut acks: Vec<&Ack> = acks.iter().filter(|ack| ack.ns <= until_ns).collect();
     acks.sort_by_key(|ack| ack.ns);
@@ -90,7 +90,7 @@ mod tests {
         let ack = |ns, partition, client: &str| Ack {
             ns,
             sent_ns: ns,
-            at: At::new("t", partition),
+            at: PartitionName::new("t", partition),
             process: 1,
             client: client.to_owned(),
         };

@@ -38,7 +38,7 @@ pub fn run(plan: &Plan, seed: u64, folder: &Path) -> bool {
         }
     });
     print!("{}", table(&rounds));
-    let failed = rounds.iter().filter(|round| !round.wrong.is_empty()).count();
+    let failed = rounds.iter().filter(|round| !round.violations.is_empty()).count();
     println!("{} rounds, {failed} failed", rounds.len());
     failed == 0 && !rounds.is_empty()
 }
@@ -62,9 +62,13 @@ fn run_rounds(
         number += 1;
         let mut cluster_run = match ClusterRun::begin(plan, seed, number, folder, &network) {
             Ok(cluster_run) => cluster_run,
-            Err(wrong) => {
-                let round =
-                    Round { seed, cluster_run: number, wrong: vec![wrong], ..Round::default() };
+            Err(violations) => {
+                let round = Round {
+                    seed,
+                    cluster_run: number,
+                    violations: vec![violations],
+                    ..Round::default()
+                };
                 on_round(&round);
                 rounds.push(round);
                 break;
@@ -82,9 +86,9 @@ fn run_rounds(
             }
         }
         let found =
-            cluster_run.end(plan.keep || rounds.iter().any(|round| !round.wrong.is_empty()));
+            cluster_run.end(plan.keep || rounds.iter().any(|round| !round.violations.is_empty()));
         if let Some(last) = rounds.last_mut().filter(|_| !found.is_empty()) {
-            last.wrong.extend(found);
+            last.violations.extend(found);
             on_round(last);
         }
     }

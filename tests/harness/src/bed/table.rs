@@ -17,7 +17,7 @@ struct Row {
     librdkafka_ms: Vec<u128>,
     healed_ms: u128,
     acknowledged: usize,
-    wrong: usize,
+    violations: usize,
 }
 
 impl Row {
@@ -28,7 +28,7 @@ impl Row {
         self.librdkafka_ms.extend(ms(LIBRDKAFKA));
         self.healed_ms = self.healed_ms.max(round.healed_in.as_millis());
         self.acknowledged += round.acknowledged;
-        self.wrong += usize::from(!round.wrong.is_empty());
+        self.violations += usize::from(!round.violations.is_empty());
     }
 }
 
@@ -63,10 +63,10 @@ pub(super) fn table(rounds: &[Round]) -> String {
     for (name, row) in rows.iter_mut().map(|(name, row)| (*name, row)).chain([("all", &mut all)]) {
         let (own, own_worst) = median_and_worst(&mut row.crate_ms);
         let (librdkafka, librdkafka_worst) = median_and_worst(&mut row.librdkafka_ms);
-        let Row { rounds, healed_ms, acknowledged, wrong, .. } = row;
+        let Row { rounds, healed_ms, acknowledged, violations, .. } = row;
         let _ = writeln!(
             text,
-            "| {name} | {rounds} | {own} | {own_worst} | {librdkafka} | {librdkafka_worst} | {healed_ms} | {acknowledged} | {wrong} |"
+            "| {name} | {rounds} | {own} | {own_worst} | {librdkafka} | {librdkafka_worst} | {healed_ms} | {acknowledged} | {violations} |"
         );
     }
     text

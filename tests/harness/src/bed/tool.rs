@@ -14,8 +14,8 @@ pub fn run(program: &str, arguments: &[&str]) -> Result<String, String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(format!("{program} {}: {} ({})", arguments.join(" "), said.trim(), output.status))
+    let text = String::from_utf8_lossy(&output.stderr);
+    Err(format!("{program} {}: {} ({})", arguments.join(" "), text.trim(), output.status))
 }
 
 /// Runs a program that must succeed, and returns its output.

@@ -2,51 +2,50 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::checker::event::At;
+use crate::checker::event::PartitionName;
 
 /// The kinds of anomalies. Each has its own file in `anomalies`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// An acknowledged record was never read, although a later one was (Jepsen: lost-write; A1).
+    /// An acknowledged record was never read, although a later one was (Jepsen: lost-write).
     Lost,
     /// An acknowledged record was never read, although everything was read to the end (Jepsen:
-    /// unseen; A2).
+    /// unseen).
     Unseen,
-    /// A record that a client has read is missing at the end (A12).
+    /// A record that a client has read is missing at the end.
     Vanished,
-    /// A record exists at two offsets (Jepsen: duplicate; A7).
+    /// A record exists at two offsets (Jepsen: duplicate).
     Duplicate,
-    /// A record was read that no client sent, or sent to another partition, or sent only later
-    /// (A3).
+    /// A record was read that no client sent, or sent to another partition, or sent only later.
     Phantom,
     /// A record was read although its producer had reported a failed write or an aborted
-    /// transaction (Jepsen: G1a; A4).
+    /// transaction (Jepsen: G1a).
     Aborted,
-    /// A client detected corrupt data (A3).
+    /// A client detected corrupt data.
     Corrupt,
-    /// Two records were seen at one offset (Jepsen: inconsistent-offsets; A5, A6).
+    /// Two records were seen at one offset (Jepsen: inconsistent-offsets).
     Inconsistent,
-    /// Within one poll, records were skipped (Jepsen: int-poll-skip; A11).
+    /// Within one poll, records were skipped (Jepsen: int-poll-skip).
     InternalSkip,
-    /// Within one poll, an offset did not increase (Jepsen: int-nonmonotonic-poll; A11).
+    /// Within one poll, an offset did not increase (Jepsen: int-nonmonotonic-poll).
     InternalBackwards,
-    /// Between two polls, records were skipped (Jepsen: poll-skip; A11).
+    /// Between two polls, records were skipped (Jepsen: poll-skip).
     Skip,
-    /// Between two polls, an offset did not increase (Jepsen: nonmonotonic-poll; A11).
+    /// Between two polls, an offset did not increase (Jepsen: nonmonotonic-poll).
     Backwards,
     /// The records of one producer are not in the order in which they were sent (Jepsen:
-    /// nonmonotonic-send; A9).
+    /// nonmonotonic-send).
     Reordered,
-    /// A record comes before another one that was known when it was sent (A8).
+    /// A record comes before another one that was known when it was sent.
     Earlier,
-    /// A committed offset went back (B1).
+    /// A committed offset went back.
     CommitBack,
-    /// A committed offset that no member committed (B1).
+    /// A committed offset that no member committed.
     CommitInvented,
-    /// A group has committed an offset above a record that no member received (B4).
+    /// A group has committed an offset above a record that no member received.
     Undelivered,
-    /// The end of a partition went back, or is not above an acknowledged record (A13, A14).
+    /// The end of a partition went back, or is not above an acknowledged record.
     EndBack,
     /// A record was read before the commit of its transaction was requested (Jepsen:
     /// precommitted-read).
@@ -97,22 +96,19 @@ impl std::fmt::Display for Kind {
         self.serialize(f)
     }
 }
-
-/// One anomaly.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Anomaly {
     /// The kind of the anomaly.
     pub kind: Kind,
     /// The partition, if it is known.
-    pub at: Option<At>,
-    /// A description.
-    pub words: String,
+    pub at: Option<PartitionName>,
+    pub message: String,
 }
 
 impl Anomaly {
     /// An anomaly of a partition.
-    pub fn new(kind: Kind, at: &At, words: impl Into<String>) -> Self {
-        Self { kind, at: Some(at.clone()), words: words.into() }
+    pub fn new(kind: Kind, at: &PartitionName, message: impl Into<String>) -> Self {
+        Self { kind, at: Some(at.clone()), message: message.into() }
     }
 }
 
@@ -122,6 +118,6 @@ impl std::fmt::Display for Anomaly {
         if let Some(at) = &self.at {
             write!(f, "{at}: ")?;
         }
-        f.write_str(&self.words)
+        f.write_str(&self.message)
     }
 }

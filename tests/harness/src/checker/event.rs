@@ -11,33 +11,31 @@ use serde::{Deserialize, Serialize};
 /// A partition of a topic, written as `topic-partition`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct At {
-    /// The topic.
+pub struct PartitionName {
     pub topic: String,
-    /// The partition.
     pub partition: i32,
 }
 
-impl At {
+impl PartitionName {
     /// This partition of this topic.
     pub fn new(topic: impl Into<String>, partition: i32) -> Self {
         Self { topic: topic.into(), partition }
     }
 }
 
-impl fmt::Display for At {
+impl fmt::Display for PartitionName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.topic, self.partition)
     }
 }
 
-impl From<At> for String {
-    fn from(at: At) -> Self {
+impl From<PartitionName> for String {
+    fn from(at: PartitionName) -> Self {
         at.to_string()
     }
 }
 
-impl TryFrom<String> for At {
+impl TryFrom<String> for PartitionName {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -55,9 +53,7 @@ pub type Seen = (i64, Option<u64>);
 /// The records that a poll returned for a partition, in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
-    /// The partition.
-    pub at: At,
-    /// Its records.
+    pub at: PartitionName,
     pub records: Vec<Seen>,
 }
 
@@ -85,8 +81,7 @@ pub enum Event {
     },
     /// The process sends a value.
     Send {
-        /// The partition.
-        at: At,
+        at: PartitionName,
         value: u64,
         /// The earliest time of the send, if the client reports it only afterwards.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -94,21 +89,18 @@ pub enum Event {
     },
     /// The value was acknowledged.
     Acked {
-        /// The value.
         value: u64,
         /// The offset, if the response has one.
         offset: Option<i64>,
     },
     /// The value was certainly not written, and never will be.
     Failed {
-        /// The value.
         value: u64,
         /// The client's error message.
         error: String,
     },
     /// The value may have been written, or may still be written.
     Unknown {
-        /// The value.
         value: u64,
         /// The client's error message.
         error: String,
@@ -123,54 +115,31 @@ pub enum Event {
     /// The client detected corrupt data.
     Corrupt {
         /// The partition, if the client knows it.
-        at: Option<At>,
+        at: Option<PartitionName>,
         /// The client's error message.
         error: String,
     },
     /// From now on, the process reads exactly these partitions, from their starts.
-    AssignFromStart {
-        /// The partitions.
-        partitions: Vec<At>,
-    },
+    AssignFromStart { partitions: Vec<PartitionName> },
     /// From now on, the process reads as a member of this group.
-    Subscribe {
-        /// The group.
-        group: String,
-    },
+    Subscribe { group: String },
     /// The group assigned these additional partitions. Reading continues at the committed offsets.
-    Assigned {
-        /// The partitions.
-        partitions: Vec<At>,
-    },
+    Assigned { partitions: Vec<PartitionName> },
     /// The group revoked these partitions.
-    Revoked {
-        /// The partitions.
-        partitions: Vec<At>,
-    },
+    Revoked { partitions: Vec<PartitionName> },
     /// The process requests to commit an offset.
     CommitSent {
-        /// The group.
         group: String,
-        /// The partition.
-        at: At,
+        at: PartitionName,
         /// The offset after the last processed record.
         offset: i64,
     },
     /// The commit was acknowledged.
-    CommitAcked {
-        /// The group.
-        group: String,
-        /// The partition.
-        at: At,
-        /// The offset.
-        offset: i64,
-    },
+    CommitAcked { group: String, at: PartitionName, offset: i64 },
     /// The process fetched the committed offset.
     CommitFetched {
-        /// The group.
         group: String,
-        /// The partition.
-        at: At,
+        at: PartitionName,
         /// The committed offset; −1 if there is none.
         offset: i64,
         /// When it sent the request.
@@ -178,8 +147,7 @@ pub enum Event {
     },
     /// The process fetched the end offset of a partition.
     EndFetched {
-        /// The partition.
-        at: At,
+        at: PartitionName,
         /// The offset after the last record that may be read.
         end: i64,
         /// When it sent the request.
@@ -196,7 +164,6 @@ pub enum Event {
     EndTransaction {
         /// When the process requested the commit, or aborted.
         since_ns: u64,
-        /// The outcome.
         outcome: TransactionOutcome,
     },
     /// The process does nothing from now on. Requests without a response never get one.
@@ -213,7 +180,7 @@ pub enum Event {
     /// All faults are repaired, and this process has read every partition from start to end.
     Drained {
         /// The end offsets that the leaders reported.
-        ends: Vec<(At, i64)>,
+        ends: Vec<(PartitionName, i64)>,
     },
 }
 
@@ -222,11 +189,8 @@ pub enum Event {
 pub struct Line {
     /// The number of the line, from 0.
     pub n: u64,
-    /// The time.
     pub ns: u64,
-    /// The process.
     pub process: u32,
-    /// What happened.
     pub event: Event,
 }
 
@@ -236,11 +200,11 @@ mod tests {
 
     #[test]
     fn partition_names_round_trip() {
-        let at = At::new("a-b-1", 7);
+        let at = PartitionName::new("a-b-1", 7);
         assert_eq!(at.to_string(), "a-b-1-7");
-        assert_eq!(At::try_from(at.to_string()), Ok(at));
+        assert_eq!(PartitionName::try_from(at.to_string()), Ok(at));
         for wrong in ["", "a", "a-", "a-x", "7"] {
-            assert!(At::try_from(wrong.to_owned()).is_err(), "{wrong}");
+            assert!(PartitionName::try_from(wrong.to_owned()).is_err(), "{wrong}");
         }
     }
 }

@@ -94,7 +94,6 @@ pub enum ReadError {
 pub struct Recorded {
     /// The description that its writer gave: the command and the seed.
     pub about: String,
-    /// The events.
     pub lines: Vec<Line>,
 }
 
@@ -215,10 +214,10 @@ pub fn parse(bytes: &[u8]) -> Result<Recorded, ReadError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checker::event::{At, Event, Found};
+    use crate::checker::event::{Event, Found, PartitionName};
 
     fn lines() -> Vec<Line> {
-        let at = At::new("t", 0);
+        let at = PartitionName::new("t", 0);
         let events = [
             Event::Open { client: "crate".to_owned() },
             Event::Send { at: at.clone(), value: 1 },
@@ -239,8 +238,8 @@ mod tests {
     }
 
     #[track_caller]
-    fn refused(bytes: &[u8], expected: &str) {
-        let error = parse(bytes).expect_err("it is refused").to_string();
+    fn rejected(bytes: &[u8], expected: &str) {
+        let error = parse(bytes).expect_err("it is rejected").to_string();
         assert!(error.contains(expected), "{error}");
     }
 
@@ -251,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn every_truncation_is_refused() {
+    fn every_truncation_is_rejected() {
         let whole = written();
         for length in 0..whole.len() {
             assert!(parse(&whole[..length]).is_err(), "{length} of {} bytes pass", whole.len());
@@ -259,19 +258,19 @@ mod tests {
     }
 
     #[test]
-    fn every_changed_byte_is_refused() {
+    fn every_changed_byte_is_rejected() {
         let whole = written();
-        for place in 0..whole.len() {
+        for position in 0..whole.len() {
             for bit in 0..8 {
                 let mut corrupt = whole.clone();
-                corrupt[place] ^= 1 << bit;
-                assert!(parse(&corrupt).is_err(), "bit {bit} of byte {place} passes");
+                corrupt[position] ^= 1 << bit;
+                assert!(parse(&corrupt).is_err(), "bit {bit} of byte {position} passes");
             }
         }
     }
 
     #[test]
-    fn missing_moved_and_added_lines_are_refused() {
+    fn missing_moved_and_added_lines_are_rejected() {
         let whole = String::from_utf8(written()).unwrap();
         let rows: Vec<&str> = whole.lines().collect();
         let with = |rows: &[&str]| format!("{}\n", rows.join("\n")).into_bytes();
@@ -280,18 +279,18 @@ mod tests {
             rows.remove(index);
             with(&rows)
         };
-        refused(&without(0), "invalid history header");
-        refused(&without(2), "line 3 has number 2, expected 1");
-        refused(&without(5), "counts 5 lines, there are 4");
-        refused(&without(6), "no trailer");
+        rejected(&without(0), "invalid history header");
+        rejected(&without(2), "line 3 has number 2, expected 1");
+        rejected(&without(5), "counts 5 lines, there are 4");
+        rejected(&without(6), "no trailer");
         let mut swapped = rows.clone();
         swapped.swap(2, 3);
-        refused(&with(&swapped), "number 2, expected 1");
-        refused(&with(&[rows.clone(), vec![rows[5]]].concat()), "line 8 follows the trailer");
-        refused(b"", "no trailer");
-        refused(b"{\"varve_history\":2,\"about\":\"\"}\n", "version 2");
-        refused(&whole.replace("\"value\":1", "\"value\":2").into_bytes(), "the checksum is");
-        refused(&whole.replace("retired", "retired!").into_bytes(), "line 6 is corrupt");
+        rejected(&with(&swapped), "number 2, expected 1");
+        rejected(&with(&[rows.clone(), vec![rows[5]]].concat()), "line 8 follows the trailer");
+        rejected(b"", "no trailer");
+        rejected(b"{\"varve_history\":2,\"about\":\"\"}\n", "version 2");
+        rejected(&whole.replace("\"value\":1", "\"value\":2").into_bytes(), "the checksum is");
+        rejected(&whole.replace("retired", "retired!").into_bytes(), "line 6 is corrupt");
     }
 
     #[test]

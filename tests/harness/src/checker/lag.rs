@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::checker::event::{At, Event, Line};
+use crate::checker::event::{Event, Line, PartitionName};
 use crate::checker::ledger::Ledger;
 
 /// The worst lag of any poll.
@@ -18,8 +18,7 @@ use crate::checker::ledger::Ledger;
 pub struct Lag {
     /// The duration of the lag.
     pub lag: Duration,
-    /// The partition.
-    pub at: At,
+    pub at: PartitionName,
     /// The process that polled.
     pub process: u32,
     /// The position of the process: the last offset that it read.
@@ -27,7 +26,7 @@ pub struct Lag {
 }
 
 pub(in crate::checker) fn worst(lines: &[Line], ledger: &Ledger) -> Option<Lag> {
-    let mut known: BTreeMap<&At, BTreeMap<i64, u64>> = BTreeMap::new();
+    let mut known: BTreeMap<&PartitionName, BTreeMap<i64, u64>> = BTreeMap::new();
     let mut learn = |at, offset: i64, ns: u64| {
         let first = known.entry(at).or_default().entry(offset).or_insert(ns);
         *first = (*first).min(ns);
@@ -51,9 +50,9 @@ pub(in crate::checker) fn worst(lines: &[Line], ledger: &Ledger) -> Option<Lag> 
             _ => {}
         }
     }
-    let expired: BTreeMap<&At, Expiries> =
+    let expired: BTreeMap<&PartitionName, Expiries> =
         known.into_iter().map(|(at, firsts)| (at, Expiries::of(firsts))).collect();
-    let mut positions: BTreeMap<(u32, &At), i64> = BTreeMap::new();
+    let mut positions: BTreeMap<(u32, &PartitionName), i64> = BTreeMap::new();
     let mut worst: Option<Lag> = None;
     for line in lines {
         let process = line.process;

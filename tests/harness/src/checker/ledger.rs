@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use crate::checker::event::{At, Event, Line, TransactionOutcome};
+use crate::checker::event::{Event, Line, PartitionName, TransactionOutcome};
 use crate::checker::transaction::Transaction;
 
 /// The outcome of a write.
@@ -23,8 +23,7 @@ pub(super) enum WriteOutcome {
 /// A value that was sent.
 #[derive(Clone, Debug)]
 pub(super) struct Sent {
-    /// The partition.
-    pub(super) at: At,
+    pub(super) at: PartitionName,
     /// The earliest time at which it may have been sent.
     pub(super) ns: u64,
     /// When it was acknowledged.
@@ -45,15 +44,15 @@ pub(super) struct Log {
     /// The known offsets.
     pub(super) order: Vec<i64>,
     /// The positions of each value in `order`.
-    pub(super) places: HashMap<u64, Vec<usize>>,
+    pub(super) positions: HashMap<u64, Vec<usize>>,
     /// The values that some poll returned.
     pub(super) read: HashSet<u64>,
 }
 
 impl Log {
     /// The first position of a value in the order.
-    pub(super) fn place(&self, value: u64) -> Option<usize> {
-        self.places.get(&value).and_then(|places| places.first().copied())
+    pub(super) fn position(&self, value: u64) -> Option<usize> {
+        self.positions.get(&value).and_then(|positions| positions.first().copied())
     }
 
     /// The position of an offset in the order.
@@ -68,7 +67,7 @@ pub(super) struct Ledger {
     /// Every value that was sent.
     pub(super) sent: BTreeMap<u64, Sent>,
     /// Every partition that was written to or read.
-    pub(super) logs: BTreeMap<At, Log>,
+    pub(super) logs: BTreeMap<PartitionName, Log>,
     /// When the last complete read of all partitions started.
     complete_read_ns: Option<u64>,
 }
@@ -112,9 +111,9 @@ impl Ledger {
         }
         for log in ledger.logs.values_mut() {
             log.order = log.offsets.keys().copied().collect();
-            for (place, values) in log.offsets.values().enumerate() {
+            for (position, values) in log.offsets.values().enumerate() {
                 for value in values.iter().flatten() {
-                    log.places.entry(*value).or_default().push(place);
+                    log.positions.entry(*value).or_default().push(position);
                 }
             }
         }
@@ -176,7 +175,7 @@ impl Ledger {
     }
 
     /// The acknowledged values of a partition, in order of value.
-    pub(super) fn acknowledged(&self, at: &At) -> impl Iterator<Item = u64> {
+    pub(super) fn acknowledged(&self, at: &PartitionName) -> impl Iterator<Item = u64> {
         let of_partition = move |(value, sent): (&u64, &Sent)| {
             (sent.at == *at && matches!(sent.outcome, WriteOutcome::Acked(_))).then_some(*value)
         };

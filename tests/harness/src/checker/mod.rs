@@ -28,7 +28,7 @@ mod transaction;
 mod validity;
 
 pub use anomaly::{Anomaly, Kind, Progress};
-pub use event::{At, Event, Found, Line, Seen, TransactionOutcome};
+pub use event::{Event, Found, Line, PartitionName, Seen, TransactionOutcome};
 pub use lag::Lag;
 pub use report::{CheckReport, Counts};
 pub use validity::InvalidHistory;

@@ -11,7 +11,7 @@ use crate::checker::lag::Lag;
 use crate::checker::transaction::Transaction;
 
 /// How many anomalies of one kind are printed. The JSON output has all of them.
-const SHOWN_MAX: usize = 10;
+const PRINTED_MAX: usize = 10;
 
 /// The size of a history. A report over few events means little.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
@@ -171,11 +171,11 @@ impl fmt::Display for CheckReport {
         let kinds = self.by_kind();
         for (&kind, &count) in &kinds {
             let of_kind = self.anomalies.iter().filter(|anomaly| anomaly.kind == kind);
-            for anomaly in of_kind.take(SHOWN_MAX) {
+            for anomaly in of_kind.take(PRINTED_MAX) {
                 writeln!(f, "{anomaly}")?;
             }
-            if count > SHOWN_MAX {
-                writeln!(f, "{kind}: and {} more", count - SHOWN_MAX)?;
+            if count > PRINTED_MAX {
+                writeln!(f, "{kind}: and {} more", count - PRINTED_MAX)?;
             }
         }
         write!(f, "FAILED: {}", format_counts(&kinds))

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::checker::event::{At, Event, Found, Line, Seen, TransactionOutcome};
+use crate::checker::event::{Event, Found, Line, PartitionName, Seen, TransactionOutcome};
 
 /// Parses a script. The first line of a process also opens it.
 pub(in crate::checker) fn lines(script: &str) -> Vec<Line> {
@@ -34,7 +34,7 @@ pub(in crate::checker) fn lines(script: &str) -> Vec<Line> {
             for word in &rest {
                 let (topic, value) = topic_of(word);
                 push(Event::Send {
-                    at: At::new(topic, 0),
+                    at: PartitionName::new(topic, 0),
                     value: letter(value).unwrap(),
                     since_ns: None,
                 });
@@ -47,7 +47,7 @@ pub(in crate::checker) fn lines(script: &str) -> Vec<Line> {
 }
 
 fn event(what: &str, rest: &[&str], ns: u64) -> Event {
-    let (at, group, error) = (At::new("t", 0), "g".to_owned(), "as scripted".to_owned());
+    let (at, group, error) = (PartitionName::new("t", 0), "g".to_owned(), "as scripted".to_owned());
     let value = || letter(rest[0]).unwrap();
     let number = |index: usize| rest[index].parse::<i64>().unwrap();
     // Operations with a duration started shortly after the previous line.
@@ -56,13 +56,13 @@ fn event(what: &str, rest: &[&str], ns: u64) -> Event {
         "ack" => Event::Acked { value: value(), offset: rest.get(1).map(|_| number(1)) },
         "fail" => Event::Failed { value: value(), error },
         "unknown" => Event::Unknown { value: value(), error },
-        "start" => Event::AssignFromStart { partitions: vec![at, At::new("u", 0)] },
+        "start" => Event::AssignFromStart { partitions: vec![at, PartitionName::new("u", 0)] },
         "poll" => {
             Event::Poll { since_ns, found: rest.iter().copied().map(found).fold(vec![], join) }
         }
         "corrupt" => Event::Corrupt { at: Some(at), error },
         "drained" => {
-            let end = |(topic, end): (&str, usize)| (At::new(topic, 0), number(end));
+            let end = |topic: &str, end: usize| (PartitionName::new(topic, 0), number(end));
             Event::Drained { ends: ["t", "u"].into_iter().zip(0..rest.len()).map(end).collect() }
         }
         "subscribe" => Event::Subscribe { group },
@@ -93,7 +93,7 @@ fn found(word: &str) -> Found {
     let (topic, record) = topic_of(word);
     let (offset, value) = record.split_at(record.len() - 1);
     let seen: Seen = (offset.parse().unwrap(), letter(value));
-    Found { at: At::new(topic, 0), records: vec![seen] }
+    Found { at: PartitionName::new(topic, 0), records: vec![seen] }
 }
 
 /// Merges neighbouring records of the same partition.

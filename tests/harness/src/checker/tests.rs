@@ -4,10 +4,10 @@ use super::script::lines;
 use super::*;
 
 #[track_caller]
-fn check_refused(script: &str, expected: &str) {
-    let refusal =
-        check_history(&lines(script), Progress::Partial).expect_err("it is refused").to_string();
-    assert!(refusal.contains(expected), "{refusal}");
+fn check_rejected(script: &str, expected: &str) {
+    let rejection =
+        check_history(&lines(script), Progress::Partial).expect_err("it is rejected").to_string();
+    assert!(rejection.contains(expected), "{rejection}");
 }
 
 #[test]
@@ -88,28 +88,28 @@ fn the_worst_lag_is_reported() {
 }
 
 #[test]
-fn a_history_without_acknowledgements_is_refused() {
-    check_refused("1 send a\n9 start\n9 drained 0 0", "nothing was acknowledged");
-    check_refused("", "nothing was acknowledged");
+fn a_history_without_acknowledgements_is_rejected() {
+    check_rejected("1 send a\n9 start\n9 drained 0 0", "nothing was acknowledged");
+    check_rejected("", "nothing was acknowledged");
 }
 
 #[test]
 fn history_without_a_complete_read_is_rejected() {
-    check_refused("1 send a\n1 ack a 0\n2 start\n2 poll 0a", "no client read every partition");
+    check_rejected("1 send a\n1 ack a 0\n2 start\n2 poll 0a", "no client read every partition");
     // The last read started before the last acknowledgement.
-    check_refused("1 send a\n9 start\n1 ack a 0\n9 poll 0a\n9 drained 1 0", "no client read");
+    check_rejected("1 send a\n9 start\n1 ack a 0\n9 poll 0a\n9 drained 1 0", "no client read");
     // One of the partitions was not read.
-    check_refused("1 send a u/b\n1 ack a 0\n9 start\n9 poll 0a\n9 drained 1", "no client read");
-    check_refused("1 send a\n1 ack a 0\n9 start\n9 poll 0a\n9 drained 2 0", "t-0 ends at 1");
+    check_rejected("1 send a u/b\n1 ack a 0\n9 start\n9 poll 0a\n9 drained 1", "no client read");
+    check_rejected("1 send a\n1 ack a 0\n9 start\n9 poll 0a\n9 drained 2 0", "t-0 ends at 1");
 }
 
 #[test]
 fn contradictory_history_is_rejected() {
-    check_refused("1 send a\n1 send a", "is sent a second time");
-    check_refused("1 ack a 0", "does not wait for");
-    check_refused("1 send a\n2 ack a 0", "does not wait for");
-    check_refused("1 send a\n1 ack a 0\n1 unknown a", "does not wait for");
-    check_refused("1 retired\n1 send a", "after it has ended");
+    check_rejected("1 send a\n1 send a", "is sent a second time");
+    check_rejected("1 ack a 0", "does not wait for");
+    check_rejected("1 send a\n2 ack a 0", "does not wait for");
+    check_rejected("1 send a\n1 ack a 0\n1 unknown a", "does not wait for");
+    check_rejected("1 retired\n1 send a", "after it has ended");
     let mut turned = lines("1 send a\n1 ack a 0");
     turned[2].ns = 1;
     assert_eq!(
@@ -130,12 +130,12 @@ fn contradictory_history_is_rejected() {
 
 #[test]
 fn contradictory_transactions_are_rejected() {
-    check_refused("1 begin\n1 begin", "before the previous one has ended");
-    check_refused("1 begin\n2 ended ok", "that it did not begin");
-    check_refused("1 begin\n1 ended ok\n1 ended ok", "that it did not begin");
+    check_rejected("1 begin\n1 begin", "before the previous one has ended");
+    check_rejected("1 begin\n2 ended ok", "that it did not begin");
+    check_rejected("1 begin\n1 ended ok\n1 ended ok", "that it did not begin");
     // The last read started before the last commit.
     let script = "1 begin\n1 send a\n1 ack a 0\n9 start\n1 ended ok\n9 poll 0a\n9 drained 1 0";
-    check_refused(script, "no client read");
+    check_rejected(script, "no client read");
 }
 
 #[test]

@@ -18,7 +18,6 @@ pub enum InvalidHistory {
     Process {
         /// The number of the line.
         line: u64,
-        /// The process.
         process: u32,
         /// What is wrong.
         what: &'static str,
@@ -28,7 +27,6 @@ pub enum InvalidHistory {
     Clock {
         /// The number of the line.
         line: u64,
-        /// The process.
         process: u32,
     },
     /// A value was sent twice, so it is not clear which one was read.
@@ -36,17 +34,14 @@ pub enum InvalidHistory {
     SentTwice {
         /// The number of the line.
         line: u64,
-        /// The value.
         value: u64,
     },
     /// A result for a value that this process did not send, or that already has a result.
-    #[error("line {line}: an answer for {}, which process {process} does not wait for", format_value(*value))]
-    Answer {
+    #[error("line {line}: a response for {}, which process {process} does not wait for", format_value(*value))]
+    Response {
         /// The number of the line.
         line: u64,
-        /// The process.
         process: u32,
-        /// The value.
         value: u64,
     },
     /// Nothing was acknowledged, so nothing can be lost.
@@ -61,7 +56,6 @@ pub enum InvalidHistory {
     /// The last complete read skipped something.
     #[error("the last read of {at} ends at {found}, but its leader reported {end}")]
     DrainedShort {
-        /// The partition.
         at: String,
         /// Where the read ends.
         found: i64,
@@ -72,7 +66,7 @@ pub enum InvalidHistory {
 
 pub(in crate::checker) fn check(lines: &[Line]) -> Result<(), InvalidHistory> {
     check_processes(lines)?;
-    check_answers(lines)?;
+    check_results(lines)?;
     check_drained(lines)
 }
 
@@ -114,7 +108,7 @@ fn check_processes(lines: &[Line]) -> Result<(), InvalidHistory> {
     Ok(())
 }
 
-fn check_answers(lines: &[Line]) -> Result<(), InvalidHistory> {
+fn check_results(lines: &[Line]) -> Result<(), InvalidHistory> {
     let mut waiting: BTreeMap<u64, u32> = BTreeMap::new();
     let mut sent: BTreeSet<u64> = BTreeSet::new();
     for line in lines {
@@ -131,7 +125,7 @@ fn check_answers(lines: &[Line]) -> Result<(), InvalidHistory> {
             | Event::Unknown { value, .. }
                 if waiting.remove(&value) != Some(process) =>
             {
-                return Err(InvalidHistory::Answer { line: n, process, value });
+                return Err(InvalidHistory::Response { line: n, process, value });
             }
             _ => {}
         }

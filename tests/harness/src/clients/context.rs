@@ -8,15 +8,15 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use varve_client::Client;
 
-use crate::checker::At;
+use crate::checker::PartitionName;
 use crate::recorder::HistoryRecorder;
 
 /// How long the clients may take to end.
 pub(super) const END_LIMIT: Duration = Duration::from_secs(60);
-/// The pause between two checks of the flags.
+/// The time between two checks of the flags.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// How long a client waits before it retries a failed operation.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 /// How long a transaction may be open before the cluster aborts it.
 pub const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The name of the client crate in a history.
@@ -36,8 +36,10 @@ impl TestTopic {
         Self { name: name.into(), partition_count }
     }
 
-    pub fn partitions(&self) -> Vec<At> {
-        (0..self.partition_count).map(|partition| At::new(&self.name, partition)).collect()
+    pub fn partitions(&self) -> Vec<PartitionName> {
+        (0..self.partition_count)
+            .map(|partition| PartitionName::new(&self.name, partition))
+            .collect()
     }
 }
 
@@ -71,7 +73,7 @@ impl ClientContext {
     }
 
     /// All partitions of all topics.
-    pub fn partitions(&self) -> Vec<At> {
+    pub fn partitions(&self) -> Vec<PartitionName> {
         self.topics().flat_map(TestTopic::partitions).collect()
     }
 
@@ -126,13 +128,13 @@ impl ClientControl {
     }
 }
 
-/// Connects a client of the crate, and retries until a broker answers or the run ends.
+/// Connects a client of the crate, and retries until a broker responds or the run ends.
 pub(super) async fn connect(context: &ClientContext, control: &ClientControl) -> Option<Client> {
     while !control.is_over() {
         if let Ok(client) = context.connect().await {
             return Some(client);
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
+        tokio::time::sleep(RETRY_BACKOFF).await;
     }
     None
 }

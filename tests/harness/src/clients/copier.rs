@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use varve_client::{Client, ConsumerRecord, ProducerRecord, Transaction};
 
-use super::context::{ClientContext, ClientControl, RETRY_PAUSE, TRANSACTION_TIMEOUT, TestTopic};
+use super::context::{ClientContext, ClientControl, RETRY_BACKOFF, TRANSACTION_TIMEOUT, TestTopic};
 use super::process_history::ProcessHistory;
 use super::transactions::send;
 use crate::checker::{Event, TransactionOutcome};
@@ -85,7 +85,7 @@ pub(super) async fn work(job: &CopyJob, history: &ProcessHistory, control: &Clie
     let mut copier = Copier { job, history, control, attempts: 0, polled_ns: monotonic_ns() };
     while control.opened().await {
         if copier.run().await.is_err() {
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_BACKOFF).await;
         }
     }
 }

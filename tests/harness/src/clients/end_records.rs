@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use varve_client::Client;
 
-use super::context::{CRATE, ClientContext, RETRY_PAUSE};
+use super::context::{CRATE, ClientContext, RETRY_BACKOFF};
 use super::process_history::ProcessHistory;
-use crate::checker::At;
+use crate::checker::PartitionName;
 use crate::clock::now;
 use crate::runtime::block_on;
 
@@ -20,7 +20,7 @@ use crate::runtime::block_on;
 pub fn write_end_records(
     context: &ClientContext,
     limit: Duration,
-) -> Result<Vec<(At, i64)>, String> {
+) -> Result<Vec<(PartitionName, i64)>, String> {
     block_on(async { write(&context.connect().await?, context, now() + limit).await })
 }
 
@@ -32,7 +32,7 @@ pub(super) async fn write(
     client: &Client,
     context: &ClientContext,
     until: Instant,
-) -> Result<Vec<(At, i64)>, String> {
+) -> Result<Vec<(PartitionName, i64)>, String> {
     let Some(topic) = &context.transactional_topic else { return Ok(Vec::new()) };
     let builder = client.producer().linger(Duration::ZERO).request_timeout(Duration::from_secs(5));
     let producer = builder.delivery_timeout(Duration::from_secs(15)).build().await;
@@ -49,7 +49,7 @@ pub(super) async fn write(
                 // The response to a repeated request may have no offset. The next record has one.
                 Ok(_) => {}
                 Err(error) if error.is_fatal() || now() > until => return Err(error.to_string()),
-                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(_) => tokio::time::sleep(RETRY_BACKOFF).await,
             }
         };
         ends.push((at, end));

@@ -8,10 +8,10 @@ use varve_client::{
     CommitPolicy, Consumer, Event as ConsumerEvent, Events, OffsetReset, TopicPartition,
 };
 
-use super::context::{CRATE, ClientContext, ClientControl, RETRY_PAUSE, connect};
+use super::context::{CRATE, ClientContext, ClientControl, RETRY_BACKOFF, connect};
 use super::process_history::ProcessHistory;
 use super::reader::{isolation_level, partition, poll};
-use crate::checker::{At, Event};
+use crate::checker::{Event, PartitionName};
 
 /// How long a commit may take before the member continues to read.
 const COMMIT_LIMIT: Duration = Duration::from_secs(5);
@@ -50,7 +50,7 @@ pub(super) async fn work(
             MemberStyle::Restarting => builder.group_instance_id("reader"),
         };
         let Ok(mut consumer) = builder.build().await else {
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_BACKOFF).await;
             continue;
         };
         let history = ProcessHistory::open(&context.recorder, CRATE);
@@ -79,7 +79,7 @@ pub(super) async fn work(
 /// Records which partitions were assigned and revoked.
 fn record_rebalance(history: &ProcessHistory, events: &mut Events) {
     let names = |partitions: Vec<TopicPartition>| {
-        partitions.iter().map(|at| At::new(&*at.topic, at.partition)).collect()
+        partitions.iter().map(|at| PartitionName::new(&*at.topic, at.partition)).collect()
     };
     while let Some(event) = events.try_next() {
         let event = match event {
@@ -99,7 +99,7 @@ async fn commit(
     history: &ProcessHistory,
     group: &str,
     consumer: &Consumer,
-    reached: BTreeMap<At, i64>,
+    reached: BTreeMap<PartitionName, i64>,
 ) {
     if reached.is_empty() {
         return;
@@ -114,7 +114,7 @@ async fn commit(
     let Ok(Ok(report)) = report else { return };
     for (at, result) in report.partitions {
         if let Ok(offset) = result {
-            let at = At::new(&*at.topic, at.partition);
+            let at = PartitionName::new(&*at.topic, at.partition);
             history.note(Event::CommitAcked { group: group.clone(), at, offset });
         }
     }

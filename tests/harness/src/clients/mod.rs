@@ -27,7 +27,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::clock::{pause, retry};
+use crate::clock::{retry, sleep};
 use crate::runtime::block_on;
 use crate::{peers, spawn};
 pub use context::{CRATE, ClientContext, LIBRDKAFKA, TRANSACTION_TIMEOUT, TestTopic};
@@ -230,7 +230,7 @@ impl Clients {
     pub fn hold(&self, limit: Duration) -> Result<(), String> {
         self.control.is_held.store(true, Ordering::Release);
         self.processes.iter().for_each(|process| process.order("hold"));
-        pause(TURN_LIMIT);
+        sleep(TURN_LIMIT);
         retry(limit, || match self.context.recorder.waiting() {
             0 if !self.processes.iter().any(ClientProcess::is_busy) => Ok(()),
             count => Err(format!("{count} records and transactions have no result")),

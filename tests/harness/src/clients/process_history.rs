@@ -9,7 +9,7 @@ use varve_client::{ConsumerRecord, ProduceError, ProducerRecord, RecordMetadata}
 
 use super::context::TestTopic;
 use super::payload;
-use crate::checker::{At, Event, Found, value};
+use crate::checker::{Event, Found, PartitionName, value};
 use crate::clock::monotonic_ns;
 use crate::recorder::HistoryRecorder;
 
@@ -51,23 +51,26 @@ impl ProcessHistory {
     }
 
     /// Records that the next value is sent to a partition, and returns it.
-    pub(super) fn send(&self, at: At, since_ns: Option<u64>) -> u64 {
+    pub(super) fn send(&self, at: PartitionName, since_ns: Option<u64>) -> u64 {
         let value = value(self.process, self.sent.replace(self.sent() + 1));
         self.note(Event::Send { at, value, since_ns });
         value
     }
 
     /// As [`Self::send`], and also returns the record for the client crate.
-    pub(super) fn send_record(&self, at: &At, padding: usize) -> (u64, ProducerRecord) {
+    pub(super) fn send_record(&self, at: &PartitionName, padding: usize) -> (u64, ProducerRecord) {
         let value = self.send(at.clone(), None);
         let record = ProducerRecord::new(&at.topic, payload::write(value, at, padding));
         (value, record.partition(at.partition))
     }
 
     /// Where the next value goes in a topic: its partitions take turns.
-    pub(super) fn next_partition(&self, topic: &TestTopic) -> At {
+    pub(super) fn next_partition(&self, topic: &TestTopic) -> PartitionName {
         let index = self.sent() % u64::from(topic.partition_count.unsigned_abs());
-        At::new(&topic.name, i32::try_from(index).expect("it is below the number of partitions"))
+        PartitionName::new(
+            &topic.name,
+            i32::try_from(index).expect("it is below the number of partitions"),
+        )
     }
 
     /// Records an acknowledgement. A negative offset is unknown.
@@ -87,11 +90,15 @@ impl ProcessHistory {
     }
 
     /// Records the result of a poll. Returns the next offset to read for each partition.
-    pub(super) fn poll(&self, since_ns: u64, records: &[ConsumerRecord]) -> BTreeMap<At, i64> {
+    pub(super) fn poll(
+        &self,
+        since_ns: u64,
+        records: &[ConsumerRecord],
+    ) -> BTreeMap<PartitionName, i64> {
         let mut found: Vec<Found> = Vec::new();
         let mut reached = BTreeMap::new();
         for record in records {
-            let at = At::new(&*record.topic, record.partition);
+            let at = PartitionName::new(&*record.topic, record.partition);
             let value = payload::read(record.value.as_deref().unwrap_or_default(), &at);
             match found.iter_mut().find(|found| found.at == at) {
                 Some(found) => found.records.push((record.offset, value)),

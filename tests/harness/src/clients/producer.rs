@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use varve_client::{Compression, Delivery, ProduceError, Producer, ProducerBuilder};
 
-use super::context::{CRATE, ClientContext, ClientControl, RETRY_PAUSE, connect};
+use super::context::{CRATE, ClientContext, ClientControl, RETRY_BACKOFF, connect};
 use super::process_history::ProcessHistory;
 use crate::checker::Event;
 use crate::clock::now;
@@ -67,7 +67,7 @@ pub(super) async fn work(
     let Some(client) = connect(context, control).await else { return };
     while !control.is_over() {
         let Ok(producer) = style.set(client.producer()).build().await else {
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_BACKOFF).await;
             continue;
         };
         let history = ProcessHistory::open(&context.recorder, CRATE);

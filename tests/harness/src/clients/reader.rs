@@ -8,10 +8,10 @@ use varve_client::{
     Client, ConsumeError, Consumer, IsolationLevel, OffsetReset, OffsetSpec, TopicPartition,
 };
 
-use super::context::{CRATE, ClientContext, ClientControl, RETRY_PAUSE, connect};
+use super::context::{CRATE, ClientContext, ClientControl, RETRY_BACKOFF, connect};
 use super::end_records;
 use super::process_history::ProcessHistory;
-use crate::checker::{At, Event};
+use crate::checker::{Event, PartitionName};
 use crate::clock::{monotonic_ns, now};
 use crate::runtime::block_on;
 
@@ -41,7 +41,10 @@ pub(super) async fn work(may_fail: bool, context: &ClientContext, control: &Clie
 ///
 /// # Errors
 /// What could not be read within `limit`.
-pub fn read_everything(context: &ClientContext, limit: Duration) -> Result<Vec<(At, i64)>, String> {
+pub fn read_everything(
+    context: &ClientContext,
+    limit: Duration,
+) -> Result<Vec<(PartitionName, i64)>, String> {
     block_on(async {
         let until = now() + limit;
         let client = context.connect().await?;
@@ -49,14 +52,14 @@ pub fn read_everything(context: &ClientContext, limit: Duration) -> Result<Vec<(
             match ends(&client, context).await {
                 Ok(ends) => break ends,
                 Err(error) if now() > until => return Err(error),
-                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(_) => tokio::time::sleep(RETRY_BACKOFF).await,
             }
         };
         ends.extend(end_records::write(&client, context, until).await?);
         let consumer = assign(&client, &context.partitions(), context, || now() > until).await;
         let mut consumer = consumer.ok_or("no consumer can be made")?;
         let history = open(context);
-        let mut read: BTreeMap<At, i64> = BTreeMap::new();
+        let mut read: BTreeMap<PartitionName, i64> = BTreeMap::new();
         let mut last_error = String::new();
         while ends.iter().any(|(at, end)| read.get(at).copied().unwrap_or(0) < *end) {
             if now() > until {
@@ -73,7 +76,10 @@ pub fn read_everything(context: &ClientContext, limit: Duration) -> Result<Vec<(
 }
 
 /// The end offsets of the topic without transactions, as the leaders of its partitions report them.
-async fn ends(client: &Client, context: &ClientContext) -> Result<Vec<(At, i64)>, String> {
+async fn ends(
+    client: &Client,
+    context: &ClientContext,
+) -> Result<Vec<(PartitionName, i64)>, String> {
     let partitions = context.topic.partitions();
     let asked: Vec<_> = partitions.iter().map(|at| (partition(at), OffsetSpec::Latest)).collect();
     let admin = client.admin();
@@ -83,10 +89,10 @@ async fn ends(client: &Client, context: &ClientContext) -> Result<Vec<(At, i64)>
     let mut ends = Vec::new();
     for (at, result) in reported.map_err(|error| error.to_string())? {
         let end = result.map_err(|error| error.to_string())?.offset;
-        ends.push((At::new(&*at.topic, at.partition), end));
+        ends.push((PartitionName::new(&*at.topic, at.partition), end));
     }
     if ends.len() < partitions.len() {
-        return Err("not all partitions answered".to_owned());
+        return Err("some partitions are missing in the response".to_owned());
     }
     Ok(ends)
 }
@@ -94,7 +100,7 @@ async fn ends(client: &Client, context: &ClientContext) -> Result<Vec<(At, i64)>
 /// Builds a consumer that reads these partitions from their starts. Retries until `is_over`.
 pub(super) async fn assign(
     client: &Client,
-    partitions: &[At],
+    partitions: &[PartitionName],
     context: &ClientContext,
     is_over: impl Fn() -> bool,
 ) -> Option<Consumer> {
@@ -109,7 +115,7 @@ pub(super) async fn assign(
             .await;
         match built {
             Ok(consumer) => return Some(consumer),
-            Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+            Err(_) => tokio::time::sleep(RETRY_BACKOFF).await,
         }
     }
     None
@@ -134,18 +140,18 @@ pub(super) async fn poll(
     history: &ProcessHistory,
     consumer: &mut Consumer,
     first: impl FnOnce(),
-) -> Result<BTreeMap<At, i64>, ConsumeError> {
+) -> Result<BTreeMap<PartitionName, i64>, ConsumeError> {
     let since_ns = monotonic_ns();
     let received = consumer.recv_batch(BATCH_MAX, POLL_WAIT).await;
     first();
     if let Err(error @ ConsumeError::Corrupt { context, .. }) = &received {
         let at = context.topic.as_ref().zip(context.partition);
-        let at = at.map(|(topic, partition)| At::new(topic.to_string(), partition));
+        let at = at.map(|(topic, partition)| PartitionName::new(topic.to_string(), partition));
         history.note(Event::Corrupt { at, error: error.to_string() });
     }
     Ok(history.poll(since_ns, &received?.unwrap_or_default()))
 }
 
-pub(super) fn partition(at: &At) -> TopicPartition {
+pub(super) fn partition(at: &PartitionName) -> TopicPartition {
     TopicPartition::new(at.topic.as_str(), at.partition)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use varve_client::{Consumer, ProduceError, Producer, Transaction};
 
 use super::context::{
-    ClientContext, ClientControl, RETRY_PAUSE, TRANSACTION_TIMEOUT, TestTopic, connect,
+    ClientContext, ClientControl, RETRY_BACKOFF, TRANSACTION_TIMEOUT, TestTopic, connect,
 };
 use super::process_history::ProcessHistory;
 use super::reader::{assign, poll};
@@ -33,7 +33,7 @@ pub(super) async fn work(name: &str, rate: u64, context: &ClientContext, control
             .build()
             .await;
         let Ok(producer) = producer else {
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(RETRY_BACKOFF).await;
             continue;
         };
         let partitions = topic.partitions();
@@ -99,7 +99,7 @@ impl Worker<'_> {
             match self.producer.begin().await {
                 Ok(transaction) => return Some(transaction),
                 Err(error) if error.is_fatal() => return None,
-                Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(_) => tokio::time::sleep(RETRY_BACKOFF).await,
             }
         }
         None
@@ -112,7 +112,7 @@ impl Worker<'_> {
         let outcome = if is_written && is_commit {
             self.commit(transaction).await
         } else {
-            // It is never committed, even if the coordinator does not answer.
+            // It is never committed, even if the coordinator does not respond.
             let _ = transaction.abort().await;
             TransactionOutcome::Aborted
         };
@@ -146,7 +146,7 @@ impl Worker<'_> {
         while !self.control.is_over() {
             match self.producer.begin().await {
                 Ok(_) => return TransactionOutcome::Committed,
-                Err(error) if error.possibly_written() => tokio::time::sleep(RETRY_PAUSE).await,
+                Err(error) if error.possibly_written() => tokio::time::sleep(RETRY_BACKOFF).await,
                 Err(error) if error.is_abortable() => return TransactionOutcome::Aborted,
                 Err(_) => break,
             }

@@ -9,7 +9,7 @@ use super::context::ClientContext;
 use super::payload;
 use super::process::{ClientProcess, Control};
 use super::process_history::ProcessHistory;
-use crate::checker::{At, Event, Found, value};
+use crate::checker::{Event, Found, PartitionName, value};
 use crate::clock::monotonic_ns;
 use crate::peers;
 
@@ -56,7 +56,7 @@ fn start(
 /// Translates the output of a client to events.
 struct Output {
     history: ProcessHistory,
-    at: At,
+    at: PartitionName,
     started_ns: u64,
     group: String,
     /// The offset of the last record that the consumer received.
@@ -75,7 +75,7 @@ struct Line {
 impl Output {
     fn new(kind: &str, context: &ClientContext) -> Self {
         let history = ProcessHistory::open(&context.recorder, kind);
-        let at = At::new(&context.topic.name, 0);
+        let at = PartitionName::new(&context.topic.name, 0);
         Self { history, at, started_ns: monotonic_ns(), group: String::new(), last_offset: None }
     }
 
@@ -128,6 +128,6 @@ mod tests {
         output.on_line("no JSON");
         let recorder = &context.recorder;
         assert_eq!((recorder.acked(), recorder.acked_end(), recorder.waiting()), (1, 6, 1));
-        assert_eq!(recorder.has_read("g", &[(At::new("t", 0), 6)]), Ok(()));
+        assert_eq!(recorder.has_read("g", &[(PartitionName::new("t", 0), 6)]), Ok(()));
     }
 }

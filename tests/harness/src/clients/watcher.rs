@@ -8,11 +8,11 @@ use varve_client::{IsolationLevel, OffsetSpec};
 use super::context::{CRATE, ClientContext, ClientControl, connect};
 use super::process_history::ProcessHistory;
 use super::reader::partition;
-use crate::checker::{At, Event};
+use crate::checker::{Event, PartitionName};
 use crate::clock::monotonic_ns;
 use crate::runtime::block_on;
 
-/// The pause between two requests.
+/// The time between two requests.
 const PAUSE: Duration = Duration::from_millis(100);
 /// How long a request may take.
 const LIMIT: Duration = Duration::from_secs(5);
@@ -32,7 +32,7 @@ pub(super) async fn work(groups: &[&str], context: &ClientContext, control: &Cli
         if let Ok(Ok(reported)) = tokio::time::timeout(LIMIT, reported).await {
             for (at, result) in reported {
                 let Ok(found) = result else { continue };
-                let at = At::new(&*at.topic, at.partition);
+                let at = PartitionName::new(&*at.topic, at.partition);
                 history.note(Event::EndFetched { at, end: found.offset, since_ns });
             }
         }
@@ -42,7 +42,8 @@ pub(super) async fn work(groups: &[&str], context: &ClientContext, control: &Cli
             let Ok(Ok(reported)) = tokio::time::timeout(LIMIT, reported).await else { continue };
             for (at, result) in reported {
                 let Ok(found) = result else { continue };
-                let (group, at) = ((*group).to_owned(), At::new(&*at.topic, at.partition));
+                let (group, at) =
+                    ((*group).to_owned(), PartitionName::new(&*at.topic, at.partition));
                 let offset = found.map_or(-1, |found| found.offset);
                 history.note(Event::CommitFetched { group, at, offset, since_ns });
             }

@@ -26,8 +26,8 @@ use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
 use super::context::{ClientContext, ClientControl};
 use super::payload;
 use super::process_history::ProcessHistory;
-use crate::checker::{At, Event, Found, Seen, value};
-use crate::clock::{monotonic_ns, now, pause};
+use crate::checker::{Event, Found, PartitionName, Seen, value};
+use crate::clock::{monotonic_ns, now, sleep};
 use crate::connection::{
     Connection, FETCH_VERSION, PRODUCE_VERSION, fetch_request, only_partition, produce_request,
 };
@@ -87,7 +87,7 @@ fn until_done(
             Ok(false) => {}
             Err(error) => {
                 assert!(now() - last_progress < STUCK_LIMIT, "the client is stuck: {error}");
-                pause(Duration::from_millis(5));
+                sleep(Duration::from_millis(5));
             }
         }
     }
@@ -147,7 +147,7 @@ impl Producer<'_> {
                     only_partition(connection.receive::<ProduceRequest>(PRODUCE_VERSION, id)?)?;
                 self.on_response(partition, response.error_code, response.base_offset)?;
             } else {
-                pause(Duration::from_millis(5));
+                sleep(Duration::from_millis(5));
             }
             *last_progress = now();
         }
@@ -187,7 +187,7 @@ impl Producer<'_> {
         builder.set_producer(id, epoch, *next);
         let sequences = *next..*next + count;
         *next = sequences.end;
-        let at = At::new(&self.context.topic.name, partition);
+        let at = PartitionName::new(&self.context.topic.name, partition);
         let first = value(self.history.process(), self.history.sent());
         for sequence in sequences {
             let size = self.random.random_range(0..size_max);
@@ -263,8 +263,8 @@ impl Consumer<'_> {
         Ok(is_done)
     }
 
-    fn at(&self, partition: i32) -> At {
-        At::new(&self.context.topic.name, partition)
+    fn at(&self, partition: i32) -> PartitionName {
+        PartitionName::new(&self.context.topic.name, partition)
     }
 
     fn committed(&self, connection: &mut Connection) -> io::Result<Vec<(i32, i64)>> {
@@ -360,7 +360,7 @@ impl Consumer<'_> {
 }
 
 /// Decodes the records of a fetch response, and checks the CRC of each batch.
-fn decode(at: &At, bytes: Bytes) -> Result<Vec<Seen>, Box<dyn std::error::Error>> {
+fn decode(at: &PartitionName, bytes: Bytes) -> Result<Vec<Seen>, Box<dyn std::error::Error>> {
     let mut found = Vec::new();
     for batch in Batches::new(bytes) {
         let batch = batch?;

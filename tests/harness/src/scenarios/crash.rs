@@ -11,7 +11,7 @@ use varve_client::Compression;
 use super::{check, drain, finish_producers, print_times};
 use crate::checker::CheckReport;
 use crate::clients::{ClientContext, Clients, MemberStyle, ProducerStyle, TestTopic};
-use crate::clock::pause;
+use crate::clock::sleep;
 use crate::connection::Connection;
 use crate::process::BrokerProcess;
 
@@ -62,7 +62,7 @@ pub fn run(options: &Options, seed: u64, folder: &Path) -> CheckReport {
     let (mut producers, mut consumer) = start_clients(options.clients, &context, &mut random);
     let mut starts = Vec::new();
     for round in 1..=options.rounds {
-        pause(Duration::from_millis(random.random_range(5..400)));
+        sleep(Duration::from_millis(random.random_range(5..400)));
         if let Some(broker) = &mut broker {
             kill_and_restart(broker, &mut random);
             starts.push(broker.started_in());

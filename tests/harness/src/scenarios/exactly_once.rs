@@ -18,11 +18,11 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::{STUCK_LIMIT, TOPIC_CONFIGS, check, drain, finish_producers};
-use crate::checker::{At, Event, Line};
+use crate::checker::{Event, Line, PartitionName};
 use crate::clients::{
     ClientContext, ClientKind, Clients, CopyJob, TRANSACTION_TIMEOUT, TestTopic, committed_records,
 };
-use crate::clock::{monotonic_ns, now, pause, retry};
+use crate::clock::{monotonic_ns, now, retry, sleep};
 use crate::cluster::Cluster;
 use crate::recorder::READER;
 
@@ -102,21 +102,21 @@ pub fn run(options: &Options, seed: u64, folder: &Path) -> bool {
         let down_time = Duration::from_millis(random.random_range(0..DOWN_TIME_MS_MAX));
         if let Some(victim) = choose_broker(kill, &cluster) {
             cluster.broker(victim).kill();
-            pause(down_time);
+            sleep(down_time);
             cluster.broker(victim).restart();
         } else {
             copiers.kill_oldest_process();
-            pause(down_time);
+            sleep(down_time);
             add_copier(&mut copiers);
         }
-        pause(next.saturating_duration_since(now()));
+        sleep(next.saturating_duration_since(now()));
         producer.check().and_then(|()| reader.check()).expect("the clients run");
         if (kill + 1) % 10 == 0 {
             println!("{} kills", kill + 1);
         }
     }
     // The input continues until the silence after the last kill would be too long.
-    pause(SILENCE_MAX);
+    sleep(SILENCE_MAX);
     let during = began_ns..monotonic_ns();
     producer.finish();
     wait_for_copies(&job.group, &context);
@@ -184,7 +184,7 @@ fn wait_for_copies(group: &str, context: &ClientContext) {
     let inputs = acks.iter().filter(|ack| ack.at.topic == INPUT).count() as i64;
     let (mut copied, mut last_progress) = (0, now());
     while copied < inputs && now() - last_progress < STUCK_LIMIT {
-        pause(Duration::from_millis(100));
+        sleep(Duration::from_millis(100));
         if let Some(found) = committed_records(group, context).filter(|found| *found > copied) {
             (copied, last_progress) = (found, now());
         }
@@ -192,7 +192,7 @@ fn wait_for_copies(group: &str, context: &ClientContext) {
 }
 
 /// The longest time within `during_ns` in which no poll returned a record of a partition.
-fn longest_silence(lines: &[Line], at: &At, during_ns: &Range<u64>) -> Duration {
+fn longest_silence(lines: &[Line], at: &PartitionName, during_ns: &Range<u64>) -> Duration {
     let polls = lines.iter().filter(|line| match &line.event {
         Event::Poll { found, .. } => found.iter().any(|found| found.at == *at),
         _ => false,
@@ -211,11 +211,13 @@ mod tests {
     #[test]
     fn the_longest_silence_may_still_last() {
         let lines = [(3, 0), (10, 0), (11, 1), (12, 0)].map(|(ns, partition)| {
-            let found = vec![Found { at: At::new("t", partition), records: vec![(0, None)] }];
+            let found =
+                vec![Found { at: PartitionName::new("t", partition), records: vec![(0, None)] }];
             Line { n: 0, ns, process: 1, event: Event::Poll { since_ns: ns, found } }
         });
-        let silence =
-            |partition, during| longest_silence(&lines, &At::new("t", partition), &during);
+        let silence = |partition, during| {
+            longest_silence(&lines, &PartitionName::new("t", partition), &during)
+        };
         assert_eq!(silence(0, 5..13).as_nanos(), 5);
         assert_eq!(silence(1, 5..13).as_nanos(), 6);
         assert_eq!(silence(0, 5..20).as_nanos(), 8);

@@ -11,7 +11,7 @@ use rand::{RngExt, SeedableRng};
 use super::{LeaderFault, STUCK_LIMIT, TOPIC_CONFIGS, check, drain, finish_producers, print_times};
 use crate::certificates::Certificates;
 use crate::clients::{ClientContext, ClientKind, Clients, TestTopic};
-use crate::clock::{monotonic_ns, now, pause, wait_for};
+use crate::clock::{monotonic_ns, now, sleep, wait_for};
 use crate::cluster::Cluster;
 use crate::process::DEFAULT_JOURNAL;
 use crate::replicas::compare;
@@ -82,7 +82,7 @@ pub fn run(options: &Options, seed: u64, folder: &Path) -> bool {
         let (healed, healed_ns) = (now(), monotonic_ns());
         run.wait_for_isr();
         returns.push(now() - healed);
-        pause(Duration::from_millis(options.settle_ms));
+        sleep(Duration::from_millis(options.settle_ms));
         calms.push(run.lanes[0].context.recorder.longest_silence(healed_ns));
         if options.compare_every.is_some_and(|every| round.is_multiple_of(every)) {
             let context = run.lanes[0].context.clone();
@@ -193,20 +193,20 @@ impl Run {
     /// Injects a fault into the leader of a lane, waits until the records of all producers are
     /// acknowledged again, and repairs the fault.
     fn inject(&mut self, fault: LeaderFault, lane: usize) {
-        pause(Duration::from_millis(self.random.random_range(200..700)));
+        sleep(Duration::from_millis(self.random.random_range(200..700)));
         let topic = self.lanes[lane].topic().to_owned();
         let victim = self.cluster.leader(&topic, 0);
         let (began, began_ns) = (now(), monotonic_ns());
         let before: Vec<_> = self.lanes.iter().map(|lane| lane.context.recorder.acked()).collect();
         fault.inject(&mut self.cluster, victim);
         if fault != LeaderFault::KillAll {
-            self.cluster.wait_for_state((&topic, 0), Some(victim), "a new leader", |state| {
+            self.cluster.wait_for_state(&topic, 0, Some(victim), "a new leader", |state| {
                 state.leader >= 0 && state.leader != victim
             });
             self.moves.push(now() - began);
         }
         if fault == LeaderFault::Pause {
-            pause(self.pause_min.saturating_sub(now() - began));
+            sleep(self.pause_min.saturating_sub(now() - began));
         }
         // A paused process keeps its sockets open. Other clients than the crate wait for its response
         // for half a minute or more, and do not use other brokers meanwhile.

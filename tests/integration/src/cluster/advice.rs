@@ -136,7 +136,7 @@ fn elect_a_replica_in_doubt_and_print_what_is_set_aside() {
     write(&cluster, OLD_RECORDS..RECORDS);
     cluster.broker(2).kill();
     cluster.broker(3).kill();
-    cluster.wait_for_state((TOPIC, 0), None, "no leader", |state| state.leader < 0);
+    cluster.wait_for_state(TOPIC, 0, None, "no leader", |state| state.leader < 0);
     restore(&backup, &data(&cluster, 2));
     mark_restored(&cluster, 2);
     cluster.broker(2).restart();

@@ -38,8 +38,8 @@ fn followers_fetch_more_than_a_client_may_send() {
     let batch = builder.build().unwrap();
     let mut connection = cluster.broker(leader).connect();
     for number in 0..RECORDS {
-        let answer = connection.produce(TOPIC, 0, batch.clone()).unwrap();
-        assert_eq!((answer.error_code, answer.base_offset), (0, number));
+        let response = connection.produce(TOPIC, 0, batch.clone()).unwrap();
+        assert_eq!((response.error_code, response.base_offset), (0, number));
     }
     cluster.broker(follower).restart();
     cluster.wait_for_isr(TOPIC, 0, 3);

@@ -1,6 +1,6 @@
 //! Failover of a group coordinator: no live member is removed, and committed offsets never go back.
 
-use varve_harness::checker::At;
+use varve_harness::checker::PartitionName;
 use varve_harness::clients::{ClientContext, ClientKind, Clients, TestTopic};
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::{Cluster, PATIENCE};
@@ -90,5 +90,5 @@ fn a_group_outlives_its_coordinator() {
     assert_eq!(members(&cluster, None), before);
     producer.finish();
     readers.into_iter().for_each(Clients::finish);
-    assert_eq!(context.recorder.has_read(GROUP, &[(At::new(TOPIC, 0), 201)]), Ok(()));
+    assert_eq!(context.recorder.has_read(GROUP, &[(PartitionName::new(TOPIC, 0), 201)]), Ok(()));
 }

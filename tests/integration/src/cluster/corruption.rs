@@ -140,15 +140,15 @@ fn replicas_that_are_corrupt_in_different_places_are_repaired() {
         let has_all = || read_in_rack(&cluster, broker, 0).1.len() == RECORDS;
         wait_for("the high watermark", PATIENCE, || has_all().then_some(()));
     }
-    let places: Vec<(i32, usize)> = replicas.into_iter().zip([10, 15, 20]).collect();
-    for (broker, number) in &places {
+    let corruptions: Vec<(i32, usize)> = replicas.into_iter().zip([10, 15, 20]).collect();
+    for (broker, number) in &corruptions {
         corruption(&cluster, *broker, *number);
     }
     // All replicas find their corruption at about the same time.
-    for (broker, number) in &places {
+    for (broker, number) in &corruptions {
         read_in_rack(&cluster, *broker, i64::try_from(*number).unwrap());
     }
-    for (broker, number) in places {
+    for (broker, number) in corruptions {
         wait_for("a repair", PATIENCE, || {
             let (_, found) = read_in_rack(&cluster, broker, i64::try_from(number).unwrap());
             (found == expected(RECORDS)[number..]).then_some(())

@@ -114,7 +114,7 @@ fn two_brokers_serve_everything_after_a_power_failure_of_three() {
     check_records_and_offset(&cluster);
 }
 
-/// Regression: the leader kept its partition and refused all writes, and named itself to clients.
+/// Regression: the leader kept its partition and rejected all writes, and named itself to clients.
 #[test]
 fn a_leader_whose_directory_fails_hands_over() {
     let folder = tempfile::tempdir().unwrap();

@@ -13,7 +13,7 @@ use super::{connect_to, create, produce, produce_to, read_from, start};
 
 const REPLICATED: &str = "replicated";
 /// How soon a request must fail. Clients wait for 30 s or more.
-const REFUSAL_LIMIT: Duration = Duration::from_secs(15);
+const REJECTION_LIMIT: Duration = Duration::from_secs(15);
 
 /// Sends a request to create a topic to one broker, and returns the error code.
 fn try_create(cluster: &Cluster, broker: i32, name: &str) -> ErrorCode {
@@ -45,19 +45,22 @@ fn without_a_quorum_records_flow_and_metadata_changes_fail() {
     victims.iter().for_each(|id| cluster.broker(*id).kill());
 
     for number in 1..20 {
-        let answer = produce_to(&cluster, survivor, (name, -1), number);
-        assert_eq!((answer.error_code, answer.base_offset), (0, i64::try_from(number).unwrap()));
+        let response = produce_to(&cluster, survivor, name, -1, number);
+        assert_eq!(
+            (response.error_code, response.base_offset),
+            (0, i64::try_from(number).unwrap())
+        );
     }
     assert_eq!(read_from(&cluster, survivor, name).unwrap().len(), 20);
 
     let began = now();
     let code = try_create(&cluster, survivor, "requested");
     let took = now() - began;
-    assert!(code.is_retriable() && took < REFUSAL_LIMIT, "{code:?} after {took:?}");
+    assert!(code.is_retriable() && took < REJECTION_LIMIT, "{code:?} after {took:?}");
     // The second victim is still in the ISR, because the surviving broker cannot shrink it alone.
     // The first one may have been removed while there was a quorum.
-    let answer = produce_to(&cluster, survivor, (REPLICATED, -1), 1);
-    assert_ne!(answer.error_code, 0, "acknowledged by one replica of three");
+    let response = produce_to(&cluster, survivor, REPLICATED, -1, 1);
+    assert_ne!(response.error_code, 0, "acknowledged by one replica of three");
     let mut connection = connect_to(&cluster, survivor);
     let isr = connection.partition_state(REPLICATED, 0).unwrap().isr;
     assert!(isr.contains(&survivor) && isr.contains(&victims[1]), "{isr:?}");

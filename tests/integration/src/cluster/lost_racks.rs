@@ -13,8 +13,8 @@ const CONFIGS: [(&str, &str); 2] = [("min.insync.replicas", "1"), ("min.insync.d
 #[track_caller]
 fn assert_nothing_is_acknowledged(cluster: &Cluster, leader: i32, expected: &[ErrorCode]) {
     for number in 1..3 {
-        let answer = produce_to(cluster, leader, (TOPIC, -1), number);
-        let code = ErrorCode::from_code(answer.error_code);
+        let response = produce_to(cluster, leader, TOPIC, -1, number);
+        let code = ErrorCode::from_code(response.error_code);
         assert!(expected.contains(&code), "record {number}: {code:?}");
         assert!(code.is_retriable(), "{code:?}");
         assert_eq!(read_from(cluster, leader, TOPIC), Ok(vec!["record 0".to_owned()]));
@@ -51,14 +51,14 @@ fn with_two_of_three_racks_lost_nothing_is_acknowledged() {
 }
 
 #[test]
-fn with_the_only_other_rack_lost_producing_is_refused_before_the_append() {
+fn with_the_only_other_rack_lost_producing_is_rejected_before_the_append() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = start(folder.path(), TOPIC, 2, &CONFIGS);
     assert_eq!(produce(&cluster, TOPIC, None, 0), 0);
-    let state = cluster.wait_for_state((TOPIC, 0), None, "both in sync", |it| it.isr.len() == 2);
+    let state = cluster.wait_for_state(TOPIC, 0, None, "both in sync", |it| it.isr.len() == 2);
     let follower = *state.isr.iter().find(|id| **id != state.leader).unwrap();
     cluster.broker(follower).kill();
-    cluster.wait_for_state((TOPIC, 0), Some(follower), "one in sync", |it| it.isr.len() == 1);
+    cluster.wait_for_state(TOPIC, 0, Some(follower), "one in sync", |it| it.isr.len() == 1);
     assert_nothing_is_acknowledged(&cluster, state.leader, &[ErrorCode::NotEnoughReplicas]);
 
     cluster.broker(follower).restart();

@@ -47,7 +47,8 @@ fn batch_of(value: &str) -> Bytes {
 fn produce_to(
     cluster: &Cluster,
     broker: i32,
-    (topic, acks): (&str, i16),
+    topic: &str,
+    acks: i16,
     number: usize,
 ) -> PartitionProduceResponse {
     let request = produce_request(topic, 0, batch(number));
@@ -63,8 +64,8 @@ fn produce(cluster: &Cluster, topic: &str, excluded: Option<i32>, number: usize)
         let state = cluster.connect_except(excluded).partition_state(topic, 0).ok()?;
         let leader = usize::try_from(state.leader - 1).ok()?;
         let mut connection = Connection::open(cluster.brokers()[leader].address()).ok()?;
-        let answer = connection.produce(topic, 0, batch(number)).ok()?;
-        (answer.error_code == 0).then_some(answer.base_offset)
+        let response = connection.produce(topic, 0, batch(number)).ok()?;
+        (response.error_code == 0).then_some(response.base_offset)
     })
 }
 

@@ -1,11 +1,11 @@
 //! A controller whose process was paused also leads partitions, and does not know that it was
 //! replaced. It must not return an outdated end offset for them. Meanwhile, the other brokers have
-//! no controller, but must still answer requests with the data that they have.
+//! no controller, but must still respond to requests with the data that they have.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use varve_harness::clock::{now, pause, wait_for, wall_ms};
+use varve_harness::clock::{now, sleep, wait_for, wall_ms};
 use varve_harness::cluster::{Cluster, PATIENCE};
 use varve_harness::connection::{
     Connection, FETCH_VERSION, OFFSETS_VERSION, PRODUCE_VERSION, fetch_request, offset_found,
@@ -108,7 +108,7 @@ fn topic_of_controller(cluster: &Cluster) -> (i32, String) {
 /// Waits until another broker leads, writes a record there, and returns its offset.
 fn produce_beside(cluster: &Cluster, topic: &str, controller: i32) -> i64 {
     let beside = Some(controller);
-    cluster.wait_for_state((topic, 0), beside, "another leader", |state| {
+    cluster.wait_for_state(topic, 0, beside, "another leader", |state| {
         state.leader >= 0 && state.leader != controller
     });
     produce(cluster, topic, beside, 1)
@@ -143,7 +143,7 @@ fn a_coordinator_without_a_controller_returns_committed_offsets() {
             Err(_) => connection = connect_to(&cluster, coordinator),
         }
         slowest = slowest.max(asked.elapsed());
-        pause(Duration::from_millis(5));
+        sleep(Duration::from_millis(5));
     }
     assert_eq!(committed(&mut connection, &group), (0, 7));
     // For some time, the coordinator had no lease.
@@ -175,15 +175,15 @@ fn an_isolated_coordinator_closes_connections() {
             Ok(response) => assert_eq!(found(&response), (0, 7)),
             Err(error) => break error,
         }
-        pause(Duration::from_millis(5));
+        sleep(Duration::from_millis(5));
     };
     assert_eq!(ended.kind(), std::io::ErrorKind::UnexpectedEof, "{ended}");
     for other in &others {
         cluster.broker(*other).resume();
     }
     wait_for("the committed offset", PATIENCE, || {
-        let answered = connect_to(&cluster, coordinator(&cluster, group, None));
-        let response = { answered }.call(5, &offset_fetch(group)).ok()?;
+        let mut connection = connect_to(&cluster, coordinator(&cluster, group, None));
+        let response = connection.call(5, &offset_fetch(group)).ok()?;
         (found(&response) == (0, 7)).then_some(())
     });
 }

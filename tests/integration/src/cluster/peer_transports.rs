@@ -69,12 +69,17 @@ fn brokers_talk_over_quic() {
 }
 
 /// Starts a fourth broker with this certificate, and returns the last lines of its log.
-fn refused(cluster: &Cluster, certificates: &Certificates, shown: &str, quic: bool) -> String {
-    let mut settings = certificates.peer_settings_of(shown);
+fn rejected(
+    cluster: &Cluster,
+    certificates: &Certificates,
+    certificate: &str,
+    quic: bool,
+) -> String {
+    let mut settings = certificates.peer_settings_of(certificate);
     settings.push(("listeners.internal.quic".to_owned(), quic.to_string()));
     let settings: Vec<_> =
         settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-    cluster.begin_join_without_certificate(4, "stranger", &settings).wait_refused()
+    cluster.begin_join_without_certificate(4, "stranger", &settings).wait_rejected()
 }
 
 fn check_strangers(transport: PeerTransport) {
@@ -86,23 +91,23 @@ fn check_strangers(transport: PeerTransport) {
     // The broker itself rejects a certificate that no other broker would accept, before it
     // connects.
     let lacks = "does not have the name broker-4.varve.internal";
-    let message = refused(&cluster, &ours, "client", quic);
+    let message = rejected(&cluster, &ours, "client", quic);
     assert!(
         message.contains(lacks) && message.contains("connect to this broker will"),
         "{message}"
     );
-    let message = refused(&cluster, &ours, "broker", quic);
+    let message = rejected(&cluster, &ours, "broker", quic);
     assert!(
         message.contains(lacks) && message.contains("this broker connects to will"),
         "{message}"
     );
-    let message = refused(&cluster, &ours, "broker-3", quic);
+    let message = rejected(&cluster, &ours, "broker-3", quic);
     assert!(message.contains(lacks), "{message}");
-    let message = refused(&cluster, &ours, "nobody", quic);
+    let message = rejected(&cluster, &ours, "nobody", quic);
     assert!(message.contains("nobody.pem") && message.contains("failed to read"), "{message}");
     // A broker with the certificate of another CA does not trust the others, and they do not trust
     // it.
-    let message = refused(&cluster, &others, "broker-4", quic);
+    let message = rejected(&cluster, &others, "broker-4", quic);
     assert!(message.contains("TLS certificate verification with broker"), "{message}");
     // If a broker connects without TLS, the others close the connection and log one line.
     let stranger = cluster.begin_join_without_certificate(4, "plain", &[]);

@@ -22,7 +22,7 @@ fn a_returning_leader_truncates_uncommitted_records() {
     }
     // Only the leader has these records, and only the leader has acknowledged them.
     for number in 100..105 {
-        assert_eq!(produce_to(&cluster, leader, (TOPIC, 1), number).error_code, 0);
+        assert_eq!(produce_to(&cluster, leader, TOPIC, 1, number).error_code, 0);
     }
     // Uncommitted records are not visible.
     let committed = ["record 0", "record 1", "record 2"];

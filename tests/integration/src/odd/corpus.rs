@@ -8,15 +8,14 @@ pub(super) struct Row {
     /// Requests with the same number belong together.
     pub(super) case: u64,
     /// The index of the request in its case, from 0.
-    pub(super) place: usize,
+    pub(super) step: usize,
     /// Requests with the same number used the same connection.
     pub(super) connection: u64,
     /// What is unusual about the request.
     pub(super) description: String,
     /// All bytes that were sent, which are not always a frame.
     pub(super) request: Bytes,
-    /// The response.
-    pub(super) answer: Recorded,
+    pub(super) response: Recorded,
 }
 
 /// The response of Kafka.
@@ -38,22 +37,22 @@ pub(super) fn rows() -> Vec<Row> {
     for line in lines.lines() {
         let value: Value = serde_json::from_str(line).expect("a row is JSON");
         let case = value["case"].as_u64().unwrap();
-        let place = match rows.last() {
-            Some(last) if last.case == case => last.place + 1,
+        let step = match rows.last() {
+            Some(last) if last.case == case => last.step + 1,
             _ => 0,
         };
-        let answer = match value["response"].as_str().unwrap() {
+        let response = match value["response"].as_str().unwrap() {
             "closed" => Recorded::Closed,
             "none" => Recorded::Silence,
             hex => Recorded::Frames(unhex(hex)),
         };
         rows.push(Row {
             case,
-            place,
+            step,
             connection: value["connection"].as_u64().unwrap(),
             description: value["description"].as_str().unwrap().to_owned(),
             request: unhex(value["request"].as_str().unwrap()),
-            answer,
+            response,
         });
     }
     assert!(rows.len() > 600, "only {} rows", rows.len());

@@ -1,13 +1,10 @@
 //! Intentional differences between the responses of varve and Kafka.
 
 use super::corpus::Row;
-
-/// One difference.
 #[derive(Debug)]
 pub(super) struct Difference {
     /// The number of the case.
     case: u64,
-    /// The reason.
     #[expect(dead_code, reason = "it is for readers, and for the message of a failure")]
     reason: &'static str,
 }
@@ -19,19 +16,20 @@ const fn differs(case: u64, reason: &'static str) -> Difference {
 const FOLLOWERS: &str =
     "a client cannot speak for a follower: inter-broker requests have a listener of their own";
 const DIRECTORIES: &str = "a broker has one log directory; the recorded one had two";
-
-/// All differences.
 pub(super) static ALL: &[Difference] = &[
-    differs(150, "a producer that waits for an answer gets one; Kafka never answers null records"),
+    differs(
+        150,
+        "a producer that waits for a response gets one; Kafka never responds to null records",
+    ),
     differs(
         172,
-        "two records of the same offset are refused; Kafka stores them, and its log has a hole",
+        "two records of the same offset are rejected; Kafka stores them, and its log has a hole",
     ),
     differs(325, FOLLOWERS),
     differs(326, FOLLOWERS),
     differs(
         532,
-        "without an authorizer, ACLs of an unknown type are answered as all others; Kafka closes the \
+        "without an authorizer, ACLs of an unknown type are treated as all others; Kafka closes the \
          connection",
     ),
     differs(542, DIRECTORIES),

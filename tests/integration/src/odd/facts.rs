@@ -4,7 +4,7 @@
 use std::fmt::{Debug, Write as _};
 
 use bytes::Bytes;
-use varve_harness::answers::{MEANINGLESS_WITH_ERROR, Value};
+use varve_harness::responses::{MEANINGLESS_WITH_ERROR, Value};
 use varve_protocol::messages::metadata::MetadataResponseTopic;
 use varve_protocol::messages::*;
 use varve_protocol::records::{Batches, RecordBatch};
@@ -14,7 +14,7 @@ use varve_protocol::wire::{ApiKey, Message, Reader, Request, RequestHeader, Resp
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Outcome {
     /// A response with its compared fields, sorted.
-    Answer(Vec<String>),
+    Response(Vec<String>),
     /// One result for each frame of the request.
     Several(Vec<Outcome>),
     /// Bytes that are not a valid response to the request.
@@ -33,7 +33,7 @@ impl Outcome {
                 let pairs = found.iter().zip(expected);
                 pairs.map(|(found, expected)| found.against(expected)).collect()
             }
-            (Outcome::Answer(found), Outcome::Answer(expected)) => {
+            (Outcome::Response(found), Outcome::Response(expected)) => {
                 let mut text = String::new();
                 for fact in expected.iter().filter(|fact| !found.contains(fact)) {
                     let _ = writeln!(text, "  Kafka: {fact}");
@@ -124,7 +124,7 @@ fn compared(api: ApiKey) -> &'static [&'static str] {
 /// The compared fields of `frame`, which is the response to `request`.
 pub(super) fn facts(request: &Bytes, frame: &Bytes) -> Outcome {
     match try_facts(request, frame) {
-        Ok(facts) => Outcome::Answer(facts),
+        Ok(facts) => Outcome::Response(facts),
         Err(reason) => Outcome::Unreadable(reason),
     }
 }
@@ -133,7 +133,7 @@ fn try_facts(request: &Bytes, frame: &Bytes) -> Result<Vec<String>, String> {
     let mut request = Reader::new(request.clone());
     let header = RequestHeader::decode(&mut request)
         .map_err(|error| format!("the request's header: {error}"))?;
-    let api = ApiKey::from_code(header.api_key).ok_or("an answer of an unknown API")?;
+    let api = ApiKey::from_code(header.api_key).ok_or("a response of an unknown API")?;
     // The response to an ApiVersions request with an unsupported version has version 0 and error
     // 35.
     let version = match api {
@@ -141,10 +141,10 @@ fn try_facts(request: &Bytes, frame: &Bytes) -> Result<Vec<String>, String> {
         _ => header.api_version,
     };
     let mut reader = Reader::new(frame.clone());
-    let answered = ResponseHeader::decode(&mut reader, api, version)
-        .map_err(|error| format!("the answer's header: {error}"))?;
-    if answered.correlation_id != header.correlation_id {
-        return Err(format!("the answer to {}", answered.correlation_id));
+    let response_header = ResponseHeader::decode(&mut reader, api, version)
+        .map_err(|error| format!("the response's header: {error}"))?;
+    if response_header.correlation_id != header.correlation_id {
+        return Err(format!("the response to {}", response_header.correlation_id));
     }
     message_facts(api, version, &mut request, &mut reader)
 }
@@ -161,9 +161,9 @@ macro_rules! message_facts {
                 ApiKey::Fetch => fetch_facts(read(version, reader)?),
                 ApiKey::Metadata => metadata_facts(version, request, read(version, reader)?),
                 $(<$request as Request>::API => {
-                    Ok(shown(api, &read::<<$request as Request>::Response>(version, reader)?))
+                    Ok(message_facts(api, &read::<<$request as Request>::Response>(version, reader)?))
                 })*
-                _ => Err(format!("an answer of {api:?}")),
+                _ => Err(format!("a response of {api:?}")),
             }
         }
     };
@@ -196,9 +196,9 @@ fn read<M: Message>(version: i16, reader: &mut Reader) -> Result<M, String> {
 }
 
 /// The batches in a fetch response, which is one frame with its length prefix.
-pub(super) fn fetched_batches(request: &Bytes, answer: &Bytes) -> Vec<RecordBatch> {
+pub(super) fn fetched_batches(request: &Bytes, received: &Bytes) -> Vec<RecordBatch> {
     let header = RequestHeader::decode(&mut Reader::new(request.slice(4..))).unwrap();
-    let mut reader = Reader::new(answer.slice(4..));
+    let mut reader = Reader::new(received.slice(4..));
     ResponseHeader::decode(&mut reader, ApiKey::Fetch, header.api_version).unwrap();
     let response: FetchResponse = read(header.api_version, &mut reader).unwrap();
     let partitions = response.responses.into_iter().flat_map(|topic| topic.partitions);
@@ -226,7 +226,7 @@ fn fetch_facts(mut response: FetchResponse) -> Result<Vec<String>, String> {
             }
         }
     }
-    let mut facts = shown(ApiKey::Fetch, &response);
+    let mut facts = message_facts(ApiKey::Fetch, &response);
     facts.extend(batches);
     facts.sort();
     Ok(facts)
@@ -243,12 +243,12 @@ fn metadata_facts(
         let name = |topic: &MetadataResponseTopic| topic.name.clone().unwrap_or_default();
         response.topics.retain(|topic| name(topic).starts_with("odd-"));
     }
-    Ok(shown(ApiKey::Metadata, &response))
+    Ok(message_facts(ApiKey::Metadata, &response))
 }
 
 /// One line for each struct of a message that has compared fields. The lines are sorted, because
 /// the order in a broker's response has no meaning.
-fn shown(api: ApiKey, message: &impl Debug) -> Vec<String> {
+fn message_facts(api: ApiKey, message: &impl Debug) -> Vec<String> {
     let wanted = compared(api);
     let mut facts = Vec::new();
     for (name, fields) in Value::of(message).structs() {

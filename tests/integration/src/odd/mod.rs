@@ -31,7 +31,7 @@ use differences::{Difference, reason_for};
 use replay::Replay;
 
 #[test]
-fn odd_requests_are_answered_as_kafka_does() {
+fn odd_requests_get_the_responses_of_kafka() {
     let folder = tempfile::tempdir().unwrap();
     let running = std::env::var("VARVE_TEST_ODD_BOOTSTRAP").ok();
     let broker = running.is_none().then(|| {
@@ -47,12 +47,12 @@ fn odd_requests_are_answered_as_kafka_does() {
     wait_for_coordinators(address);
     let rows = rows();
     let mut replay = Replay::new(address, &rows);
-    for (place, row) in rows.iter().enumerate() {
+    for (index, row) in rows.iter().enumerate() {
         // An unsupported version closes the connection, but later requests of the case use it.
         if is_beyond(row) {
             continue;
         }
-        let (expected, found) = replay.step(place);
+        let (expected, found) = replay.step(index);
         if expected == found {
             continue;
         }
@@ -61,15 +61,15 @@ fn odd_requests_are_answered_as_kafka_does() {
             None => report.push(format!(
                 "case {} request {}: {}\n{}",
                 row.case,
-                row.place,
+                row.step,
                 row.description,
                 found.against(&expected)
             )),
         }
     }
     let (count, all) = (report.len(), rows.len());
-    assert!(report.is_empty(), "{count} of {all} answers differ:\n\n{}", report.join("\n"));
-    assert!(stale.is_empty(), "these are answered as Kafka does: {stale:#?}");
+    assert!(report.is_empty(), "{count} of {all} responses differ:\n\n{}", report.join("\n"));
+    assert!(stale.is_empty(), "these get the same response as from Kafka: {stale:#?}");
 }
 
 /// Whether Kafka supports a version that varve does not announce.
@@ -79,7 +79,7 @@ fn is_beyond(row: &Row) -> bool {
     let Some((key, version)) = header.map(|(key, version)| (number(key), number(version))) else {
         return false;
     };
-    matches!(row.answer, Recorded::Frames(_))
+    matches!(row.response, Recorded::Frames(_))
         && ApiKey::from_code(key)
             .is_some_and(|api| api != ApiKey::ApiVersions && version > api.announced().max_version)
 }
@@ -95,8 +95,8 @@ fn wait_for_coordinators(address: SocketAddr) {
         ..Default::default()
     };
     wait_for("the coordinators", Duration::from_secs(30), || {
-        let group = connection.call(2, &ask).expect("an answer");
-        let producer = connection.call(4, &producer).expect("an answer");
+        let group = connection.call(2, &ask).expect("a response");
+        let producer = connection.call(4, &producer).expect("a response");
         (group.error_code == 0 && producer.error_code == 0).then_some(())
     });
 }

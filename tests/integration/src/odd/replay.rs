@@ -17,7 +17,7 @@ use super::facts::{Outcome, facts, fetched_batches};
 use super::translate::Translation;
 
 /// How long a response may take.
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+const RESPONSE_LIMIT: Duration = Duration::from_secs(10);
 /// After this time, a missing response counts as none. The recording waited equally long.
 const SILENCE: Duration = Duration::from_millis(1_500);
 
@@ -52,13 +52,13 @@ impl<'a> Replay<'a> {
     }
 
     /// Replays one row. Returns the results of Kafka and of this broker.
-    pub(super) fn step(&mut self, place: usize) -> (Outcome, Outcome) {
-        let row = &self.rows[place];
-        if (row.case, row.place) == (FILLED_BEFORE.0, 0) {
+    pub(super) fn step(&mut self, index: usize) -> (Outcome, Outcome) {
+        let row = &self.rows[index];
+        if (row.case, row.step) == (FILLED_BEFORE.0, 0) {
             self.fill(row);
         }
         let early =
-            |row: &Row| SENT_EARLY.iter().find(|early| (early.0, early.1) == (row.case, row.place));
+            |row: &Row| SENT_EARLY.iter().find(|early| (early.0, early.1) == (row.case, row.step));
         if early(row).is_none() {
             self.send(row);
         }
@@ -66,8 +66,8 @@ impl<'a> Replay<'a> {
         if row.case == REPLACED_AFTER.0 {
             self.produce_two(REPLACED_AFTER.1);
         }
-        for early in SENT_EARLY.iter().filter(|early| (early.0, early.2) == (row.case, row.place)) {
-            self.send(&self.rows[place + early.1 - early.2]);
+        for early in SENT_EARLY.iter().filter(|early| (early.0, early.2) == (row.case, row.step)) {
+            self.send(&self.rows[index + early.1 - early.2]);
             self.wait_for_rebalance();
         }
         outcomes
@@ -78,21 +78,21 @@ impl<'a> Replay<'a> {
     fn wait_for_rebalance(&self) {
         let mut connection = Connection::open(self.address).expect("the broker takes connections");
         let ask = DescribeGroupsRequest { groups: vec!["odd-g".to_owned()], ..Default::default() };
-        wait_for("the rebalance of the join", ANSWER_LIMIT, || {
-            let answer = connection.call(5, &ask).expect("an answer");
-            (answer.groups[0].group_state == "PreparingRebalance").then_some(())
+        wait_for("the rebalance of the join", RESPONSE_LIMIT, || {
+            let response = connection.call(5, &ask).expect("a response");
+            (response.groups[0].group_state == "PreparingRebalance").then_some(())
         });
     }
 
     /// Produces the batches that Kafka returned for this fetch.
     fn fill(&self, row: &Row) {
-        let Recorded::Frames(bytes) = &row.answer else { panic!("the fetch was answered") };
+        let Recorded::Frames(bytes) = &row.response else { panic!("the fetch has a response") };
         let mut connection = Connection::open(self.address).expect("the broker takes connections");
         for batch in fetched_batches(&row.request, bytes) {
             let mut batch = batch.bytes().to_vec();
             patch_base_offset_and_epoch(&mut batch, Offset(0), LeaderEpoch(-1)).unwrap();
-            let answer = connection.produce(FILLED_BEFORE.1, 0, batch.into()).unwrap();
-            assert_eq!(answer.error_code, 0);
+            let response = connection.produce(FILLED_BEFORE.1, 0, batch.into()).unwrap();
+            assert_eq!(response.error_code, 0);
         }
     }
 
@@ -102,20 +102,20 @@ impl<'a> Replay<'a> {
         for _ in 0..2 {
             batch.push(NewRecord { value: Some(b"x"), ..NewRecord::default() }).unwrap();
         }
-        let answer = connection.produce(topic, 0, batch.build().unwrap()).unwrap();
-        assert_eq!(answer.error_code, 0);
+        let response = connection.produce(topic, 0, batch.build().unwrap()).unwrap();
+        assert_eq!(response.error_code, 0);
     }
 
     fn send(&mut self, row: &Row) {
         let bytes = self.translation.apply(&row.request);
         let address = self.address;
         let slot = self.connections.entry(row.connection).or_insert_with(|| {
-            let stream = TcpStream::connect_timeout(&address, ANSWER_LIMIT);
+            let stream = TcpStream::connect_timeout(&address, RESPONSE_LIMIT);
             Some(stream.expect("the broker takes connections"))
         });
         let Some(stream) = slot else { return };
         stream.set_nodelay(true).expect("an open socket");
-        stream.set_write_timeout(Some(ANSWER_LIMIT)).expect("an open socket");
+        stream.set_write_timeout(Some(RESPONSE_LIMIT)).expect("an open socket");
         let piece_bytes =
             if row.case == WRITTEN_IN_PIECES.0 { WRITTEN_IN_PIECES.1 } else { bytes.len().max(1) };
         for piece in bytes.chunks(piece_bytes) {
@@ -128,12 +128,12 @@ impl<'a> Replay<'a> {
 
     fn receive(&mut self, row: &Row) -> (Outcome, Outcome) {
         let requests = frames(&row.request).unwrap_or_default();
-        let recorded = match &row.answer {
-            Recorded::Frames(bytes) => frames(bytes).expect("Kafka's answers are frames"),
+        let recorded = match &row.response {
+            Recorded::Frames(bytes) => frames(bytes).expect("Kafka's responses are frames"),
             Recorded::Closed => {
                 return (
                     Outcome::Closed,
-                    self.receive_one(row, requests.first(), None, ANSWER_LIMIT),
+                    self.receive_one(row, requests.first(), None, RESPONSE_LIMIT),
                 );
             }
             Recorded::Silence => {
@@ -141,13 +141,13 @@ impl<'a> Replay<'a> {
             }
         };
         let mut expected = Vec::new();
-        for (place, frame) in recorded.iter().enumerate() {
-            let request = &requests[place];
+        for (index, frame) in recorded.iter().enumerate() {
+            let request = &requests[index];
             expected.push(facts(request, frame));
         }
         let mut found = Vec::new();
-        for (place, frame) in recorded.iter().enumerate() {
-            found.push(self.receive_one(row, requests.get(place), Some(frame), ANSWER_LIMIT));
+        for (index, frame) in recorded.iter().enumerate() {
+            found.push(self.receive_one(row, requests.get(index), Some(frame), RESPONSE_LIMIT));
         }
         (Outcome::Several(expected), Outcome::Several(found))
     }
@@ -164,7 +164,9 @@ impl<'a> Replay<'a> {
         stream.set_read_timeout(Some(limit)).expect("an open socket");
         match read_frame(stream) {
             Ok(frame) => {
-                let Some(request) = request else { return Outcome::Unreadable("an answer".into()) };
+                let Some(request) = request else {
+                    return Outcome::Unreadable("a response".into());
+                };
                 if let Some(recorded) = recorded {
                     self.translation.learn(request, recorded, &frame);
                 }

@@ -39,8 +39,8 @@ impl Translation {
         let mut bytes = request.to_vec();
         for (theirs, ours) in &self.strings {
             let mut from = 0;
-            while let Some(place) = find(&bytes[from..], theirs) {
-                let at = from + place;
+            while let Some(index) = find(&bytes[from..], theirs) {
+                let at = from + index;
                 bytes[at..at + theirs.len()].copy_from_slice(ours);
                 from = at + theirs.len();
             }
@@ -75,9 +75,8 @@ impl Translation {
                 for topic in &mut request.topic_data {
                     for partition in &mut topic.partition_data {
                         let batch = partition.records.as_ref()?;
-                        let at = (topic.name.as_str(), partition.index);
-                        if let Some(batch) =
-                            in_our_time(batch).or_else(|| self.with_producer(at, batch))
+                        if let Some(batch) = in_our_time(batch)
+                            .or_else(|| self.with_producer(&topic.name, partition.index, batch))
                         {
                             partition.records = Some(batch);
                             is_changed = true;
@@ -90,7 +89,7 @@ impl Translation {
         }
     }
 
-    fn with_producer(&mut self, (topic, index): (&str, i32), batch: &Bytes) -> Option<Bytes> {
+    fn with_producer(&mut self, topic: &str, index: i32, batch: &Bytes) -> Option<Bytes> {
         let header = BatchHeader::parse(batch.get(..HEADER_BYTES)?).ok()?;
         let is_first = self.written.insert((topic.to_owned(), index, header.producer_id));
         let sequence = if is_first { header.base_sequence.min(0) } else { header.base_sequence };

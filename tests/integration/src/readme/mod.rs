@@ -171,15 +171,15 @@ impl Reader {
                 continue;
             }
             assert!(!line.starts_with('#'), "no command comes before this output: {line}");
-            let mut shown = String::new();
+            let mut documented = String::new();
             while let Some(output) = lines.next_if(|line| line.starts_with('#')) {
-                writeln!(shown, "{}", output.trim_start_matches('#').trim()).unwrap();
+                writeln!(documented, "{}", output.trim_start_matches('#').trim()).unwrap();
             }
-            self.run_line(line, &shown);
+            self.run_line(line, &documented);
         }
     }
 
-    fn run_line(&mut self, line: &str, shown: &str) {
+    fn run_line(&mut self, line: &str, documented: &str) {
         // A comment after a command.
         let line = line.split("  #").next().unwrap_or(line).trim();
         let command = match line {
@@ -204,8 +204,8 @@ impl Reader {
             return;
         }
         let printed = self.command(command);
-        if !shown.is_empty() {
-            assert_eq!(shape(&printed), shape(shown), "{command}");
+        if !documented.is_empty() {
+            assert_eq!(shape(&printed), shape(documented), "{command}");
         }
         if command.starts_with("varve consume") && command.contains("-o :end") {
             self.reads.push((command.to_owned(), printed));

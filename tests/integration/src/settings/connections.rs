@@ -53,11 +53,11 @@ pub(super) fn second_request(trial: &Trial<'_>) -> String {
     connection.create_topic(&empty, 1, &[]).unwrap();
     connection.send(FETCH_VERSION, &fetch_request(&empty, &[(0, 0)], 5_000)).unwrap();
     connection.send(9, &produce_request(&trial.name, 0, sized(10))).unwrap();
-    is_appended_before_the_answer(trial, &mut connection)
+    is_appended_before_the_response(trial, &mut connection)
 }
 
 /// Whether the broker appends a record of this connection before it responds to an earlier request.
-pub(super) fn is_appended_before_the_answer(
+pub(super) fn is_appended_before_the_response(
     trial: &Trial<'_>,
     connection: &mut Connection,
 ) -> String {
@@ -76,7 +76,7 @@ pub(super) fn request_at_the_end(trial: &Trial<'_>) -> String {
     // When the broker responds on another connection, it has read the request.
     describe(trial);
     trial.broker.signal_terminate();
-    word(connection.receive_frame().is_ok(), "answered", "cut")
+    word(connection.receive_frame().is_ok(), "responded", "cut")
 }
 
 /// The number of batches in one response, out of four with 100 KB each.

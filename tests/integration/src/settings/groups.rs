@@ -63,7 +63,7 @@ pub(super) fn second_member(trial: &Trial<'_>) -> String {
     let mut second = trial.broker.connect();
     second.stream().set_read_timeout(Some(limit_for(trial, "81", QUIET))).unwrap();
     match second.call(JOIN_VERSION, &join_request(&trial.name, 60_000)) {
-        Ok(answer) => answer.error_code.to_string(),
+        Ok(response) => response.error_code.to_string(),
         Err(_) => "waits".to_owned(),
     }
 }

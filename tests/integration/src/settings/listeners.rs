@@ -84,7 +84,7 @@ pub(super) fn internal_transport(trial: &Trial<'_>) -> String {
 
 pub(super) fn plain_client(trial: &Trial<'_>) -> String {
     let mut connection = trial.broker.connect();
-    word(connection.call(8, &MetadataRequest::default()).is_ok(), "served", "refused")
+    word(connection.call(8, &MetadataRequest::default()).is_ok(), "served", "rejected")
 }
 
 pub(super) fn client_without_certificate(trial: &Trial<'_>) -> String {
@@ -99,7 +99,7 @@ pub(super) fn client_without_certificate(trial: &Trial<'_>) -> String {
         };
         tokio::time::timeout(Duration::from_secs(5), asked).await.unwrap_or(false)
     });
-    word(served, "served", "refused")
+    word(served, "served", "rejected")
 }
 
 pub(super) fn third_stream(trial: &Trial<'_>) -> String {

@@ -4,7 +4,7 @@ use std::io::{Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use varve_harness::clock::{pause, wall_ms};
+use varve_harness::clock::{sleep, wall_ms};
 use varve_harness::connection::Connection;
 use varve_harness::http;
 use varve_protocol::messages::DescribeProducersRequest;
@@ -25,14 +25,14 @@ pub(super) fn produced(trial: &Trial<'_>) -> String {
 }
 
 /// Whether appends fail with KAFKA_STORAGE_ERROR after the broker has measured the free space.
-pub(super) fn refuses_for_space(trial: &Trial<'_>) -> String {
+pub(super) fn rejects_for_space(trial: &Trial<'_>) -> String {
     let mut connection = trial.broker.connect();
     // Topics are rejected as well.
-    let refuses = || {
+    let rejects = || {
         connection.create_topic(&trial.name, 1, &[]).is_err()
             || append(&mut connection, trial, sized(10)) == 56
     };
-    outcome(trial, Duration::from_secs(3), ("true", "false"), refuses)
+    outcome(trial, Duration::from_secs(3), "true", "false", rejects)
 }
 
 pub(super) fn idle_producer(trial: &Trial<'_>) -> String {
@@ -48,7 +48,7 @@ pub(super) fn idle_producer(trial: &Trial<'_>) -> String {
         let topics = connection.call(0, &request).unwrap().topics;
         topics[0].partitions[0].active_producers.is_empty()
     };
-    outcome(trial, Duration::from_secs(5), ("forgotten", "remembered"), is_gone)
+    outcome(trial, Duration::from_secs(5), "forgotten", "remembered", is_gone)
 }
 
 // ---- files ----
@@ -103,7 +103,7 @@ pub(super) fn set_aside_item(trial: &Trial<'_>) -> String {
     let name = format!("data/set-aside/{:013}.corrupt.metadata.00000000", wall_ms());
     let item = trial.broker.folder().join(name);
     std::fs::create_dir_all(&item).unwrap();
-    outcome(trial, Duration::from_secs(3), ("removed", "kept"), || !item.exists())
+    outcome(trial, Duration::from_secs(3), "removed", "kept", || !item.exists())
 }
 
 pub(super) fn journal_file_mib(trial: &Trial<'_>) -> String {
@@ -126,14 +126,14 @@ pub(super) fn corrupt_byte(trial: &Trial<'_>) -> String {
         let mut lines = text.lines().filter(|line| line.starts_with("varve_crc_failures_total"));
         lines.any(|line| !line.ends_with(" 0"))
     };
-    outcome(trial, Duration::from_secs(5), ("found", "not found"), is_found)
+    outcome(trial, Duration::from_secs(5), "found", "not found", is_found)
 }
 
 // ---- retention ----
 
 fn is_deleted(connection: &mut Connection, trial: &Trial<'_>) -> String {
     let is_gone = || connection.offset_at(&trial.name, 0, -2).unwrap() > 0;
-    outcome(trial, CLEANED_WITHIN, ("deleted", "kept"), is_gone)
+    outcome(trial, CLEANED_WITHIN, "deleted", "kept", is_gone)
 }
 
 /// The record expires after the first retention check of its log, so only a later check deletes it.
@@ -181,7 +181,7 @@ pub(super) fn large_segments(trial: &Trial<'_>) -> String {
 /// After two records with a while between them.
 pub(super) fn aged_segments(trial: &Trial<'_>) -> String {
     let mut connection = filled_topic(trial, 1, 10);
-    pause(Duration::from_millis(300));
+    sleep(Duration::from_millis(300));
     assert_eq!(append(&mut connection, trial, sized(10)), 0);
     segments(trial)
 }

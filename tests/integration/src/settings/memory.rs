@@ -10,7 +10,7 @@ use varve_harness::http;
 use varve_protocol::messages::describe_configs::DescribeConfigsResource;
 use varve_protocol::messages::{DescribeConfigsRequest, DescribeGroupsRequest, ProduceRequest};
 
-use super::connections::{fate, is_appended_before_the_answer};
+use super::connections::{fate, is_appended_before_the_response};
 use super::groups::{JOIN_VERSION, coordinator, join_request};
 use super::listeners::internal_address;
 use super::trial::{PATIENCE, Trial, append, call, describe, outcome, sized, topic, within};
@@ -24,7 +24,7 @@ pub(super) fn after_large_request(trial: &Trial<'_>) -> String {
     topic(trial);
     let mut connection = wait_with_large_request(trial);
     connection.send(9, &produce_request(&trial.name, 0, sized(700_000))).unwrap();
-    is_appended_before_the_answer(trial, &mut connection)
+    is_appended_before_the_response(trial, &mut connection)
 }
 
 fn wait_with_large_request(trial: &Trial<'_>) -> Connection {
@@ -45,28 +45,28 @@ pub(super) fn half_large_request(trial: &Trial<'_>) -> String {
     let mut half = vec![0; 600_000];
     half[..4].copy_from_slice(&900_000_u32.to_be_bytes());
     silent.stream().write_all(&half).unwrap();
-    outcome(trial, Duration::from_secs(3), ("disconnected", "waited for"), || {
+    outcome(trial, Duration::from_secs(3), "disconnected", "waited for", || {
         assert_eq!(append(&mut connection, trial, sized(700_000)), 0);
         has_disconnected_slow_clients(trial)
     })
 }
 
 /// Whether the broker rejects some of many simultaneous appends with REQUEST_TIMED_OUT.
-pub(super) fn refuses_of_many_appends(trial: &Trial<'_>) -> String {
+pub(super) fn rejects_of_many_appends(trial: &Trial<'_>) -> String {
     const TOGETHER: usize = 60;
     const ROUNDS: usize = 20;
     let mut connection = topic(trial);
     let request = produce_request(&trial.name, 0, sized(50_000));
-    let refuses = |_| {
+    let rejects = |_| {
         let ids: Vec<i32> = (0..TOGETHER).map(|_| connection.send(9, &request).unwrap()).collect();
-        let answers = ids.into_iter().map(|id| {
-            let answer = connection.receive::<ProduceRequest>(9, id).unwrap();
-            only_partition(answer).unwrap().error_code
+        let responses = ids.into_iter().map(|id| {
+            let response = connection.receive::<ProduceRequest>(9, id).unwrap();
+            only_partition(response).unwrap().error_code
         });
         // All responses are read. Otherwise, the next round would receive them.
-        answers.filter(|code| *code == 7).count() > 0
+        responses.filter(|code| *code == 7).count() > 0
     };
-    (0..ROUNDS).any(refuses).to_string()
+    (0..ROUNDS).any(rejects).to_string()
 }
 
 /// Returns what happens to a client that does not read its responses, while another one is served.
@@ -85,7 +85,7 @@ pub(super) fn client_that_reads_nothing(trial: &Trial<'_>) -> String {
     };
     let mut silent = trial.broker.connect();
     silent.stream().write_all(&frame(4, &request).repeat(RESPONSES)).unwrap();
-    outcome(trial, Duration::from_secs(5), ("disconnected", "waited for"), || {
+    outcome(trial, Duration::from_secs(5), "disconnected", "waited for", || {
         describe(trial);
         has_disconnected_slow_clients(trial)
     })

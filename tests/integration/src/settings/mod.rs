@@ -125,10 +125,10 @@ static EFFECTS: &[Effect] = &[
     effect(
         &[("listeners.kafka.tls.client_ca", "\"{certs}/ca.pem\"")],
         client_without_certificate,
-        ("served", "refused"),
+        ("served", "rejected"),
     )
     .with(TLS),
-    effect(&[("listeners.kafka.tls.plaintext", "true")], plain_client, ("refused", "served"))
+    effect(&[("listeners.kafka.tls.plaintext", "true")], plain_client, ("rejected", "served"))
         .with(TLS),
     effect(
         &[("listeners.internal.bind", "\"127.0.0.1:{other}\"")],
@@ -175,7 +175,7 @@ static EFFECTS: &[Effect] = &[
         ]),
     effect(&[("security.allow_insecure_http", "true")], serves, ("does not start", "serves"))
         .with(&[("http.bind", "\"0.0.0.0:0\"")]),
-    effect(&[("memory.shard_queue_bytes_max", "1")], refuses_of_many_appends, ("false", "true")),
+    effect(&[("memory.shard_queue_bytes_max", "1")], rejects_of_many_appends, ("false", "true")),
     effect(
         &[("memory.request_bytes_max", "\"1MiB\"")],
         half_large_request,
@@ -202,22 +202,22 @@ static EFFECTS: &[Effect] = &[
     .with(SMALL_REQUESTS),
     effect(&[("limits.request_bytes_max", "\"1MiB\"")], large_request, ("open", "closed")),
     effect(&[("limits.fetch_bytes_max", "\"150KB\"")], fetched_batches, ("4", "1")),
-    effect(&[("limits.connections_max", "2")], third_connection, ("served", "refused")),
+    effect(&[("limits.connections_max", "2")], third_connection, ("served", "rejected")),
     effect(&[("limits.connection_requests_max", "1")], second_request, ("at once", "later")),
     effect(&[("limits.connection_idle_ms", "\"300ms\"")], idle_connection, ("open", "closed")),
     effect(&[("limits.request_transfer_ms", "\"300ms\"")], half_request, ("open", "closed")),
-    effect(&[("limits.partitions_max", "3")], five_partitions, ("made", "refused")),
+    effect(&[("limits.partitions_max", "3")], five_partitions, ("made", "rejected")),
     effect(&[("limits.fetch_sessions_max", "0")], fetch_session, ("given", "none")),
     effect(
         &[("limits.producer_id_expiration_ms", "\"500ms\"")],
         idle_producer,
         ("remembered", "forgotten"),
     ),
-    effect(&[("limits.shutdown_ms", "\"100ms\"")], request_at_the_end, ("answered", "cut"))
+    effect(&[("limits.shutdown_ms", "\"100ms\"")], request_at_the_end, ("responded", "cut"))
         .instead_of(&[("limits.shutdown_ms", "\"10s\"")]),
     effect(&[("storage.journal_bytes", "\"8MiB\"")], journal_file_mib, ("2", "4")),
     effect(&[("storage.journal_append_bytes_max", "0")], journalled, ("true", "false")),
-    effect(&[("storage.free_bytes_min", "\"1000000GiB\"")], refuses_for_space, ("false", "true")),
+    effect(&[("storage.free_bytes_min", "\"1000000GiB\"")], rejects_for_space, ("false", "true")),
     effect(&[("storage.scrub_bytes_per_second", "0")], corrupt_byte, ("found", "not found"))
         .with(FAST_SCRUB),
     effect(FAST_SCRUB, corrupt_byte, ("not found", "found")),
@@ -258,7 +258,7 @@ static EFFECTS: &[Effect] = &[
 static UNSEEN: &[(&str, &str, &str)] = &[
     (
         "cluster.replica_lag_max_ms",
-        "a follower that answers heartbeats and does not fetch takes a fault in its code; \
+        "a follower that responds to heartbeats and does not fetch takes a fault in its code; \
          `replication` tests what the value decides",
         "broker/src/broker/start.rs",
     ),

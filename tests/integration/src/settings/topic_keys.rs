@@ -215,8 +215,8 @@ fn late_record(trial: &Trial<'_>) -> String {
 }
 
 fn is_stamped(trial: &Trial<'_>) -> String {
-    let answer = topic(trial).produce(&trial.name, 0, batch(None, Some(b"v"), 0)).unwrap();
-    (answer.log_append_time_ms >= 0).to_string()
+    let response = topic(trial).produce(&trial.name, 0, batch(None, Some(b"v"), 0)).unwrap();
+    (response.log_append_time_ms >= 0).to_string()
 }
 
 /// The size of the index of a full segment.
@@ -258,7 +258,7 @@ fn count(connection: &mut Connection, trial: &Trial<'_>, key: &str, has_value: b
 }
 
 fn compacted(trial: &Trial<'_>, condition: impl FnMut() -> bool) -> String {
-    outcome(trial, CLEANED_WITHIN, ("compacted", "kept"), condition)
+    outcome(trial, CLEANED_WITHIN, "compacted", "kept", condition)
 }
 
 /// Whether compaction removes most of sixty updates of one key.
@@ -297,11 +297,11 @@ fn tombstone(trial: &Trial<'_>) -> String {
     let mut connection = topic(trial);
     put(&mut connection, trial, "a", Some(b"v"));
     put(&mut connection, trial, "a", None);
-    outcome(trial, 2 * CLEANED_WITHIN, ("gone", "kept"), || {
+    outcome(trial, 2 * CLEANED_WITHIN, "gone", "kept", || {
         for _ in 0..12 {
             put(&mut connection, trial, "filler", Some(&[b'v'; 500]));
         }
-        varve_harness::clock::pause(Duration::from_millis(500));
+        varve_harness::clock::sleep(Duration::from_millis(500));
         count(&mut connection, trial, "a", false) == 0
     })
 }

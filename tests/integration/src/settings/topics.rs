@@ -17,7 +17,7 @@ pub(super) fn describe_topic(trial: &Trial<'_>, name: &str) -> MetadataResponseT
 
 pub(super) fn topic_on_demand(trial: &Trial<'_>) -> String {
     let is_made = || describe_topic(trial, &trial.name).error_code == 0;
-    outcome(trial, QUIET, ("made", "unknown"), is_made)
+    outcome(trial, QUIET, "made", "unknown", is_made)
 }
 
 pub(super) fn topic_deletion(trial: &Trial<'_>) -> String {
@@ -36,7 +36,7 @@ pub(super) fn default_partitions(trial: &Trial<'_>) -> String {
 }
 
 pub(super) fn five_partitions(trial: &Trial<'_>) -> String {
-    word(created(trial, 5).0 == 0, "made", "refused")
+    word(created(trial, 5).0 == 0, "made", "rejected")
 }
 
 /// Creates a topic. Returns the error code and the number of partitions.

@@ -53,7 +53,7 @@ pub(super) fn idle_transactional_id(trial: &Trial<'_>) -> String {
     assert_eq!(init(&mut connection, &trial.name), "0");
     let request = DescribeTransactionsRequest { transactional_ids: vec![trial.name.clone()] };
     let is_gone = || connection.call(0, &request).unwrap().transaction_states[0].error_code == 105;
-    outcome(trial, Duration::from_secs(5), ("forgotten", "remembered"), is_gone)
+    outcome(trial, Duration::from_secs(5), "forgotten", "remembered", is_gone)
 }
 
 pub(super) fn state_partitions(trial: &Trial<'_>) -> String {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use varve_harness::certificates::Certificates;
-use varve_harness::clock::{now, pause, wall_ms};
+use varve_harness::clock::{now, sleep, wall_ms};
 use varve_harness::connection::Connection;
 use varve_harness::process::BrokerProcess;
 use varve_protocol::messages::MetadataRequest;
@@ -58,7 +58,8 @@ pub(super) fn limit_for(trial: &Trial<'_>, event: &str, limit: Duration) -> Dura
 pub(super) fn outcome(
     trial: &Trial<'_>,
     limit: Duration,
-    (yes, no): (&str, &str),
+    yes: &str,
+    no: &str,
     condition: impl FnMut() -> bool,
 ) -> String {
     word(within(limit_for(trial, yes, limit), condition), yes, no)
@@ -71,7 +72,7 @@ pub(super) fn within(limit: Duration, mut condition: impl FnMut() -> bool) -> bo
         if condition() {
             return true;
         }
-        pause(Duration::from_millis(50));
+        sleep(Duration::from_millis(50));
     }
     false
 }

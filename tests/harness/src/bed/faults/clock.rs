@@ -9,11 +9,11 @@ use rand::RngExt;
 
 use crate::bed::faults::context::FaultContext;
 use crate::bed::faults::processes::START_LIMIT;
-use crate::clock::pause;
+use crate::clock::sleep;
 use std::time::Duration;
 
 /// Where distributions install the library.
-const PLACES: [&str; 3] = [
+const LIBRARY_PATHS: [&str; 3] = [
     "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1",
     "/usr/lib/faketime/libfaketimeMT.so.1",
@@ -21,7 +21,7 @@ const PLACES: [&str; 3] = [
 
 /// Finds the library.
 pub(super) fn probe() -> Result<PathBuf, String> {
-    let found = PLACES.into_iter().map(Path::new).find(|path| path.exists());
+    let found = LIBRARY_PATHS.into_iter().map(Path::new).find(|path| path.exists());
     found.map(Path::to_owned).ok_or_else(|| "libfaketime is not installed".to_owned())
 }
 
@@ -41,7 +41,7 @@ pub(super) fn inject(fault_context: &mut FaultContext<'_>) -> Result<String, Str
     ]);
     host.wait_serving(START_LIMIT)?;
     set(&offset, first);
-    pause(Duration::from_millis(fault_context.random.random_range(300..1_500)));
+    sleep(Duration::from_millis(fault_context.random.random_range(300..1_500)));
     set(&offset, -first);
     Ok(format!("broker {} by {first} h, then by {} h", fault_context.victim, -first))
 }

@@ -16,7 +16,7 @@ use crate::bed::faults::files::{choose_file, damage_file};
 use crate::bed::faults::processes::START_LIMIT;
 use crate::bed::faults::storage::cut_power;
 use crate::bed::tool::run;
-use crate::clock::{pause, wait_for};
+use crate::clock::{sleep, wait_for};
 use crate::process::binary;
 
 /// The longest time between the starts of two brokers.
@@ -51,11 +51,11 @@ pub(super) fn inject(fault: Fault, fault_context: &mut FaultContext<'_>) -> Resu
     };
     order.shuffle(fault_context.random);
     let mut tracer = None;
-    for (place, &number) in order.iter().enumerate() {
+    for (index, &number) in order.iter().enumerate() {
         // An old copy without the mark is safe only while a broker that knows better runs.
-        let follows_victim = place == 1 && order[0] == victim;
+        let follows_victim = index == 1 && order[0] == victim;
         if is_recognisable || follows_victim {
-            pause(Duration::from_millis(fault_context.random.random_range(0..START_GAP_MS_MAX)));
+            sleep(Duration::from_millis(fault_context.random.random_range(0..START_GAP_MS_MAX)));
         }
         let host = fault_context.cluster.host(number);
         host.spawn(&[]);
@@ -79,7 +79,7 @@ pub(super) fn inject(fault: Fault, fault_context: &mut FaultContext<'_>) -> Resu
         host.wait_serving(START_LIMIT)?;
     }
     if tracer.is_some() {
-        pause(READ_ERRORS_LAST);
+        sleep(READ_ERRORS_LAST);
     }
     Ok(format!("broker {victim} after {stopped}: {damage}; order of starts {order:?}"))
 }
@@ -115,7 +115,7 @@ fn take_backup(fault_context: &mut FaultContext<'_>) -> Result<&'static str, Str
         host.wait_serving(START_LIMIT)?;
         fault_context.cluster.wait_until_in_sync(START_LIMIT)?;
     }
-    pause(Duration::from_millis(fault_context.random.random_range(300..2_000)));
+    sleep(Duration::from_millis(fault_context.random.random_range(300..2_000)));
     Ok(if is_running { "running" } else { "stopped" })
 }
 

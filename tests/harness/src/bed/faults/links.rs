@@ -7,7 +7,7 @@ use rand::RngExt;
 use crate::bed::fault::Fault;
 use crate::bed::faults::context::FaultContext;
 use crate::bed::network::{CLIENTS, EXTERNAL_CLIENTS};
-use crate::clock::{now, pause};
+use crate::clock::{now, sleep};
 
 pub(super) fn inject(
     fault: Fault,
@@ -51,7 +51,7 @@ pub(super) fn inject(
             while now() < until {
                 fault_context.network.reset_connections(victim)?;
                 times += 1;
-                pause(Duration::from_millis(fault_context.random.random_range(20..400)));
+                sleep(Duration::from_millis(fault_context.random.random_range(20..400)));
             }
             Ok(format!("broker {victim}, {times} times"))
         }

@@ -9,7 +9,7 @@ use crate::bed::faults::context::FaultContext;
 use crate::bed::faults::processes::{START_LIMIT, start_all};
 use crate::bed::faults::storage::cut_power;
 use crate::bed::host::Settings;
-use crate::clock::{now, pause};
+use crate::clock::{now, sleep};
 
 /// The maximum number of interrupted starts before one may succeed.
 const INTERRUPTED_STARTS_MAX: u32 = 4;
@@ -35,7 +35,7 @@ pub(super) fn change_settings(fault_context: &mut FaultContext<'_>) -> Result<St
             host.start(&[]);
         }
         let moment_ms = fault_context.random.random_range(0..INTERRUPTED_WITHIN_MS);
-        pause(Duration::from_millis(moment_ms));
+        sleep(Duration::from_millis(moment_ms));
         moments.push(moment_ms);
     }
     stop(fault_context, &victims, loses_power)?;

@@ -52,14 +52,14 @@ impl CompactedTopic {
         for ((key, value), outcome) in written.into_iter().zip(&outcomes) {
             let values = self.keys.entry(key).or_default();
             match outcome {
-                Written::At(_) => values.acknowledged = Some(value),
+                Written::PartitionName(_) => values.acknowledged = Some(value),
                 Written::Unknown => {
                     values.unknown.insert(value);
                 }
                 Written::No => {}
             }
         }
-        outcomes.iter().all(|outcome| matches!(outcome, Written::At(_)))
+        outcomes.iter().all(|outcome| matches!(outcome, Written::PartitionName(_)))
     }
 
     /// Returns the keys whose latest value in the log is not the last one that was written.

@@ -40,7 +40,7 @@ impl KeptTopic {
         for first in (0..RECORDS).step_by(100) {
             let records = (first..first + 100).map(|number| self.record(number)).collect();
             let written = writer.write(client, records).await;
-            let expected = (first..).map(|number| Written::At(number as i64));
+            let expected = (first..).map(|number| Written::PartitionName(number as i64));
             if !written.iter().copied().eq(expected.take(100)) {
                 return Err(format!("{} could not be filled: {written:?}", self.name));
             }

@@ -33,7 +33,7 @@ use crate::runtime::block_on;
 use crate::spawn;
 
 /// The longest pause between two operations.
-const PAUSE_MS_MAX: u64 = 200;
+const INTERVAL_MS_MAX: u64 = 200;
 
 /// The thread that operates the cluster.
 #[derive(Debug)]
@@ -97,8 +97,8 @@ impl Operator {
     /// # Errors
     /// What could not be read in time, although the cluster should be healthy.
     pub(super) fn check(&self) -> Result<Report, String> {
-        let (reply, report) = mpsc::channel();
-        let _ = self.commands.send(Command::Check(reply));
+        let (reports, report) = mpsc::channel();
+        let _ = self.commands.send(Command::Check(reports));
         report.recv().map_err(|_| "the operator's thread ended".to_owned())?
     }
 
@@ -159,8 +159,8 @@ impl Operations {
             let command = match running {
                 Some(may_cache) => {
                     self.succeeded += u32::from(self.operate(may_cache).await);
-                    let pause_ms = self.random.random_range(0..PAUSE_MS_MAX);
-                    match commands.recv_timeout(Duration::from_millis(pause_ms)) {
+                    let interval_ms = self.random.random_range(0..INTERVAL_MS_MAX);
+                    match commands.recv_timeout(Duration::from_millis(interval_ms)) {
                         Ok(command) => command,
                         Err(RecvTimeoutError::Timeout) => continue,
                         Err(RecvTimeoutError::Disconnected) => return,
@@ -173,15 +173,15 @@ impl Operations {
             };
             match command {
                 Command::Run { may_cache } => running = Some(may_cache),
-                Command::Check(reply) => {
+                Command::Check(reports) => {
                     running = None;
-                    let _ = reply.send(self.check().await);
+                    let _ = reports.send(self.check().await);
                 }
             }
         }
     }
 
-    /// One operation. Returns whether it succeeded: the cluster may refuse it while a fault holds.
+    /// One operation. Returns whether it succeeded: the cluster may reject it while a fault holds.
     async fn operate(&mut self, may_cache: bool) -> bool {
         let Self { client, random, .. } = self;
         match random.random_range(0..10) {

@@ -24,7 +24,7 @@ const POLL_WAIT: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Written {
     /// Acknowledged, at this offset.
-    At(i64),
+    PartitionName(i64),
     /// It may be in the log, or get there later.
     Unknown,
     /// It certainly was not written.
@@ -74,7 +74,7 @@ impl Writer {
         if self.0.is_none() {
             let builder = client.producer().compression(Compression::Gzip);
             let builder = builder.request_timeout(REQUEST_LIMIT).delivery_timeout(DELIVERY_LIMIT);
-            // No producer can be built until a broker answers.
+            // No producer can be built until a broker responds.
             self.0 = builder.max_block(DELIVERY_LIMIT).build().await.ok();
         }
         let Some(producer) = &self.0 else { return vec![Written::No; count] };
@@ -91,7 +91,7 @@ impl Writer {
             };
             is_fatal |= result.as_ref().is_err_and(|error| error.is_fatal());
             written.push(match result {
-                Ok(metadata) => Written::At(metadata.offset),
+                Ok(metadata) => Written::PartitionName(metadata.offset),
                 Err(error) if error.possibly_written() => Written::Unknown,
                 Err(_) => Written::No,
             });
@@ -129,11 +129,11 @@ impl NumberedRecords {
         let records = numbers.clone().map(record).collect();
         let outcomes = self.writer.write(client, records).await;
         for (number, outcome) in numbers.zip(&outcomes) {
-            if let Written::At(offset) = outcome {
+            if let Written::PartitionName(offset) = outcome {
                 self.acknowledged.insert(*offset, number);
             }
         }
-        outcomes.iter().all(|outcome| matches!(outcome, Written::At(_)))
+        outcomes.iter().all(|outcome| matches!(outcome, Written::PartitionName(_)))
     }
 
     /// The acknowledged offsets, in order.

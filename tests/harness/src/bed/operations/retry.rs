@@ -6,7 +6,7 @@ use crate::bed::cluster::LIVENESS_LIMIT;
 use crate::clock::now;
 
 /// The pause before a request is repeated.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// Repeats a request until it succeeds, for at most [`LIVENESS_LIMIT`].
 pub(super) async fn repeat<T>(
@@ -15,7 +15,7 @@ pub(super) async fn repeat<T>(
     let until = now() + LIVENESS_LIMIT;
     loop {
         match attempt().await {
-            Err(_) if now() < until => tokio::time::sleep(RETRY_PAUSE).await,
+            Err(_) if now() < until => tokio::time::sleep(RETRY_BACKOFF).await,
             result => return result,
         }
     }

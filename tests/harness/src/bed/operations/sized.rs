@@ -51,11 +51,11 @@ impl SizedTopic {
         let kept = (LOWEST_LIMIT * 9 / 10 / RECORD_BYTES).saturating_sub(others.count());
         let newest = acknowledged.iter().rev().nth(kept).copied().unwrap_or(-1);
         let missing = self.records.missing_from(&found);
-        let wrong = missing.into_iter().find(|offset| *offset > newest);
+        let violations = missing.into_iter().find(|offset| *offset > newest);
         if let Some(first) = found.first() {
             self.records.forget_below(first.offset);
         }
-        Ok(wrong
+        Ok(violations
             .map(|offset| {
                 format!("{NAME}: offset {offset} is missing, one of the newest {kept} records")
             })

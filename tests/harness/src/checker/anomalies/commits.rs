@@ -1,20 +1,20 @@
-//! Checks committed offsets (B1). Each group and partition is a register whose values only
+//! Checks committed offsets. Each group and partition is a register whose values only
 //! increase. A consumer that fetches the committed offset, or resumes reading there, finds at least
 //! the highest offset that was acknowledged or found before. It finds at most the highest offset
 //! that a commit requested.
 //!
 //! Values increase because members commit what they have read, and start to read at the committed
 //! offset. The broker must reject a commit of a member that is no longer in the group, so that it
-//! cannot reset the register either (B2).
+//! cannot reset the register either.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::checker::anomaly::{Anomaly, Kind};
-use crate::checker::event::{At, Event, Line};
+use crate::checker::event::{Event, Line, PartitionName};
 use crate::checker::ledger::Ledger;
 
 /// The committed offset of a group for a partition.
-type Register = (String, At);
+type Register = (String, PartitionName);
 
 /// A value that a process found in a register, between two times.
 struct Observation {
@@ -78,18 +78,18 @@ pub(in crate::checker) fn find(lines: &[Line], ledger: &Ledger) -> Vec<Anomaly> 
         let what = if *is_resumption { "went on at" } else { "found" };
         let what = format!("process {process} of group {group} {what} {offset}");
         if *offset < least {
-            let words = format!("{what}, although {least} had been committed");
-            anomalies.push(Anomaly::new(Kind::CommitBack, at, words));
+            let message = format!("{what}, although {least} had been committed");
+            anomalies.push(Anomaly::new(Kind::CommitBack, at, message));
         } else if *offset_min > most.max(none) {
-            let words = format!("{what}, at most {most} had been sent");
-            anomalies.push(Anomaly::new(Kind::CommitInvented, at, words));
+            let message = format!("{what}, at most {most} had been sent");
+            anomalies.push(Anomaly::new(Kind::CommitInvented, at, message));
         }
     }
     anomalies
 }
 
 /// The offset after the last known record below `offset`, or 0 if there is none.
-fn end_of_previous_record(at: &At, offset: i64, ledger: &Ledger) -> i64 {
+fn end_of_previous_record(at: &PartitionName, offset: i64, ledger: &Ledger) -> i64 {
     let order = ledger.logs.get(at).map(|log| log.order.as_slice()).unwrap_or_default();
     let below = order.partition_point(|known| *known < offset);
     below.checked_sub(1).map_or(0, |index| order[index] + 1)
@@ -121,7 +121,7 @@ fn observations(lines: &[Line], ledger: &Ledger) -> Vec<Observation> {
     let mut group_of: BTreeMap<u32, &str> = BTreeMap::new();
     // For each partition that a member was assigned: the earliest time at which it may have fetched
     // the committed offset.
-    let mut due: BTreeMap<(u32, &At), u64> = BTreeMap::new();
+    let mut due: BTreeMap<(u32, &PartitionName), u64> = BTreeMap::new();
     let mut last_ns: BTreeMap<u32, u64> = BTreeMap::new();
     for line in lines {
         let process = line.process;
@@ -143,7 +143,7 @@ fn observations(lines: &[Line], ledger: &Ledger) -> Vec<Observation> {
                 due.extend(partitions.iter().map(|at| ((process, at), since)));
             }
             Event::Revoked { partitions } => {
-                let lost: BTreeSet<&At> = partitions.iter().collect();
+                let lost: BTreeSet<&PartitionName> = partitions.iter().collect();
                 due.retain(|(of, at), _| *of != process || !lost.contains(at));
             }
             Event::Poll { found: partitions, .. } => {

@@ -1,4 +1,4 @@
-//! Corruption that clients detected (A3): a wrong checksum, or a batch that cannot be read.
+//! Corruption that clients detected: a wrong checksum, or a batch that cannot be read.
 
 use crate::checker::anomaly::{Anomaly, Kind};
 use crate::checker::event::{Event, Line};
@@ -8,7 +8,7 @@ pub(in crate::checker) fn find(lines: &[Line]) -> Vec<Anomaly> {
         Event::Corrupt { at, error } => Some(Anomaly {
             kind: Kind::Corrupt,
             at: at.clone(),
-            words: format!("process {}: {error}", line.process),
+            message: format!("process {}: {error}", line.process),
         }),
         _ => None,
     });

@@ -33,8 +33,8 @@ pub(in crate::checker) fn find(transactions: &[Transaction<'_>], ledger: &Ledger
     let mut anomalies = Vec::new();
     for (kind, cycles) in found {
         for cycle in cycles {
-            let words = describe(&cycle, transactions, &reads);
-            anomalies.push(Anomaly { kind, at: None, words });
+            let message = describe(&cycle, transactions, &reads);
+            anomalies.push(Anomaly { kind, at: None, message });
         }
     }
     anomalies

@@ -1,15 +1,15 @@
-//! The end offset of a partition, as leaders report it (A13, A14). It never goes back, and it is
+//! The end offset of a partition, as leaders report it. It never goes back, and it is
 //! higher than every offset that was acknowledged before the request.
 
 use std::collections::BTreeMap;
 
 use crate::checker::anomaly::{Anomaly, Kind};
-use crate::checker::event::{At, Event, Line};
+use crate::checker::event::{Event, Line, PartitionName};
 use crate::checker::ledger::{Ledger, WriteOutcome};
 
 pub(in crate::checker) fn find(lines: &[Line], ledger: &Ledger) -> Vec<Anomaly> {
     // End offsets that were known at a given time.
-    let mut known: BTreeMap<&At, Vec<(u64, i64)>> = BTreeMap::new();
+    let mut known: BTreeMap<&PartitionName, Vec<(u64, i64)>> = BTreeMap::new();
     for sent in ledger.sent.values() {
         if let (WriteOutcome::Acked(Some(offset)), Some(ns)) = (sent.outcome, sent.acked_ns) {
             known.entry(&sent.at).or_default().push((ns, offset + 1));
@@ -44,9 +44,9 @@ pub(in crate::checker) fn find(lines: &[Line], ledger: &Ledger) -> Vec<Anomaly> 
         let count = known.partition_point(|(ns, _)| ns < since_ns);
         let least = count.checked_sub(1).map_or(0, |index| known[index].1);
         if *end < least {
-            let words =
+            let message =
                 format!("process {} got the end {end} after {least} was known", line.process);
-            anomalies.push(Anomaly::new(Kind::EndBack, at, words));
+            anomalies.push(Anomaly::new(Kind::EndBack, at, message));
         }
     }
     anomalies

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use crate::checker::anomaly::{Anomaly, Kind};
-use crate::checker::event::{At, Event, Found, Line, TransactionOutcome};
+use crate::checker::event::{Event, Found, Line, PartitionName, TransactionOutcome};
 use crate::checker::ledger::{Ledger, format_value};
 use crate::checker::transaction::Transaction;
 
@@ -17,12 +17,12 @@ pub(in crate::checker) fn find(
     let mut anomalies = Vec::new();
     for (value, sent) in &ledger.sent {
         if sent.acked_ns.is_none() && !transactional.contains(value) {
-            let words = format!("{} was never acknowledged", format_value(*value));
-            anomalies.push(Anomaly::new(Kind::Unacknowledged, &sent.at, words));
+            let message = format!("{} was never acknowledged", format_value(*value));
+            anomalies.push(Anomaly::new(Kind::Unacknowledged, &sent.at, message));
         }
     }
     // Markers and aborted records have offsets too.
-    let with_gaps: BTreeSet<&At> =
+    let with_gaps: BTreeSet<&PartitionName> =
         transactional.iter().map(|value| &ledger.sent[value].at).collect();
     for (at, log) in ledger.logs.iter().filter(|(at, _)| !with_gaps.contains(at)) {
         if let Some((missing, _)) = (0..).zip(&log.order).find(|(due, offset)| due != *offset) {
@@ -71,8 +71,8 @@ fn unread(group: &str, polls: &[&Found], ledger: &Ledger) -> Vec<Anomaly> {
         let read: HashSet<i64> = records.map(|(offset, _)| *offset).collect();
         let mut missing = log.order.iter().filter(|offset| !read.contains(offset));
         if let Some(first) = missing.next() {
-            let words = format!("group {group} missed {first} and {} more", missing.count());
-            anomalies.push(Anomaly::new(Kind::Unread, at, words));
+            let message = format!("group {group} missed {first} and {} more", missing.count());
+            anomalies.push(Anomaly::new(Kind::Unread, at, message));
         }
     }
     anomalies

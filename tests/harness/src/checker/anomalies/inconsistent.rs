@@ -1,4 +1,4 @@
-//! Offsets at which different values were seen, by acknowledgements or by polls (A5, A6).
+//! Offsets at which different values were seen, by acknowledgements or by polls.
 
 use crate::checker::anomaly::{Anomaly, Kind};
 use crate::checker::ledger::{Ledger, format_value};
@@ -11,8 +11,8 @@ pub(in crate::checker) fn find(ledger: &Ledger) -> Vec<Anomaly> {
                 .iter()
                 .map(|content| content.map_or_else(|| "something else".to_owned(), format_value))
                 .collect();
-            let words = format!("at {offset} there are {}", contents.join(" and "));
-            found.push(Anomaly::new(Kind::Inconsistent, at, words));
+            let message = format!("at {offset} there are {}", contents.join(" and "));
+            found.push(Anomaly::new(Kind::Inconsistent, at, message));
         }
     }
     found

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::checker::anomaly::{Anomaly, Kind};
-use crate::checker::event::{At, TransactionOutcome};
+use crate::checker::event::{PartitionName, TransactionOutcome};
 use crate::checker::ledger::Ledger;
 use crate::checker::transaction::Transaction;
 
@@ -25,9 +25,9 @@ pub(in crate::checker) fn find(transactions: &[Transaction<'_>], ledger: &Ledger
     let mut anomalies = Vec::new();
     for ((group, at), inputs) in collect(transactions, ledger) {
         for (offset, count) in inputs.committed.iter().filter(|(_, count)| **count > 1) {
-            let words =
+            let message =
                 format!("group {group} processed {offset} in {count} committed transactions");
-            anomalies.push(Anomaly::new(Kind::ConsumedTwice, at, words));
+            anomalies.push(Anomaly::new(Kind::ConsumedTwice, at, message));
         }
         let (Some(log), Some((last, _))) = (ledger.logs.get(at), inputs.committed.last_key_value())
         else {
@@ -37,9 +37,9 @@ pub(in crate::checker) fn find(transactions: &[Transaction<'_>], ledger: &Ledger
             !inputs.committed.contains_key(offset) && !inputs.unknown.contains(offset)
         };
         for offset in log.order.iter().take_while(|offset| *offset < last).filter(is_missing) {
-            let words =
+            let message =
                 format!("group {group} has processed {last}, and {offset} in no transaction");
-            anomalies.push(Anomaly::new(Kind::NeverConsumed, at, words));
+            anomalies.push(Anomaly::new(Kind::NeverConsumed, at, message));
         }
     }
     anomalies
@@ -48,8 +48,8 @@ pub(in crate::checker) fn find(transactions: &[Transaction<'_>], ledger: &Ledger
 fn collect<'a>(
     transactions: &[Transaction<'a>],
     ledger: &Ledger,
-) -> BTreeMap<(&'a str, &'a At), Inputs> {
-    let mut all: BTreeMap<(&str, &At), Inputs> = BTreeMap::new();
+) -> BTreeMap<(&'a str, &'a PartitionName), Inputs> {
+    let mut all: BTreeMap<(&str, &PartitionName), Inputs> = BTreeMap::new();
     for transaction in transactions {
         let Some(group) = transaction.group else { continue };
         let outcome = ledger.outcome(transaction);

@@ -1,4 +1,4 @@
-//! Lost writes, in the definition of Jepsen's Kafka workload (A1): an acknowledged value that no
+//! Lost writes, in the definition of Jepsen's Kafka workload: an acknowledged value that no
 //! poll ever returned, although a poll returned a value at the same or a later position.
 //!
 //! If a value was seen at several positions, the check uses the last one for the value that may be
@@ -12,22 +12,22 @@ use crate::checker::ledger::{Ledger, format_value};
 pub(in crate::checker) fn find(ledger: &Ledger) -> Vec<Anomaly> {
     let mut found = Vec::new();
     for (at, log) in &ledger.logs {
-        let firsts = log.read.iter().filter_map(|value| log.place(*value));
+        let firsts = log.read.iter().filter_map(|value| log.position(*value));
         let Some(bound) = firsts.max() else { continue };
         let mut last: HashMap<u64, usize> = HashMap::new();
-        for (value, places) in &log.places {
-            last.extend(places.last().map(|place| (*value, *place)));
+        for (value, positions) in &log.positions {
+            last.extend(positions.last().map(|position| (*value, *position)));
         }
         for value in ledger.acknowledged(at) {
-            let Some(&place) = last.get(&value) else { continue };
-            if place <= bound && !log.read.contains(&value) {
-                let words = format!(
+            let Some(&position) = last.get(&value) else { continue };
+            if position <= bound && !log.read.contains(&value) {
+                let message = format!(
                     "{} was acknowledged at {} and never read; reads got as far as {}",
                     format_value(value),
-                    log.order[place],
+                    log.order[position],
                     log.order[bound],
                 );
-                found.push(Anomaly::new(Kind::Lost, at, words));
+                found.push(Anomaly::new(Kind::Lost, at, message));
             }
         }
     }

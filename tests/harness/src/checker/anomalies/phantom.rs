@@ -1,25 +1,25 @@
-//! Records that must not exist. Either no client sent them to this partition before they were read
-//! (A3), or their producer received an error which says that they were not written (Jepsen's
-//! aborted read, G1a; A4).
+//! Records that must not exist. Either no client sent them to this partition before they were read,
+//! or their producer received an error which says that they were not written (Jepsen's
+//! aborted read, G1a).
 
 use std::collections::BTreeSet;
 
 use crate::checker::anomaly::{Anomaly, Kind};
-use crate::checker::event::{At, Event, Line};
+use crate::checker::event::{Event, Line, PartitionName};
 use crate::checker::ledger::{Content, Ledger, WriteOutcome, format_value};
 
 pub(in crate::checker) fn find(lines: &[Line], ledger: &Ledger) -> Vec<Anomaly> {
     let mut found = Vec::new();
-    let mut reported: BTreeSet<(&At, i64, Content)> = BTreeSet::new();
+    let mut reported: BTreeSet<(&PartitionName, i64, Content)> = BTreeSet::new();
     for line in lines {
         let Event::Poll { found: partitions, .. } = &line.event else { continue };
         for partition in partitions {
             for (offset, content) in &partition.records {
-                if let Some((kind, words)) =
+                if let Some((kind, message)) =
                     check_record(&partition.at, *offset, *content, line, ledger)
                     && reported.insert((&partition.at, *offset, *content))
                 {
-                    found.push(Anomaly::new(kind, &partition.at, words));
+                    found.push(Anomaly::new(kind, &partition.at, message));
                 }
             }
         }
@@ -29,7 +29,7 @@ pub(in crate::checker) fn find(lines: &[Line], ledger: &Ledger) -> Vec<Anomaly> 
 
 /// What is wrong with one record of a poll.
 fn check_record(
-    at: &At,
+    at: &PartitionName,
     offset: i64,
     content: Content,
     line: &Line,
@@ -37,8 +37,8 @@ fn check_record(
 ) -> Option<(Kind, String)> {
     let process = line.process;
     let Some(value) = content else {
-        let words = format!("process {process} read something at {offset} that no client wrote");
-        return Some((Kind::Phantom, words));
+        let message = format!("process {process} read something at {offset} that no client wrote");
+        return Some((Kind::Phantom, message));
     };
     let what = format!("process {process} read {} at {offset}", format_value(value));
     let Some(sent) = ledger.sent.get(&value) else {

@@ -1,4 +1,4 @@
-//! Polls that skip records or go back (A11), within one poll, and between two polls of a process.
+//! Polls that skip records or go back, within one poll, and between two polls of a process.
 //!
 //! A process that assigns itself partitions from the start begins again there. After a rebalance, a
 //! member begins again in the partitions that it gained or lost. A transaction that commits the
@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 
 use crate::checker::anomaly::{Anomaly, Kind};
-use crate::checker::event::{At, Event, Found, Line};
+use crate::checker::event::{Event, Found, Line, PartitionName};
 use crate::checker::ledger::{Ledger, Log};
 
 pub(in crate::checker) fn find(lines: &[Line], ledger: &Ledger) -> Vec<Anomaly> {
     let mut anomalies = Vec::new();
     // The last offset that each process read of each partition.
-    let mut last: BTreeMap<(u32, At), i64> = BTreeMap::new();
+    let mut last: BTreeMap<(u32, PartitionName), i64> = BTreeMap::new();
     for line in lines {
         let process = line.process;
         match &line.event {
@@ -60,8 +60,8 @@ fn check(
         let what = format!("process {process} read {to} after {from}");
         if second > first + 1 {
             let kind = if is_inside { Kind::InternalSkip } else { Kind::Skip };
-            let words = format!("{what} and passed over {} records", second - first - 1);
-            anomalies.push(Anomaly::new(kind, &found.at, words));
+            let message = format!("{what} and passed over {} records", second - first - 1);
+            anomalies.push(Anomaly::new(kind, &found.at, message));
         } else if second <= first {
             let kind = if is_inside { Kind::InternalBackwards } else { Kind::Backwards };
             anomalies.push(Anomaly::new(kind, &found.at, what));

@@ -1,10 +1,10 @@
-//! Order in real time (A8): a record that is sent after another one was acknowledged, or read by
+//! Order in real time: a record that is sent after another one was acknowledged, or read by
 //! any client, must come after it in the log.
 
 use std::collections::BTreeMap;
 
 use crate::checker::anomaly::{Anomaly, Kind};
-use crate::checker::event::{At, Event, Line};
+use crate::checker::event::{Event, Line, PartitionName};
 use crate::checker::ledger::{Ledger, format_value};
 
 pub(in crate::checker) fn find(lines: &[Line], ledger: &Ledger) -> Vec<Anomaly> {
@@ -14,21 +14,21 @@ pub(in crate::checker) fn find(lines: &[Line], ledger: &Ledger) -> Vec<Anomaly> 
         Event::Send { since_ns, .. } => (since_ns.unwrap_or(line.ns), false, line.n),
         _ => (line.ns, true, line.n),
     });
-    let mut known: BTreeMap<&At, i64> = BTreeMap::new();
+    let mut known: BTreeMap<&PartitionName, i64> = BTreeMap::new();
     let mut anomalies = Vec::new();
     for line in by_time {
         match &line.event {
             Event::Send { at, value, .. } => {
                 let Some(log) = ledger.logs.get(at) else { continue };
-                let Some(offset) = log.place(*value).map(|place| log.order[place]) else {
+                let Some(offset) = log.position(*value).map(|position| log.order[position]) else {
                     continue;
                 };
                 if let Some(known) = known.get(at).filter(|known| offset <= **known) {
-                    let words = format!(
+                    let message = format!(
                         "{} stands at {offset}, although {known} was known when it was sent",
                         format_value(*value)
                     );
-                    anomalies.push(Anomaly::new(Kind::Earlier, at, words));
+                    anomalies.push(Anomaly::new(Kind::Earlier, at, message));
                 }
             }
             Event::Acked { value, offset: Some(offset) } => {

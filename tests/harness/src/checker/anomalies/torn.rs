@@ -19,13 +19,13 @@ pub(in crate::checker) fn find(transactions: &[Transaction<'_>], ledger: &Ledger
         let (read, missing): (Vec<u64>, Vec<u64>) =
             transaction.values().partition(|value| ledger.is_read(*value));
         let (Some(read), Some(first)) = (read.first(), missing.first()) else { continue };
-        let words = format!(
+        let message = format!(
             "{} was read, but {} other values of its transaction were not: {} is the first",
             format_value(*read),
             missing.len(),
             format_value(*first)
         );
-        anomalies.push(Anomaly::new(Kind::Torn, &ledger.sent[first].at, words));
+        anomalies.push(Anomaly::new(Kind::Torn, &ledger.sent[first].at, message));
     }
     anomalies
 }

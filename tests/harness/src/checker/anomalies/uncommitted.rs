@@ -28,12 +28,12 @@ pub(in crate::checker) fn find(lines: &[Line], transactions: &[Transaction<'_>])
                 if requested.get(&value).is_some_and(|ns| line.ns < *ns) {
                     // Each value is reported once.
                     requested.remove(&value);
-                    let words = format!(
+                    let message = format!(
                         "process {} read {} before its transaction was committed",
                         line.process,
                         format_value(value)
                     );
-                    anomalies.push(Anomaly::new(Kind::Uncommitted, &found.at, words));
+                    anomalies.push(Anomaly::new(Kind::Uncommitted, &found.at, message));
                 }
             }
         }

@@ -1,16 +1,16 @@
-//! At-least-once delivery (B4): some member of the group received every record below a committed
+//! At-least-once delivery: some member of the group received every record below a committed
 //! offset.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::checker::anomaly::{Anomaly, Kind};
-use crate::checker::event::{At, Event, Line};
+use crate::checker::event::{Event, Line, PartitionName};
 use crate::checker::ledger::Ledger;
 
 pub(in crate::checker) fn find(lines: &[Line], ledger: &Ledger) -> Vec<Anomaly> {
     let mut group_of: BTreeMap<u32, &str> = BTreeMap::new();
-    let mut given: BTreeMap<(&str, &At), BTreeSet<i64>> = BTreeMap::new();
-    let mut committed: BTreeMap<(&str, &At), i64> = BTreeMap::new();
+    let mut given: BTreeMap<(&str, &PartitionName), BTreeSet<i64>> = BTreeMap::new();
+    let mut committed: BTreeMap<(&str, &PartitionName), i64> = BTreeMap::new();
     for line in lines {
         match &line.event {
             Event::Subscribe { group } => {
@@ -38,8 +38,9 @@ pub(in crate::checker) fn find(lines: &[Line], ledger: &Ledger) -> Vec<Anomaly> 
         let given = given.get(&(group, at)).unwrap_or(&empty);
         let below = log.order.iter().take_while(|offset| **offset < end);
         for offset in below.filter(|offset| !given.contains(offset)) {
-            let words = format!("group {group} committed {end}, and no member was given {offset}");
-            anomalies.push(Anomaly::new(Kind::Undelivered, at, words));
+            let message =
+                format!("group {group} committed {end}, and no member was given {offset}");
+            anomalies.push(Anomaly::new(Kind::Undelivered, at, message));
         }
     }
     anomalies

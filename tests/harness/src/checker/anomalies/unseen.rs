@@ -1,5 +1,5 @@
 //! Values that were acknowledged before the last complete read of all partitions, and that no poll
-//! ever returned (A2).
+//! ever returned.
 
 use crate::checker::anomaly::{Anomaly, Kind};
 use crate::checker::event::{Event, Line};
@@ -14,8 +14,8 @@ pub(in crate::checker) fn find(lines: &[Line], ledger: &Ledger) -> Vec<Anomaly> 
             continue;
         }
         if !ledger.is_read(*value) {
-            let words = format!("{} was acknowledged and never read", format_value(*value));
-            found.push(Anomaly::new(Kind::Unseen, &sent.at, words));
+            let message = format!("{} was acknowledged and never read", format_value(*value));
+            found.push(Anomaly::new(Kind::Unseen, &sent.at, message));
         }
     }
     found

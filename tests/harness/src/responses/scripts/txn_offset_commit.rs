@@ -2,13 +2,13 @@
 
 use varve_protocol::messages::TxnOffsetCommitRequest;
 
-use crate::answers::requests::{describe_transactions, offset_fetch};
-use crate::answers::session::Session;
+use crate::responses::requests::{describe_transactions, offset_fetch};
+use crate::responses::script_run::ScriptRun;
 
 /// More than `offset.metadata.max.bytes`.
 const METADATA_BYTES: usize = 5_000;
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let topic = session.create_topic(2).name;
     let topic = topic.as_str();
     let group = session.group();

@@ -4,15 +4,15 @@ use bytes::Bytes;
 use varve_protocol::messages::join_group::JoinGroupRequestProtocol;
 use varve_protocol::messages::{JoinGroupRequest, SyncGroupRequest, TxnOffsetCommitRequest};
 
-use crate::answers::requests::offset_fetch;
-use crate::answers::session::Session;
+use crate::responses::requests::offset_fetch;
+use crate::responses::script_run::ScriptRun;
 
 /// The first version with a member in the request.
 const MEMBER_VERSION_MIN: i16 = 3;
 const INSTANCE: &str = "instance";
 const SESSION_TIMEOUT_MS: i32 = 30_000;
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let topic = session.create_topic(1).name;
     let group = session.group();
     let mut producer = session.start_producer();
@@ -45,7 +45,7 @@ pub(super) fn run(session: &mut Session) {
 }
 
 /// The group has no members yet.
-fn without_group(session: &mut Session, request: &TxnOffsetCommitRequest) {
+fn without_group(session: &mut ScriptRun, request: &TxnOffsetCommitRequest) {
     for (step, generation, member, instance) in [
         ("generation of an empty group", 3, "unknown", None),
         ("instance of an empty group", 3, "unknown", Some(INSTANCE)),
@@ -71,7 +71,7 @@ fn by_member(
 }
 
 /// Joins the group as its only member. Returns the member id and the generation.
-fn join(session: &mut Session, group: &str) -> (String, i32) {
+fn join(session: &mut ScriptRun, group: &str) -> (String, i32) {
     let protocol = JoinGroupRequestProtocol { name: "range".to_owned(), metadata: Bytes::new() };
     let joined = session.send(&JoinGroupRequest {
         group_id: group.to_owned(),

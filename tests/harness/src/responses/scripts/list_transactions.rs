@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use varve_protocol::messages::ListTransactionsRequest;
 
-use crate::answers::session::Session;
-use crate::clock::pause;
+use crate::clock::sleep;
+use crate::responses::script_run::ScriptRun;
 
 /// The first version with a filter by duration.
 const DURATION_VERSION_MIN: i16 = 1;
@@ -13,7 +13,7 @@ const DURATION_VERSION_MIN: i16 = 1;
 const PATTERN_VERSION_MIN: i16 = 2;
 const HOUR_MS: i64 = 3_600_000;
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let topic = session.create_topic(1);
     let mut producers = Vec::new();
     for index in 0..4 {
@@ -57,7 +57,7 @@ pub(super) fn run(session: &mut Session) {
     }
     if session.version_of::<ListTransactionsRequest>() >= DURATION_VERSION_MIN {
         // All transactions are older than the shortest duration.
-        pause(Duration::from_millis(20));
+        sleep(Duration::from_millis(20));
         for duration_filter in [-5, 0, 10, HOUR_MS] {
             let request = ListTransactionsRequest { duration_filter, ..request(&[], &ids) };
             session.call(format!("longer than {duration_filter} ms"), &request);

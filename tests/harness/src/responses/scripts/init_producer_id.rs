@@ -2,20 +2,20 @@
 
 use varve_protocol::messages::InitProducerIdRequest;
 
-use crate::answers::requests::{Producer, READ_COMMITTED, init_producer_id};
-use crate::answers::session::Session;
+use crate::responses::requests::{Producer, READ_COMMITTED, init_producer_id};
+use crate::responses::script_run::ScriptRun;
 
 /// The first version with a producer id in the request.
 const RECOVERY_VERSION_MIN: i16 = 3;
 /// The default of Kafka's `transaction.max.timeout.ms`.
 const TIMEOUT_MS_MAX: i32 = 900_000;
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let id = session.transactional_id();
     session.call("new id", &init_producer_id(Some(&id)));
-    let answer = session.call("known id", &init_producer_id(Some(&id)));
-    let answer = answer.unwrap_or_default();
-    let (producer_id, epoch) = (answer.producer_id, answer.producer_epoch);
+    let response = session.call("known id", &init_producer_id(Some(&id)));
+    let response = response.unwrap_or_default();
+    let (producer_id, epoch) = (response.producer_id, response.producer_epoch);
     let producer = Producer { transactional_id: id, id: producer_id, epoch };
     let has_recovery = session.version_of::<InitProducerIdRequest>() >= RECOVERY_VERSION_MIN;
     if has_recovery {
@@ -33,12 +33,12 @@ pub(super) fn run(session: &mut Session) {
     let request = init_producer_id(Some(&producer.transactional_id));
     session.call("open transaction", &request);
     session.state();
-    let answer = session.call("after the abort", &request);
+    let response = session.call("after the abort", &request);
     session.fetch("aborted records", &topic.fetch(0, READ_COMMITTED));
     let batch = producer.batch(1);
     let request = topic.produce(Some(&producer.transactional_id), 0, batch);
     session.call("batch of the fenced producer", &request);
-    producer.epoch = answer.map_or(-1, |answer| answer.producer_epoch);
+    producer.epoch = response.map_or(-1, |response| response.producer_epoch);
     if has_recovery {
         session.write("batch of the new producer", &producer, &topic, 0, 0);
         session.call("recovery with an open transaction", &producer.recover());
@@ -47,7 +47,7 @@ pub(super) fn run(session: &mut Session) {
     }
 }
 
-fn recover(session: &mut Session, producer: &Producer) {
+fn recover(session: &mut ScriptRun, producer: &Producer) {
     session.call("recovery", &producer.recover());
     session.call("recovery again", &producer.recover());
     session.call("recovery with a stale epoch", &producer.with_epoch(0).recover());
@@ -62,7 +62,7 @@ fn recover(session: &mut Session, producer: &Producer) {
     session.call("recovery without a transactional id", &request);
 }
 
-fn timeouts(session: &mut Session, known: &str) {
+fn timeouts(session: &mut ScriptRun, known: &str) {
     for transaction_timeout_ms in [0, -1, TIMEOUT_MS_MAX, TIMEOUT_MS_MAX + 1, i32::MAX] {
         let new = session.transactional_id();
         for (name, id) in [("new", new.as_str()), ("known", known)] {

@@ -1,9 +1,9 @@
 //! DescribeProducers: the producers of a partition, with and without open transactions.
 
-use crate::answers::requests::{Partitions, Producer, describe_producers, init_producer_id};
-use crate::answers::session::Session;
+use crate::responses::requests::{Partitions, Producer, describe_producers, init_producer_id};
+use crate::responses::script_run::ScriptRun;
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let topic = session.create_topic(2);
     let name = topic.name.as_str();
     let unknown = session.unknown_topic();
@@ -21,11 +21,11 @@ pub(super) fn run(session: &mut Session) {
     for (step, topics) in requests {
         session.call(*step, &describe_producers(topics));
     }
-    let answer = session.call("idempotent producer", &init_producer_id(None)).unwrap_or_default();
+    let response = session.call("idempotent producer", &init_producer_id(None)).unwrap_or_default();
     let idempotent = Producer {
         transactional_id: String::new(),
-        id: answer.producer_id,
-        epoch: answer.producer_epoch,
+        id: response.producer_id,
+        epoch: response.producer_epoch,
     };
     let batch = idempotent.new_batch(0).records(2).build();
     session.call("idempotent batch", &topic.produce(None, 0, batch));

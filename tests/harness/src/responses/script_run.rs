@@ -1,4 +1,4 @@
-//! One broker in a script: sends the requests, and records the answers.
+//! One broker in a script: sends the requests, and records the responses.
 
 use std::fmt::Debug;
 use std::io::{self, ErrorKind};
@@ -16,7 +16,7 @@ use super::facts::{ComparableNames, has_error};
 use super::requests::{Producer, Topic, describe_transactions, init_producer_id};
 use super::value::Value;
 use super::versions::{TransactionVersion, Versions};
-use crate::clock::{now, pause, wait_for};
+use crate::clock::{now, sleep, wait_for};
 use crate::connection::Connection;
 
 /// How long a broker may take for something that the next request of a script needs.
@@ -27,9 +27,9 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub(super) struct Step {
     /// What is special about the request.
     pub(super) name: String,
-    /// The compared parts of the answer.
+    /// The compared parts of the response.
     pub(super) facts: Vec<String>,
-    /// The request was refused, but it has changed a log or a transaction.
+    /// The request was rejected, but it has changed a log or a transaction.
     pub(super) has_side_effect: bool,
 }
 
@@ -49,7 +49,7 @@ struct FetchedBatch {
 
 /// A script in progress on one broker.
 #[derive(Debug)]
-pub(super) struct Session {
+pub(super) struct ScriptRun {
     /// The name of the script and its versions. Topics, groups and transactional ids begin with it.
     name: String,
     address: SocketAddr,
@@ -61,7 +61,7 @@ pub(super) struct Session {
     steps: Vec<Step>,
 }
 
-impl Session {
+impl ScriptRun {
     pub(super) fn new(address: SocketAddr, name: String, versions: Versions) -> Self {
         Self {
             names: ComparableNames::new(format!("{name}-")),
@@ -99,14 +99,14 @@ impl Session {
         format!("{}-unknown", self.name)
     }
 
-    /// A new transactional id, whose transaction refused requests must not change.
+    /// A new transactional id, whose transaction rejected requests must not change.
     pub(super) fn transactional_id(&mut self) -> String {
         let id = format!("{}-{}", self.name, self.transactional_ids.len());
         self.transactional_ids.push(id.clone());
         id
     }
 
-    /// Allows refused requests to change the transaction of this producer, which may never end.
+    /// Allows rejected requests to change the transaction of this producer, which may never end.
     pub(super) fn ignore(&mut self, producer: &Producer) {
         self.transactional_ids.retain(|id| *id != producer.transactional_id);
     }
@@ -143,8 +143,8 @@ impl Session {
             timeout_ms: 10_000,
             ..DeleteTopicsRequest::default()
         };
-        let answer = self.send(&request);
-        assert_eq!(answer.responses[0].error_code, 0, "{}: {answer:?}", self.name);
+        let response = self.send(&request);
+        assert_eq!(response.responses[0].error_code, 0, "{}: {response:?}", self.name);
         wait_for("the topic to be deleted", PATIENCE, || {
             has_error(&Value::of(&self.send(&topic.ends()))).then_some(())
         });
@@ -161,19 +161,19 @@ impl Session {
         request.transaction_timeout_ms = timeout_ms;
         // The first epoch is 0, and there is none before it.
         self.send(&request);
-        let answer = self.send(&request);
-        assert_eq!(answer.error_code, 0, "{}: {answer:?}", self.name);
-        self.names.add_producer(answer.producer_id);
-        Producer { transactional_id, id: answer.producer_id, epoch: answer.producer_epoch }
+        let response = self.send(&request);
+        assert_eq!(response.error_code, 0, "{}: {response:?}", self.name);
+        self.names.add_producer(response.producer_id);
+        Producer { transactional_id, id: response.producer_id, epoch: response.producer_epoch }
     }
 
     /// Sends a request that is not part of the comparison.
     pub(super) fn send<R: Request>(&mut self, request: &R) -> R::Response {
-        let answer = self.connection.call(self.versions.of(R::API), request);
-        answer.unwrap_or_else(|error| panic!("{}: {:?}: {error}", self.name, R::API))
+        let response = self.connection.call(self.versions.of(R::API), request);
+        response.unwrap_or_else(|error| panic!("{}: {:?}: {error}", self.name, R::API))
     }
 
-    /// Sends a request, and records what the broker does. `None` without an answer.
+    /// Sends a request, and records what the broker does. `None` without a response.
     pub(super) fn call<R>(&mut self, step: impl Into<String>, request: &R) -> Option<R::Response>
     where
         R: Request,
@@ -182,7 +182,7 @@ impl Session {
         self.record(step.into(), request, |_| Vec::new())
     }
 
-    /// As [`Self::call`]. The batches of the answer are compared too.
+    /// As [`Self::call`]. The batches of the response are compared too.
     pub(super) fn fetch(&mut self, step: impl Into<String>, request: &FetchRequest) {
         self.record(step.into(), request, take_batches);
     }
@@ -198,39 +198,39 @@ impl Session {
         R::Response: Debug,
     {
         let before = self.state();
-        let answer = self.connection.call(self.versions.of(R::API), request);
-        let (answer, facts, is_refused) = match answer {
-            Ok(mut answer) => {
-                let batches = Value::of(&take_batches(&mut answer));
-                let value = Value::of(&answer);
+        let response = self.connection.call(self.versions.of(R::API), request);
+        let (response, facts, is_rejected) = match response {
+            Ok(mut response) => {
+                let batches = Value::of(&take_batches(&mut response));
+                let value = Value::of(&response);
                 let mut facts = self.names.facts(&value);
                 facts.extend(self.names.facts(&batches));
-                (Some(answer), facts, has_error(&value))
+                (Some(response), facts, has_error(&value))
             }
             Err(error) => {
                 self.connection = open(self.address);
                 (None, vec![describe_failure(&error)], true)
             }
         };
-        let has_side_effect = is_refused && self.state() != before;
+        let has_side_effect = is_rejected && self.state() != before;
         self.steps.push(Step { name, facts, has_side_effect });
-        answer
+        response
     }
 
-    /// What refused requests must not change: the ends of the logs, and the transactions. Waits
+    /// What rejected requests must not change: the ends of the logs, and the transactions. Waits
     /// until the markers of ended transactions are written.
     pub(super) fn state(&mut self) -> Vec<String> {
         let until = now() + PATIENCE;
         let ids = self.transactional_ids.clone();
         let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
         let transactions = loop {
-            let answer = self.send(&describe_transactions(&ids));
-            let mut states = answer.transaction_states.iter();
+            let response = self.send(&describe_transactions(&ids));
+            let mut states = response.transaction_states.iter();
             let is_ending = states.any(|state| state.transaction_state.starts_with("Prepare"));
             if !is_ending || now() > until {
-                break Value::of(&answer);
+                break Value::of(&response);
             }
-            pause(Duration::from_millis(2));
+            sleep(Duration::from_millis(2));
         };
         let mut state = self.names.facts(&transactions);
         for topic in self.topics.clone() {
@@ -261,8 +261,8 @@ impl Session {
         }
         let request = producer.add_partitions(&[(&topic.name, &[partition])]);
         wait_for("the partition to be added", PATIENCE, || {
-            let answer = self.send(&request);
-            let result = &answer.results_by_topic_v3_and_below[0].results_by_partition[0];
+            let response = self.send(&request);
+            let result = &response.results_by_topic_v3_and_below[0].results_by_partition[0];
             match ErrorCode::from_code(result.partition_error_code) {
                 ErrorCode::None => Some(()),
                 ErrorCode::ConcurrentTransactions => None,
@@ -274,8 +274,8 @@ impl Session {
     /// Adds a group to the transaction if the client has to do this itself.
     pub(super) fn add_group(&mut self, producer: &Producer, group: &str) {
         if self.adds_partitions() {
-            let answer = self.send(&producer.add_offsets(group));
-            assert_eq!(answer.error_code, 0, "{}: {answer:?}", self.name);
+            let response = self.send(&producer.add_offsets(group));
+            assert_eq!(response.error_code, 0, "{}: {response:?}", self.name);
         }
     }
 
@@ -286,9 +286,9 @@ impl Session {
         producer: &mut Producer,
         committed: bool,
     ) {
-        let answer = self.call(step, &producer.end(committed));
-        if let Some(answer) = answer.filter(|answer| answer.producer_epoch >= 0) {
-            (producer.id, producer.epoch) = (answer.producer_id, answer.producer_epoch);
+        let response = self.call(step, &producer.end(committed));
+        if let Some(response) = response.filter(|response| response.producer_epoch >= 0) {
+            (producer.id, producer.epoch) = (response.producer_id, response.producer_epoch);
         }
     }
 }
@@ -299,8 +299,8 @@ fn open(address: SocketAddr) -> Connection {
 
 fn describe_failure(error: &io::Error) -> String {
     match error.kind() {
-        ErrorKind::WouldBlock | ErrorKind::TimedOut => "no answer".to_owned(),
-        ErrorKind::InvalidData => format!("an invalid answer: {error}"),
+        ErrorKind::WouldBlock | ErrorKind::TimedOut => "no response".to_owned(),
+        ErrorKind::InvalidData => format!("an invalid response: {error}"),
         ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
             "the connection was closed".to_owned()
         }
@@ -308,8 +308,8 @@ fn describe_failure(error: &io::Error) -> String {
     }
 }
 
-fn take_batches(answer: &mut FetchResponse) -> Vec<FetchedBatch> {
-    let partitions = answer.responses.iter_mut().flat_map(|topic| &mut topic.partitions);
+fn take_batches(response: &mut FetchResponse) -> Vec<FetchedBatch> {
+    let partitions = response.responses.iter_mut().flat_map(|topic| &mut topic.partitions);
     let records = partitions.map(|partition| std::mem::take(&mut partition.records));
     let bytes = records.map(|records| records.to_bytes().expect("they are in memory"));
     let batches = bytes.flat_map(Batches::new);

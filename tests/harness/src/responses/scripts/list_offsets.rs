@@ -1,14 +1,14 @@
 //! ListOffsets with both isolation levels, while a transaction is open and after it has ended.
 
-use crate::answers::requests::{LATEST, NewBatch, READ_COMMITTED, READ_UNCOMMITTED, Topic};
-use crate::answers::session::Session;
+use crate::responses::requests::{LATEST, NewBatch, READ_COMMITTED, READ_UNCOMMITTED, Topic};
+use crate::responses::script_run::ScriptRun;
 
 /// The timestamps with a special meaning: end, start, latest timestamp, and those of tiered storage.
 const SPECIAL_TIMESTAMPS: [i64; 6] = [LATEST, -2, -3, -4, -5, -6];
 /// The timestamps of the three records.
 const TIMESTAMPS: [i64; 3] = [1_000, 2_000, 3_000];
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let topic = session.create_topic(1);
     list_all(session, &topic, "no records");
     let mut producer = session.start_producer();
@@ -28,7 +28,7 @@ pub(super) fn run(session: &mut Session) {
     session.call("isolation level 2", &topic.list_offsets(&[0], LATEST, 2));
 }
 
-fn list_all(session: &mut Session, topic: &Topic, when: &str) {
+fn list_all(session: &mut ScriptRun, topic: &Topic, when: &str) {
     for timestamp in SPECIAL_TIMESTAMPS.into_iter().chain(TIMESTAMPS) {
         for (level, name) in [(READ_UNCOMMITTED, "uncommitted"), (READ_COMMITTED, "committed")] {
             let step = format!("{when}: {name} at timestamp {timestamp}");

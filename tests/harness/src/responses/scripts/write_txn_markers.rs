@@ -3,12 +3,12 @@
 use varve_protocol::messages::WriteTxnMarkersRequest;
 use varve_protocol::messages::write_txn_markers::WritableTxnMarker;
 
-use crate::answers::requests::{
+use crate::responses::requests::{
     READ_COMMITTED, READ_UNCOMMITTED, describe_producers, describe_transactions,
 };
-use crate::answers::session::Session;
+use crate::responses::script_run::ScriptRun;
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let topic = session.create_topic(4);
     let name = topic.name.as_str();
     let mut producer = session.start_producer();
@@ -49,11 +49,11 @@ pub(super) fn run(session: &mut Session) {
     session.state();
     session.call("state", &describe_transactions(&[&producer.transactional_id]));
     session.fetch("records after the end", &topic.fetch(0, READ_COMMITTED));
-    refuse_former_coordinators(session);
+    reject_former_coordinators(session);
 }
 
 /// The coordinator of the producer cannot end its transaction afterwards.
-fn refuse_former_coordinators(session: &mut Session) {
+fn reject_former_coordinators(session: &mut ScriptRun) {
     let topic = session.create_topic(1);
     let producer = session.start_producer();
     session.write("batch of another producer", &producer, &topic, 0, 0);

@@ -2,13 +2,13 @@
 
 use varve_protocol::messages::produce::PartitionProduceData;
 
-use crate::answers::requests::{
+use crate::responses::requests::{
     NewBatch, Producer, READ_UNCOMMITTED, Topic, describe_producers, describe_transactions,
     init_producer_id, plain_batch,
 };
-use crate::answers::session::Session;
+use crate::responses::script_run::ScriptRun;
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let topic = session.create_topic(5);
     let mut producer = session.start_producer();
     let id = producer.transactional_id.clone();
@@ -30,16 +30,16 @@ pub(super) fn run(session: &mut Session) {
     let former = producer.clone();
     session.end("abort", &mut producer, false);
     session.state();
-    let answer = session.call("new producer", &init_producer_id(Some(&id))).unwrap_or_default();
+    let response = session.call("new producer", &init_producer_id(Some(&id))).unwrap_or_default();
     session.call("batch of the fenced producer", &produce(former.batch(next + 1)));
-    producer.epoch = answer.producer_epoch;
+    producer.epoch = response.producer_epoch;
     session.write("new epoch with a sequence", &producer, &topic, 0, 3);
     session.write("new epoch", &producer, &topic, 0, 0);
     session.call("producers", &describe_producers(&[(&topic.name, &[0, 1, 2])]));
     session.end("end", &mut producer, true);
 }
 
-fn without_transaction(session: &mut Session, topic: &Topic, producer: &Producer) {
+fn without_transaction(session: &mut ScriptRun, topic: &Topic, producer: &Producer) {
     let id = producer.transactional_id.as_str();
     session.call("no transactional id", &topic.produce(None, 0, producer.batch(0)));
     for (step, producer) in producer.invalid() {
@@ -59,7 +59,7 @@ fn without_transaction(session: &mut Session, topic: &Topic, producer: &Producer
 }
 
 /// Returns the next sequence in partition 0.
-fn in_transaction(session: &mut Session, topic: &Topic, producer: &Producer) -> i32 {
+fn in_transaction(session: &mut ScriptRun, topic: &Topic, producer: &Producer) -> i32 {
     let id = Some(producer.transactional_id.as_str());
     let next_epoch = producer.with_epoch(producer.epoch + 1);
     session.write("batch", producer, topic, 0, 0);

@@ -95,7 +95,7 @@ fn free_port() -> u16 {
     })
 }
 
-/// Coordinators create their topics when they are first used. Until they are ready, they refuse all
+/// Coordinators create their topics when they are first used. Until they are ready, they reject all
 /// requests.
 fn wait_for_coordinators(address: SocketAddr) {
     let mut connection = Connection::open(address).expect("the broker accepts connections");
@@ -108,11 +108,11 @@ fn wait_for_coordinators(address: SocketAddr) {
             for key_type in [0, 1] {
                 let find =
                     FindCoordinatorRequest { key: id.clone(), key_type, ..Default::default() };
-                let found = connection.call(2, &find).expect("an answer");
+                let found = connection.call(2, &find).expect("a response");
                 (found.error_code == 0).then_some(())?;
             }
-            let started = connection.call(4, &producer).expect("an answer");
-            let fetched = connection.call(8, &offsets).expect("an answer");
+            let started = connection.call(4, &producer).expect("a response");
+            let fetched = connection.call(8, &offsets).expect("a response");
             (started.error_code == 0 && fetched.groups[0].error_code == 0).then_some(())
         });
     }

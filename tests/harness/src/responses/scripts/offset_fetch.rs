@@ -5,13 +5,13 @@ use varve_protocol::messages::offset_commit::{
 };
 use varve_protocol::messages::{DeleteGroupsRequest, OffsetCommitRequest, OffsetFetchRequest};
 
-use crate::answers::requests::{Topic, offset_fetch};
-use crate::answers::session::Session;
+use crate::responses::requests::{Topic, offset_fetch};
+use crate::responses::script_run::ScriptRun;
 
 /// The first version that can request the offsets of all partitions.
 const ALL_VERSION_MIN: i16 = 2;
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let topic = session.create_topic(3);
     let group = session.group();
     let mut producer = session.start_producer();
@@ -53,7 +53,7 @@ fn offset_commit(group: &str, topic: &Topic, offsets: &[(i32, i64)]) -> OffsetCo
     }
 }
 
-fn fetch_all(session: &mut Session, topic: &Topic, when: &str) {
+fn fetch_all(session: &mut ScriptRun, topic: &Topic, when: &str) {
     let partitions: (&str, &[i32]) = (&topic.name, &[0, 1, 2, 7]);
     let group = session.group();
     let has_all = session.version_of::<OffsetFetchRequest>() >= ALL_VERSION_MIN;

@@ -1,7 +1,7 @@
-//! Compares the answers of varve and Apache Kafka to the requests of transactions.
+//! Compares the responses of varve and Apache Kafka to the requests of transactions.
 //!
 //! Each script sends the same requests to both brokers, in every version that both announce. Ids
-//! that the brokers choose are replaced before the answers are compared. After each refused request,
+//! that the brokers choose are replaced before the responses are compared. After each rejected request,
 //! the logs and transactions of the script must be the same as before, unless Apache Kafka changes
 //! them too.
 
@@ -10,8 +10,8 @@ mod differences;
 mod facts;
 mod report;
 mod requests;
+mod script_run;
 mod scripts;
-mod session;
 mod value;
 mod versions;
 
@@ -28,8 +28,8 @@ use varve_protocol::wire::ApiKey;
 use crate::connection::Connection;
 use crate::spawn;
 use brokers::{Kafka, start_varve};
+use script_run::{ScriptRun, Step};
 use scripts::Script;
-use session::{Session, Step};
 use versions::{CommonVersions, TransactionVersion, Versions};
 
 pub use facts::MEANINGLESS_WITH_ERROR;
@@ -58,7 +58,7 @@ impl Run {
 
     fn play(&self, address: SocketAddr) -> Vec<Step> {
         let name = format!("{}-{}", self.script.name, self.label());
-        let mut session = Session::new(address, name, self.versions.clone());
+        let mut session = ScriptRun::new(address, name, self.versions.clone());
         (self.script.run)(&mut session);
         session.finish()
     }
@@ -70,14 +70,14 @@ pub fn names(only: &str) -> Vec<&'static str> {
     iter::once(ANNOUNCED_VERSIONS).chain(scripts).filter(|name| name.contains(only)).collect()
 }
 
-/// Starts both brokers in `folder`, and compares their answers to the scripts whose names contain
+/// Starts both brokers in `folder`, and compares their responses to the scripts whose names contain
 /// `only`.
 ///
 /// # Errors
 /// Apache Kafka is not available on this machine.
 ///
 /// # Panics
-/// If a broker does not start, or refuses a request that must succeed.
+/// If a broker does not start, or rejects a request that must succeed.
 pub fn compare(folder: &Path, only: &str) -> Result<Report, String> {
     let kafka = Kafka::start(folder)?;
     let varve = start_varve(folder);
@@ -97,10 +97,10 @@ pub fn compare(folder: &Path, only: &str) -> Result<Report, String> {
 
 fn announced(address: SocketAddr) -> Vec<ApiVersion> {
     let mut connection = Connection::open(address).expect("the broker accepts connections");
-    connection.call(2, &ApiVersionsRequest::default()).expect("an answer").api_keys
+    connection.call(2, &ApiVersionsRequest::default()).expect("a response").api_keys
 }
 
-/// The announced versions of the APIs in the scripts, as if each was the answer to a request.
+/// The announced versions of the APIs in the scripts, as if each was the response to a request.
 fn describe_versions(announced: &[ApiVersion]) -> Vec<Step> {
     let apis: BTreeSet<ApiKey> = scripts::ALL.iter().map(|script| script.api).collect();
     let step = |api: ApiKey| {

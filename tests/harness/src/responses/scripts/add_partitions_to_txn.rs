@@ -1,9 +1,9 @@
 //! AddPartitionsToTxn, as older clients send it before they write to a partition.
 
-use crate::answers::requests::{Partitions, describe_transactions};
-use crate::answers::session::Session;
+use crate::responses::requests::{Partitions, describe_transactions};
+use crate::responses::script_run::ScriptRun;
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let topic = session.create_topic(3).name;
     let topic = topic.as_str();
     let mut producer = session.start_producer();

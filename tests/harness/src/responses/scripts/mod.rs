@@ -21,7 +21,7 @@ mod write_txn_markers;
 
 use varve_protocol::wire::ApiKey;
 
-use super::session::Session;
+use super::script_run::ScriptRun;
 
 /// Requests that depend on one another.
 #[derive(Clone, Copy, Debug)]
@@ -29,10 +29,10 @@ pub(super) struct Script {
     pub(super) name: &'static str,
     /// The script runs once for each version of this API.
     pub(super) api: ApiKey,
-    pub(super) run: fn(&mut Session),
+    pub(super) run: fn(&mut ScriptRun),
 }
 
-const fn script(name: &'static str, api: ApiKey, run: fn(&mut Session)) -> Script {
+const fn script(name: &'static str, api: ApiKey, run: fn(&mut ScriptRun)) -> Script {
     Script { name, api, run }
 }
 

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use crate::answers::requests::{READ_COMMITTED, describe_transactions, init_producer_id};
-use crate::answers::session::Session;
 use crate::clock::wait_for;
+use crate::responses::requests::{READ_COMMITTED, describe_transactions, init_producer_id};
+use crate::responses::script_run::ScriptRun;
 
 const TIMEOUT_MS: i32 = 1_000;
 /// Kafka looks for such transactions at intervals.
 const ABORT_LIMIT: Duration = Duration::from_secs(20);
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let topic = session.create_topic(8);
     let group = session.group();
     let mut start = || session.start_producer_with_timeout(TIMEOUT_MS);
@@ -21,8 +21,8 @@ pub(super) fn run(session: &mut Session) {
     let ids = producers.each_ref().map(|producer| producer.transactional_id.as_str());
     let state = describe_transactions(&ids);
     wait_for("the transactions to be aborted", ABORT_LIMIT, || {
-        let answer = session.send(&state);
-        let mut states = answer.transaction_states.iter();
+        let response = session.send(&state);
+        let mut states = response.transaction_states.iter();
         states.all(|state| state.transaction_state == "CompleteAbort").then_some(())
     });
     session.call("state", &state);

@@ -1,14 +1,14 @@
 //! DeleteRecords into an open transaction.
 
-use crate::answers::requests::{
+use crate::responses::requests::{
     LATEST, READ_COMMITTED, READ_UNCOMMITTED, describe_producers, plain_batch,
 };
-use crate::answers::session::Session;
+use crate::responses::script_run::ScriptRun;
 
 /// The end of the log in a DeleteRecords request.
 const HIGH_WATERMARK: i64 = -1;
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let topic = session.create_topic(1);
     let mut producer = session.start_producer();
     session.call("plain batch", &topic.produce(None, 0, plain_batch()));

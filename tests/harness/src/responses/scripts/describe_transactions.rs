@@ -1,9 +1,9 @@
 //! DescribeTransactions: the state of one transaction from its begin to its end.
 
-use crate::answers::requests::describe_transactions;
-use crate::answers::session::Session;
+use crate::responses::requests::describe_transactions;
+use crate::responses::script_run::ScriptRun;
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let topic = session.create_topic(2);
     let mut producer = session.start_producer();
     let id = producer.transactional_id.clone();

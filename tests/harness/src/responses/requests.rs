@@ -61,7 +61,7 @@ impl Producer {
         self.with_id(UNKNOWN_PRODUCER_ID)
     }
 
-    /// Producers that brokers must refuse instead of this one, and what is wrong with them.
+    /// Producers that brokers must reject instead of this one, and what is wrong with them.
     pub(super) fn invalid(&self) -> [(&'static str, Self); 5] {
         [
             ("unknown transactional id", self.with_transactional_id("unknown")),

@@ -5,10 +5,10 @@ use varve_protocol::messages::offset_delete::{
     OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
 
-use crate::answers::requests::offset_fetch;
-use crate::answers::session::Session;
+use crate::responses::requests::offset_fetch;
+use crate::responses::script_run::ScriptRun;
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let topic = session.create_topic(1).name;
     let group = session.group();
     let mut producer = session.start_producer();

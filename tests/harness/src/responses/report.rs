@@ -1,17 +1,17 @@
-//! The differences between the recorded answers.
+//! The differences between the recorded responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::differences::{self, Difference};
-use super::session::Step;
+use super::script_run::Step;
 
-/// A request that the brokers answered differently.
+/// A request to which the brokers responded differently.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Request {
     script: &'static str,
     step: String,
-    /// The parts of the answers that the other broker did not send.
+    /// The parts of the responses that the other broker did not send.
     kafka: Vec<String>,
     varve: Vec<String>,
 }
@@ -34,7 +34,7 @@ impl Request {
 /// What the comparison has found.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// The runs in which the answers to a request differ.
+    /// The runs in which the responses to a request differ.
     different: BTreeMap<Request, Vec<String>>,
     /// The names of the compared scripts.
     scripts: BTreeSet<&'static str>,
@@ -42,9 +42,9 @@ pub struct Report {
 }
 
 impl Report {
-    /// Compares the answers to a script. `run` are the versions that it used.
+    /// Compares the responses to a script. `run` are the versions that it used.
     pub(super) fn add(&mut self, script: &'static str, run: &str, kafka: &[Step], varve: &[Step]) {
-        assert_eq!(kafka.len(), varve.len(), "{script} depends on the answers of the brokers");
+        assert_eq!(kafka.len(), varve.len(), "{script} depends on the responses of the brokers");
         self.scripts.insert(script);
         self.requests += kafka.len();
         for (theirs, ours) in kafka.iter().zip(varve) {
@@ -113,7 +113,7 @@ impl fmt::Display for Report {
 mod tests {
     use super::*;
 
-    /// Whether the report accepts these answers to a request.
+    /// Whether the report accepts these responses to a request.
     fn accepts(script: &'static str, step: &str, kafka: &[&str], varve: &[&str]) -> bool {
         let step = |facts: &[&str]| Step {
             name: step.to_owned(),

@@ -1,8 +1,8 @@
 //! AddOffsetsToTxn, as older clients send it before they commit offsets.
 
-use crate::answers::session::Session;
+use crate::responses::script_run::ScriptRun;
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let mut producer = session.start_producer();
     let group = session.group();
     for (step, producer) in producer.invalid() {

@@ -1,9 +1,9 @@
 //! EndTxn: each outcome, repeated, and followed by the other one.
 
-use crate::answers::requests::{READ_COMMITTED, describe_transactions};
-use crate::answers::session::Session;
+use crate::responses::requests::{READ_COMMITTED, describe_transactions};
+use crate::responses::script_run::ScriptRun;
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let topic = session.create_topic(1);
     for (outcome, committed) in [("commit", true), ("abort", false)] {
         let producer = session.start_producer();

@@ -1,4 +1,4 @@
-//! The parts of an answer that are compared.
+//! The parts of a response that are compared.
 
 use std::collections::HashMap;
 
@@ -25,12 +25,12 @@ pub const MEANINGLESS_WITH_ERROR: &[&str] =
 /// Larger numbers are times since the start of the brokers, in milliseconds since 1970.
 const RECENT_MS: i64 = 1_700_000_000_000;
 
-/// What answers show instead of ids that a broker chose, and of names that contain versions.
+/// What responses show instead of ids that a broker chose, and of names that contain versions.
 #[derive(Debug)]
 pub(super) struct ComparableNames {
     /// All names of the script begin with this text, which is left out.
     prefix: String,
-    /// In the order in which they first occurred in answers.
+    /// In the order in which they first occurred in responses.
     producers: Vec<i64>,
     /// The names of topics by their ids.
     topics: HashMap<String, String>,
@@ -45,7 +45,7 @@ impl ComparableNames {
         self.topics.insert(id.0.to_string(), name.to_owned());
     }
 
-    /// Returns the number that answers show instead of the producer id.
+    /// Returns the number that responses show instead of the producer id.
     pub(super) fn add_producer(&mut self, id: i64) -> usize {
         let known = self.producers.iter().position(|known| *known == id);
         known.unwrap_or_else(|| {
@@ -54,22 +54,22 @@ impl ComparableNames {
         })
     }
 
-    /// One line for each struct in `answer`. The lines are sorted, because the order of topics,
+    /// One line for each struct in `response`. The lines are sorted, because the order of topics,
     /// partitions and transactions has no meaning.
-    pub(super) fn facts(&mut self, answer: &Value) -> Vec<String> {
+    pub(super) fn facts(&mut self, response: &Value) -> Vec<String> {
         let mut facts = Vec::new();
-        for (name, fields) in answer.structs() {
+        for (name, fields) in response.structs() {
             let is_error = fields.iter().any(is_error_code);
-            let mut shown = Vec::new();
+            let mut fields_text = Vec::new();
             for (field, value) in fields {
                 if is_error && MEANINGLESS_WITH_ERROR.contains(&field.as_str()) {
                     continue;
                 }
-                let value = self.shown(field, value);
-                shown.extend(value.map(|value| format!("{field}: {value}")));
+                let value = self.format(field, value);
+                fields_text.extend(value.map(|value| format!("{field}: {value}")));
             }
-            if !shown.is_empty() {
-                facts.push(format!("{name} {{ {} }}", shown.join(", ")));
+            if !fields_text.is_empty() {
+                facts.push(format!("{name} {{ {} }}", fields_text.join(", ")));
             }
         }
         facts.sort();
@@ -78,15 +78,15 @@ impl ComparableNames {
 
     /// A field as text. `None` if it is not compared, or contains structs, which have their own
     /// lines.
-    fn shown(&mut self, field: &str, value: &Value) -> Option<String> {
+    fn format(&mut self, field: &str, value: &Value) -> Option<String> {
         if NOT_COMPARED.contains(&field) {
             return None;
         }
         match value {
             Value::Struct(..) => None,
-            Value::Word(word) => Some(self.shown_word(field, word)),
+            Value::Word(word) => Some(self.format_word(field, word)),
             Value::List(values) => {
-                let words = values.iter().map(|value| self.shown(field, value));
+                let words = values.iter().map(|value| self.format(field, value));
                 let mut words: Vec<String> = words.collect::<Option<_>>()?;
                 words.sort();
                 Some(format!("[{}]", words.join(", ")))
@@ -94,7 +94,7 @@ impl ComparableNames {
         }
     }
 
-    fn shown_word(&mut self, field: &str, word: &str) -> String {
+    fn format_word(&mut self, field: &str, word: &str) -> String {
         let number = word.parse::<i64>();
         match (field, number) {
             ("topic_id", _) => {
@@ -114,9 +114,9 @@ fn error_name(code: i64) -> String {
         .map_or_else(|_| code.to_string(), |code| format!("{:?}", ErrorCode::from_code(code)))
 }
 
-/// Whether an answer contains an error code.
-pub(super) fn has_error(answer: &Value) -> bool {
-    let structs = answer.structs();
+/// Whether a response contains an error code.
+pub(super) fn has_error(response: &Value) -> bool {
+    let structs = response.structs();
     structs.iter().flat_map(|(_, fields)| *fields).any(is_error_code)
 }
 

@@ -1,20 +1,19 @@
-//! Intentional differences between the answers of varve and Apache Kafka.
+//! Intentional differences between the responses of varve and Apache Kafka.
 
-/// One difference.
 #[derive(Debug)]
 pub(super) struct Difference {
     /// The name of the script.
     pub(super) script: &'static str,
     /// The name of the request in the script.
     pub(super) step: &'static str,
-    /// The texts in the answer of Kafka that differ, each with the text in the answer of varve.
+    /// The texts in the response of Kafka that differ, each with the text in the response of varve.
     values: &'static [(&'static str, &'static str)],
     pub(super) reason: &'static str,
 }
 
 impl Difference {
-    /// Whether the answers differ only in these values. `kafka` and `varve` are the parts of the
-    /// answers that the other broker did not send.
+    /// Whether the responses differ only in these values. `kafka` and `varve` are the parts of the
+    /// responses that the other broker did not send.
     pub(super) fn explains(&self, kafka: &[String], varve: &[String]) -> bool {
         let replace = |part: &String| {
             let values = self.values.iter();
@@ -43,8 +42,6 @@ const ONLY_BROKERS: &str =
 const VERIFIED: &str = "varve verifies the transactional id of each commit; Kafka remembers only \
      the producer id";
 const LAST_STABLE: &str = "the last stable offset is never before the start of the log";
-
-/// All differences.
 pub(super) static ALL: &[Difference] = &[
     differs("announced-versions", "AddPartitionsToTxn", &[("0 to 5", "0 to 3")], ONLY_BROKERS),
     differs("announced-versions", "WriteTxnMarkers", &[("1 to 2", "1 to 1")], ONLY_BROKERS),
@@ -70,7 +67,7 @@ pub(super) static ALL: &[Difference] = &[
         "add-partitions-to-txn",
         "topic twice in a request",
         &[("AddPartitionsToTxnTopicResult { name: \"topic-0\" }", "")],
-        "the answer contains each topic once",
+        "the response contains each topic once",
     ),
     differs(
         "txn-offset-commit",
@@ -89,7 +86,7 @@ pub(super) static ALL: &[Difference] = &[
         "no producer id",
         &[
             ("error_code: None, base_offset: 0", "error_code: InvalidRecord, base_offset: -1"),
-            // Answers with an error are compared without it. Old versions do not have it.
+            // Responses with an error are compared without it. Old versions do not have it.
             (", log_start_offset: 0", ""),
             (", log_start_offset: -1", ""),
         ],
@@ -103,7 +100,7 @@ pub(super) static ALL: &[Difference] = &[
             // Only empty lists are part of the line.
             ("preferred_read_replica", "aborted_transactions: [], preferred_read_replica"),
         ],
-        "the answer lists only aborted transactions whose records it can contain",
+        "the response lists only aborted transactions whose records it can contain",
     ),
     differs(
         "list-offsets",

@@ -14,7 +14,7 @@ use varve_protocol::wire::ApiKey;
 /// ConsumerGroupHeartbeat was not announced. It reports the error of the first heartbeat. The codes are
 /// those of Kafka 4.3.1 with the protocols switched off.
 #[test]
-fn group_protocols_and_features_are_refused_by_name() {
+fn group_protocols_and_features_are_rejected_by_name() {
     let folder = tempfile::tempdir().unwrap();
     let broker = BrokerProcess::start(folder.path(), &[]);
     let mut connection = broker.connect();

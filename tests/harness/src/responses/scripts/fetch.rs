@@ -1,9 +1,9 @@
 //! Fetch with both isolation levels, while transactions are open and after they have ended.
 
-use crate::answers::requests::{READ_COMMITTED, READ_UNCOMMITTED, Topic, plain_batch};
-use crate::answers::session::Session;
+use crate::responses::requests::{READ_COMMITTED, READ_UNCOMMITTED, Topic, plain_batch};
+use crate::responses::script_run::ScriptRun;
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let topic = session.create_topic(1);
     session.call("plain batch", &topic.produce(None, 0, plain_batch()));
     let (mut first, mut second) = (session.start_producer(), session.start_producer());
@@ -25,7 +25,7 @@ pub(super) fn run(session: &mut Session) {
 }
 
 /// Fetches from each offset, and from the one after the end.
-fn fetch_all(session: &mut Session, topic: &Topic, when: &str) {
+fn fetch_all(session: &mut ScriptRun, topic: &Topic, when: &str) {
     for offset in 0..=8 {
         for (level, name) in [(READ_UNCOMMITTED, "uncommitted"), (READ_COMMITTED, "committed")] {
             let step = format!("{when}: {name} from {offset}");

@@ -1,9 +1,9 @@
 //! The end of a transaction after one of its topics was deleted.
 
-use crate::answers::requests::{READ_COMMITTED, describe_transactions};
-use crate::answers::session::Session;
+use crate::responses::requests::{READ_COMMITTED, describe_transactions};
+use crate::responses::script_run::ScriptRun;
 
-pub(super) fn run(session: &mut Session) {
+pub(super) fn run(session: &mut ScriptRun) {
     let (deleted, topic) = (session.create_topic(1), session.create_topic(1));
     let mut producer = session.start_producer();
     let id = producer.transactional_id.clone();
