@@ -7,15 +7,14 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
-use varve_harness::clock::{now, sleep, wall_ms};
+use varve_harness::batches::random_batch;
+use varve_harness::clock::{now, sleep};
 use varve_harness::connection::{Connection, PRODUCE_VERSION, only_partition, produce_request};
 use varve_harness::process::{BrokerProcess, DEFAULT_JOURNAL};
 use varve_harness::spawn;
 use varve_protocol::messages::ProduceRequest;
-use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
-use varve_protocol::vocabulary::TimestampMs;
 
 use crate::Failure;
 
@@ -84,17 +83,7 @@ pub fn run(options: &Options) -> Result<(), Failure> {
 }
 
 fn make_batch(records: usize) -> Bytes {
-    let mut random = StdRng::seed_from_u64(1);
-    let mut builder = BatchBuilder::new(Compression::None);
-    for _ in 0..records {
-        let value: Vec<u8> = (0..RECORD_BYTES).map(|_| random.random()).collect();
-        // The records have the current time, because retention would delete older ones during the
-        // test.
-        let timestamp = TimestampMs(wall_ms());
-        let record = NewRecord { timestamp, value: Some(&value), ..NewRecord::default() };
-        builder.push(record).expect("the batch is small");
-    }
-    builder.build().expect("the batch has records")
+    random_batch(&mut StdRng::seed_from_u64(1), records, RECORD_BYTES)
 }
 
 /// Spreads `bytes` over the partitions, from a few connections with several requests in flight.

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
-use varve_protocol::vocabulary::TimestampMs;
 
 use super::cost::Acknowledgements;
 use crate::many_partitions::leaders;
-use varve_harness::clock::{now, sleep, wall_ms};
+use varve_harness::batches::batch_of_all;
+use varve_harness::clock::{now, sleep};
 use varve_harness::cluster::Cluster;
 use varve_harness::connection::Connection;
 
@@ -40,7 +39,12 @@ impl FixedRateProducer {
             .into_iter()
             .map(|(partition, address)| (partition, connect(address)))
             .collect();
-        Self { topic, leaders, batch: make_batch(batch_records), interval }
+        Self {
+            topic,
+            leaders,
+            batch: batch_of_all((0..batch_records).map(|_| [b'x'; VALUE_BYTES])),
+            interval,
+        }
     }
 
     /// Produces for this long. After a late acknowledgement, it sends the overdue batches without
@@ -71,15 +75,4 @@ impl FixedRateProducer {
             p99: percentile(99),
         }
     }
-}
-
-fn make_batch(records: u32) -> Bytes {
-    let mut builder = BatchBuilder::new(Compression::None);
-    let timestamp = TimestampMs(wall_ms());
-    let value = [b'x'; VALUE_BYTES];
-    for _ in 0..records {
-        let record = NewRecord { timestamp, value: Some(&value), ..NewRecord::default() };
-        builder.push(record).expect("the batch is small");
-    }
-    builder.build().expect("the batch has records")
 }

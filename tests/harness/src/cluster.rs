@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use varve_protocol::messages::describe_quorum::{DescribeQuorumRequest, PartitionData, TopicData};
 
+use crate::batches::batch_of;
 use crate::certificates::Certificates;
 use crate::clock::wait_for;
 use crate::connection::{Connection, PartitionState};
@@ -247,6 +248,22 @@ impl Cluster {
     #[track_caller]
     pub fn leader(&self, topic: &str, partition: i32) -> i32 {
         self.wait_for_state(topic, partition, None, "a leader", |state| state.leader >= 0).leader
+    }
+
+    /// Writes one record to partition 0 until all in-sync replicas have acknowledged it, and returns
+    /// its offset. Does not ask the broker `excluded` for the leader.
+    ///
+    /// # Panics
+    /// If there is no acknowledgement within [`PATIENCE`].
+    #[track_caller]
+    pub fn produce(&self, topic: &str, excluded: Option<i32>, value: &str) -> i64 {
+        wait_for("an acknowledgement", PATIENCE, || {
+            let state = self.connect_except(excluded).partition_state(topic, 0).ok()?;
+            let leader = &self.brokers[usize::try_from(state.leader - 1).ok()?];
+            let response =
+                Connection::open(leader.address()).ok()?.produce(topic, 0, batch_of(value));
+            response.ok().filter(|found| found.error_code == 0).map(|found| found.base_offset)
+        })
     }
 
     /// The active controller.

@@ -10,6 +10,7 @@
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "users do not import this crate")]
 
+pub mod batches;
 pub mod bed;
 pub mod certificates;
 pub mod checker;

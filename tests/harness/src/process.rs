@@ -281,9 +281,9 @@ impl StartingBroker {
         let log = self.folder.join("broker.log");
         let from = self.spawned.log_begins_at;
         wait_for(text, START_LIMIT, || {
-            let text = fs::read(&log).unwrap_or_default();
-            let text = text.get(from..).unwrap_or_default();
-            String::from_utf8_lossy(text).contains(text).then_some(())
+            let written = fs::read(&log).unwrap_or_default();
+            let written = written.get(from..).unwrap_or_default();
+            String::from_utf8_lossy(written).contains(text).then_some(())
         });
     }
 

@@ -5,12 +5,9 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::time::Duration;
 
-use varve_harness::clock::{now, wait_for, wall_ms};
-use varve_harness::cluster::{Cluster, PATIENCE};
-use varve_harness::connection::Connection;
+use varve_harness::clock::now;
+use varve_harness::cluster::Cluster;
 use varve_harness::ports::free_addresses;
-use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
-use varve_protocol::vocabulary::TimestampMs;
 
 const TOPIC: &str = "moved";
 /// How soon after its start a cluster must serve if all of its addresses have changed. The
@@ -23,21 +20,6 @@ fn start(folder: &Path) -> Cluster {
     cluster.connect_except(None).create_replicated_topic(TOPIC, 1, 3, &configs).unwrap();
     cluster.wait_for_isr(TOPIC, 0, 3);
     cluster
-}
-
-/// Appends a record and waits until two replicas have it.
-fn produce(cluster: &Cluster) {
-    let mut builder = BatchBuilder::new(Compression::None);
-    let (timestamp, value) = (TimestampMs(wall_ms()), Some("record".as_bytes()));
-    builder.push(NewRecord { timestamp, value, ..NewRecord::default() }).unwrap();
-    let batch = builder.build().unwrap();
-    wait_for("an acknowledgement", PATIENCE, || {
-        let state = cluster.connect_except(None).partition_state(TOPIC, 0).ok()?;
-        let leader = usize::try_from(state.leader - 1).ok()?;
-        let mut leader = Connection::open(cluster.brokers()[leader].address()).ok()?;
-        let response = leader.produce(TOPIC, 0, batch.clone()).ok()?;
-        (response.error_code == 0).then_some(())
-    });
 }
 
 fn internal_addresses(cluster: &Cluster) -> Vec<SocketAddr> {
@@ -60,7 +42,7 @@ fn bind(cluster: &mut Cluster, addresses: &[SocketAddr]) {
 fn cluster_recovers_after_all_addresses_change() {
     let folder = tempfile::tempdir().unwrap();
     let mut cluster = start(folder.path());
-    produce(&cluster);
+    cluster.produce(TOPIC, None, "record");
     let former = internal_addresses(&cluster);
     let mut times = Vec::new();
     for round in 1..=2 {
@@ -81,7 +63,7 @@ fn cluster_recovers_after_all_addresses_change() {
         }
         let began = now();
         cluster.restart_all();
-        produce(&cluster);
+        cluster.produce(TOPIC, None, "record");
         times.push(began.elapsed());
         cluster.wait_for_isr(TOPIC, 0, 3);
         drop(silent);
@@ -100,7 +82,7 @@ fn brokers_reconnect_after_swapping_addresses() {
     addresses.rotate_left(1);
     bind(&mut cluster, &addresses);
     cluster.restart_all();
-    produce(&cluster);
+    cluster.produce(TOPIC, None, "record");
     cluster.wait_for_isr(TOPIC, 0, 3);
 }
 
@@ -120,5 +102,5 @@ fn brokers_reconnect_after_one_by_one_address_changes() {
     cluster.kill_all();
     cluster.restart_all();
     cluster.wait_for_isr(TOPIC, 0, 3);
-    produce(&cluster);
+    cluster.produce(TOPIC, None, "record");
 }

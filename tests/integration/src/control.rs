@@ -9,14 +9,13 @@ use varve_client::{
     Admin, Client, ConfigChange, ConfigResource, ElectionType, ErrorCode, IsolationLevel, NewTopic,
     OffsetSpec, PartitionDescription, ProducerRecord, TopicPartition,
 };
-use varve_harness::clock::{now, wait_for, wall_ms};
+use varve_harness::batches::batch_of;
+use varve_harness::clock::{now, wait_for};
 use varve_harness::cluster::{Cluster, PATIENCE};
 use varve_harness::http;
 use varve_harness::peers::{kafka_tools, run, run_ok};
 use varve_harness::process::BrokerProcess;
 use varve_harness::process::binary;
-use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
-use varve_protocol::vocabulary::TimestampMs;
 
 const TOPIC: &str = "moved";
 const LIMIT: Duration = Duration::from_secs(60);
@@ -280,11 +279,7 @@ fn acknowledgements_use_the_current_racks() {
     fixture.cluster.broker(2).set("rack", "\"rack-1\"");
     fixture.cluster.broker(2).restart();
     fixture.wait("two in one rack", |one| one.isr.len() == 2 && one.leader == Some(1));
-    let mut builder = BatchBuilder::new(Compression::None);
-    let (timestamp, value) = (TimestampMs(wall_ms()), Some(&b"once"[..]));
-    builder.push(NewRecord { timestamp, value, ..NewRecord::default() }).unwrap();
-    let rejected =
-        fixture.cluster.broker(1).connect().produce(TOPIC, 0, builder.build().unwrap()).unwrap();
+    let rejected = fixture.cluster.broker(1).connect().produce(TOPIC, 0, batch_of("once")).unwrap();
     assert_eq!(rejected.error_code, ErrorCode::NotEnoughReplicas.code(), "{rejected:?}");
     fixture.check(&["brokers"], 0, "rack-1");
     fixture.cluster.broker(2).kill();

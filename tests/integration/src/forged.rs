@@ -8,7 +8,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use varve_harness::clock::{wait_for, wall_ms};
+use varve_harness::batches::batch_of;
+use varve_harness::clock::wait_for;
 use varve_harness::cluster::{Cluster, PATIENCE};
 use varve_harness::connection::{Connection, PRODUCE_VERSION, PartitionState, produce_request};
 use varve_protocol::ErrorCode;
@@ -30,8 +31,7 @@ use varve_protocol::messages::{
     ProduceRequest, QuorumMessagesRequest, ReplicaFetchRequest, ReplicaProgressRequest,
     WriteTxnMarkersRequest,
 };
-use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
-use varve_protocol::vocabulary::{TimestampMs, TopicId};
+use varve_protocol::vocabulary::TopicId;
 use varve_protocol::wire::{ApiKey, Request, RequestHeader, encode_request};
 
 const TOPIC: &str = "forged";
@@ -59,13 +59,6 @@ const UNKNOWN: [(&str, i16, i16); 14] = [
     ("InitializeShareGroupState", 83, 0),
     ("no API at all", 31_000, 0),
 ];
-
-fn batch() -> Bytes {
-    let mut builder = BatchBuilder::new(Compression::None);
-    let (timestamp, value) = (TimestampMs(wall_ms()), Some(&b"not acknowledged"[..]));
-    builder.push(NewRecord { timestamp, value, ..NewRecord::default() }).unwrap();
-    builder.build().unwrap()
-}
 
 /// A cluster with a topic on all three brokers. Broker 2 or 3 is dead, and the leader has a record
 /// that only the dead one lacks.
@@ -95,7 +88,8 @@ impl Scene {
             state.leader == leader && state.isr.len() == 2
         });
         let mut connection = connect(&cluster, leader);
-        let request = ProduceRequest { acks: 1, ..produce_request(TOPIC, 0, batch()) };
+        let request =
+            ProduceRequest { acks: 1, ..produce_request(TOPIC, 0, batch_of("not acknowledged")) };
         let response = connection.call(PRODUCE_VERSION, &request).unwrap();
         assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
         let topic_id = TopicId::parse(&connection.topic_id(TOPIC).unwrap()).unwrap();

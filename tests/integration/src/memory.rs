@@ -6,7 +6,8 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
-use varve_harness::clock::{now, wait_for, wall_ms};
+use varve_harness::batches::batch_of;
+use varve_harness::clock::{now, wait_for};
 use varve_harness::connection::{
     Connection, FETCH_VERSION, PRODUCE_VERSION, fetch_request, only_partition, produce_request,
 };
@@ -15,8 +16,6 @@ use varve_protocol::messages::fetch::{FetchPartition, FetchTopic};
 use varve_protocol::messages::metadata::MetadataRequestTopic;
 use varve_protocol::messages::produce::{PartitionProduceData, TopicProduceData};
 use varve_protocol::messages::{FetchRequest, MetadataRequest, ProduceRequest};
-use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
-use varve_protocol::vocabulary::TimestampMs;
 use varve_protocol::wire::{Request, RequestHeader, encode_request};
 
 const TOPIC: &str = "t";
@@ -68,11 +67,7 @@ fn check(broker: &mut BrokerProcess, attack: impl FnOnce(&BrokerProcess) -> Vec<
 }
 
 fn batch(bytes: usize) -> bytes::Bytes {
-    let mut builder = BatchBuilder::new(Compression::None);
-    let value = vec![b'x'; bytes];
-    let timestamp = TimestampMs(wall_ms());
-    builder.push(NewRecord { timestamp, value: Some(&value), ..NewRecord::default() }).unwrap();
-    builder.build().unwrap()
+    batch_of(vec![b'x'; bytes])
 }
 
 pub(crate) fn frame<R: Request>(version: i16, request: &R) -> bytes::Bytes {

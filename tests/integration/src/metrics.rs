@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use varve_client::{Client, NewTopic, OffsetReset, ProducerRecord};
-use varve_harness::clock::{now, wait_for, wall_ms};
+use varve_harness::batches::batch_of;
+use varve_harness::clock::{now, wait_for};
 use varve_harness::cluster::{Cluster, PATIENCE};
 use varve_harness::http;
-use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
-use varve_protocol::vocabulary::TimestampMs;
 
 const TOPIC: &str = "metered";
 const GROUP: &str = "meter-readers";
@@ -155,10 +154,7 @@ fn sum(text: &str, name: &str, labels: &[&str]) -> f64 {
 
 /// A batch with a wrong CRC.
 fn corrupt_batch() -> bytes::Bytes {
-    let mut builder = BatchBuilder::new(Compression::None);
-    let (timestamp, value) = (TimestampMs(wall_ms()), Some(&b"corrupt"[..]));
-    builder.push(NewRecord { timestamp, value, ..NewRecord::default() }).unwrap();
-    let mut bytes = builder.build().unwrap().to_vec();
+    let mut bytes = batch_of("corrupt").to_vec();
     *bytes.last_mut().unwrap() ^= 1;
     bytes.into()
 }

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use varve_harness::clock::{wait_for, wall_ms};
+use varve_harness::clock::wait_for;
 use varve_harness::cluster::{Cluster, PATIENCE};
 use varve_harness::connection::Connection;
 use varve_harness::process::BrokerProcess;
@@ -12,27 +12,10 @@ use varve_protocol::messages::describe_quorum::{PartitionData, TopicData};
 use varve_protocol::messages::{
     DescribeClusterRequest, DescribeClusterResponse, DescribeQuorumRequest,
 };
-use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
-use varve_protocol::vocabulary::TimestampMs;
 
 const TOPIC: &str = "everywhere";
 const CLUSTER: &str = "AAAAAAAAAAAAAAAAAAAAAQ";
 const OTHER_CLUSTER: &str = "AAAAAAAAAAAAAAAAAAAAAg";
-
-/// Appends a record and waits until all in-sync replicas have it.
-fn produce(cluster: &Cluster, excluded: Option<i32>, text: &str) {
-    let mut builder = BatchBuilder::new(Compression::None);
-    let (timestamp, value) = (TimestampMs(wall_ms()), Some(text.as_bytes()));
-    builder.push(NewRecord { timestamp, value, ..NewRecord::default() }).unwrap();
-    let batch = builder.build().unwrap();
-    wait_for("an acknowledgement", PATIENCE, || {
-        let state = cluster.connect_except(excluded).partition_state(TOPIC, 0).ok()?;
-        let leader = usize::try_from(state.leader - 1).ok()?;
-        let mut leader = Connection::open(cluster.brokers()[leader].address()).ok()?;
-        let response = leader.produce(TOPIC, 0, batch.clone()).ok()?;
-        (response.error_code == 0).then_some(())
-    });
-}
 
 fn describe(cluster: &Cluster) -> DescribeClusterResponse {
     let request = DescribeClusterRequest::default();
@@ -63,17 +46,17 @@ fn non_voter_joins_hosts_partitions_and_restarts() {
     let created = cluster.connect_except(None).create_replicated_topic(TOPIC, 1, 4, &configs);
     created.unwrap();
     cluster.wait_for_isr(TOPIC, 0, 4);
-    produce(&cluster, None, "one");
+    cluster.produce(TOPIC, None, "one");
     cluster.broker(4).kill();
-    produce(&cluster, Some(4), "two");
+    cluster.produce(TOPIC, Some(4), "two");
     cluster.broker(4).restart();
     cluster.wait_for_isr(TOPIC, 0, 4);
-    produce(&cluster, None, "three");
+    cluster.produce(TOPIC, None, "three");
     // Its metadata log and its membership survive a restart.
     cluster.kill_all();
     cluster.restart_all();
     cluster.wait_for_isr(TOPIC, 0, 4);
-    produce(&cluster, None, "four");
+    cluster.produce(TOPIC, None, "four");
 }
 
 /// A broker that loses its disk gets all data again while the others continue. This includes
@@ -87,14 +70,14 @@ fn a_broker_that_lost_its_disk_is_restored() {
     created.unwrap();
     cluster.wait_for_isr(TOPIC, 0, 3);
     for lost in 1..=3 {
-        produce(&cluster, None, "before");
+        cluster.produce(TOPIC, None, "before");
         cluster.broker(lost).kill();
-        produce(&cluster, Some(lost), "meanwhile");
+        cluster.produce(TOPIC, Some(lost), "meanwhile");
         std::fs::remove_dir_all(cluster.broker(lost).folder().join("data")).unwrap();
         cluster.broker(lost).restart();
         cluster.wait_for_isr(TOPIC, 0, 3);
     }
-    produce(&cluster, None, "after");
+    cluster.produce(TOPIC, None, "after");
 }
 
 /// Regression: the controller rejected the broker, because it had not fenced its previous process.

@@ -9,13 +9,12 @@ use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use varve_harness::batches::batch_of;
 use varve_harness::certificates::Certificates;
-use varve_harness::clock::{now, sleep, wall_ms};
+use varve_harness::clock::{now, sleep};
 use varve_harness::connection::{FETCH_VERSION, fetch_request};
 use varve_harness::process::BrokerProcess;
 use varve_protocol::messages::FetchRequest;
-use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
-use varve_protocol::vocabulary::TimestampMs;
 use varve_protocol::wire::{ApiKey, RequestHeader, encode_request};
 
 const TOPIC: &str = "slow";
@@ -37,10 +36,7 @@ fn start(folder: &Path, certificates: &Certificates) -> BrokerProcess {
     let broker = BrokerProcess::start(folder, &settings);
     let mut connection = broker.connect();
     connection.create_topic(TOPIC, 1, &[]).unwrap();
-    let mut builder = BatchBuilder::new(Compression::None);
-    let (timestamp, value) = (TimestampMs(wall_ms()), vec![b'x'; BATCH_BYTES]);
-    builder.push(NewRecord { timestamp, value: Some(&value), ..NewRecord::default() }).unwrap();
-    let batch = builder.build().unwrap();
+    let batch = batch_of(vec![b'x'; BATCH_BYTES]);
     for _ in 0..BATCHES {
         assert_eq!(connection.produce(TOPIC, 0, batch.clone()).unwrap().error_code, 0);
     }

@@ -12,7 +12,7 @@ use crate::recorder::Ack;
 
 /// One fault and its effects.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Round {
+pub(super) struct Round {
     /// The seed of the run.
     pub seed: u64,
     /// The number of the cluster in the run, from 1.

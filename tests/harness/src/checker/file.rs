@@ -220,7 +220,7 @@ mod tests {
         let at = PartitionName::new("t", 0);
         let events = [
             Event::Open { client: "crate".to_owned() },
-            Event::Send { at: at.clone(), value: 1 },
+            Event::Send { at: at.clone(), value: 1, since_ns: None },
             Event::Acked { value: 1, offset: Some(0) },
             Event::Poll { since_ns: 5, found: vec![Found { at, records: vec![(0, Some(1))] }] },
             Event::Retired,

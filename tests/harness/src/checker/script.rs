@@ -62,7 +62,7 @@ fn event(what: &str, rest: &[&str], ns: u64) -> Event {
         }
         "corrupt" => Event::Corrupt { at: Some(at), error },
         "drained" => {
-            let end = |topic: &str, end: usize| (PartitionName::new(topic, 0), number(end));
+            let end = |(topic, end): (&str, usize)| (PartitionName::new(topic, 0), number(end));
             Event::Drained { ends: ["t", "u"].into_iter().zip(0..rest.len()).map(end).collect() }
         }
         "subscribe" => Event::Subscribe { group },

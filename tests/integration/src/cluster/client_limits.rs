@@ -2,10 +2,8 @@
 //! `limits.request_bytes_max`, followers could not read the leader's responses. The ISR shrank to
 //! the leader and did not grow again.
 
-use varve_harness::clock::wall_ms;
+use varve_harness::batches::batch_of;
 use varve_harness::cluster::Cluster;
-use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
-use varve_protocol::vocabulary::TimestampMs;
 
 use super::create;
 
@@ -31,11 +29,7 @@ fn followers_fetch_more_than_a_client_may_send() {
     let leader = cluster.leader(TOPIC, 0);
     let follower = leader % 3 + 1;
     cluster.broker(follower).kill();
-    let mut builder = BatchBuilder::new(Compression::None);
-    let value = vec![b'x'; VALUE_BYTES];
-    let timestamp = TimestampMs(wall_ms());
-    builder.push(NewRecord { timestamp, value: Some(&value), ..NewRecord::default() }).unwrap();
-    let batch = builder.build().unwrap();
+    let batch = batch_of(vec![b'x'; VALUE_BYTES]);
     let mut connection = cluster.broker(leader).connect();
     for number in 0..RECORDS {
         let response = connection.produce(TOPIC, 0, batch.clone()).unwrap();

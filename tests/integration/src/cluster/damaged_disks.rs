@@ -46,7 +46,7 @@ fn a_broker_with_an_empty_disk_copies_a_batch_above_its_memory_budget() {
         Cluster::start(folder.path(), 3, &[("memory.replication_bytes_max", "\"4MiB\"")]);
     create(&cluster, TOPIC, 3, &[("max.message.bytes", "8000000")]);
     let mut leader = connect_to(&cluster, cluster.leader(TOPIC, 0));
-    assert_eq!(leader.produce(TOPIC, 0, batch_of(&"x".repeat(5 << 20))).unwrap().error_code, 0);
+    assert_eq!(leader.produce(TOPIC, 0, batch_of("x".repeat(5 << 20))).unwrap().error_code, 0);
     cluster.broker(1).kill();
     cluster.wait_for_isr(TOPIC, 0, 2);
     fs::remove_dir_all(data(&cluster, 1)).unwrap();

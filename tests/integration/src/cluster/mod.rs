@@ -16,31 +16,22 @@ mod replication;
 mod returning;
 
 use bytes::Bytes;
-use varve_harness::clock::{wait_for, wall_ms};
-use varve_harness::cluster::{Cluster, PATIENCE};
+use varve_harness::batches::batch_of;
+use varve_harness::cluster::Cluster;
 use varve_harness::connection::{
     Connection, FETCH_VERSION, PRODUCE_VERSION, only_partition, produce_request,
 };
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::ProduceRequest;
 use varve_protocol::messages::produce::PartitionProduceResponse;
-use varve_protocol::records::{BatchBuilder, Batches, Compression, DecompressLimits, NewRecord};
-use varve_protocol::vocabulary::TimestampMs;
+use varve_protocol::records::{Batches, DecompressLimits};
 
 /// How long a leader waits for the other replicas before it returns an error.
 const ACK_LIMIT_MS: i32 = 1_000;
 
 /// A batch of one record with this number.
 fn batch(number: usize) -> Bytes {
-    batch_of(&format!("record {number}"))
-}
-
-fn batch_of(value: &str) -> Bytes {
-    let mut builder = BatchBuilder::new(Compression::None);
-    let timestamp = TimestampMs(wall_ms());
-    let record = NewRecord { timestamp, value: Some(value.as_bytes()), ..NewRecord::default() };
-    builder.push(record).unwrap();
-    builder.build().unwrap()
+    batch_of(format!("record {number}"))
 }
 
 /// Writes one record to a broker with these acks, and returns the response.
@@ -60,13 +51,7 @@ fn produce_to(
 /// offset. Does not ask the broker `excluded` for the leader.
 #[track_caller]
 fn produce(cluster: &Cluster, topic: &str, excluded: Option<i32>, number: usize) -> i64 {
-    wait_for("an acknowledgement", PATIENCE, || {
-        let state = cluster.connect_except(excluded).partition_state(topic, 0).ok()?;
-        let leader = usize::try_from(state.leader - 1).ok()?;
-        let mut connection = Connection::open(cluster.brokers()[leader].address()).ok()?;
-        let response = connection.produce(topic, 0, batch(number)).ok()?;
-        (response.error_code == 0).then_some(response.base_offset)
-    })
+    cluster.produce(topic, excluded, &format!("record {number}"))
 }
 
 /// Reads a partition from its start at one broker, and returns the values of its records.

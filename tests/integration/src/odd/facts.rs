@@ -146,12 +146,12 @@ fn try_facts(request: &Bytes, frame: &Bytes) -> Result<Vec<String>, String> {
     if response_header.correlation_id != header.correlation_id {
         return Err(format!("the response to {}", response_header.correlation_id));
     }
-    message_facts(api, version, &mut request, &mut reader)
+    response_facts(api, version, &mut request, &mut reader)
 }
 
-macro_rules! message_facts {
+macro_rules! response_facts {
     ($($request:ident)*) => {
-        fn message_facts(
+        fn response_facts(
             api: ApiKey,
             version: i16,
             request: &mut Reader,
@@ -169,7 +169,7 @@ macro_rules! message_facts {
     };
 }
 
-message_facts! {
+response_facts! {
     ProduceRequest ListOffsetsRequest OffsetCommitRequest OffsetFetchRequest
     FindCoordinatorRequest JoinGroupRequest HeartbeatRequest LeaveGroupRequest SyncGroupRequest
     DescribeGroupsRequest ListGroupsRequest ApiVersionsRequest CreateTopicsRequest

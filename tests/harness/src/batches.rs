@@ -1,0 +1,35 @@
+//! Record batches for raw requests. Their records have the current time, because retention would
+//! delete older ones.
+
+use bytes::Bytes;
+use rand::RngExt;
+use rand::rngs::StdRng;
+use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
+use varve_protocol::vocabulary::TimestampMs;
+
+use crate::clock::wall_ms;
+
+/// A batch of one record.
+pub fn batch_of(value: impl AsRef<[u8]>) -> Bytes {
+    batch_of_all([value])
+}
+
+/// A batch of incompressible records.
+pub fn random_batch(random: &mut StdRng, records: usize, value_bytes: usize) -> Bytes {
+    batch_of_all(
+        (0..records).map(|_| (0..value_bytes).map(|_| random.random()).collect::<Vec<u8>>()),
+    )
+}
+
+/// A batch with one record for each value.
+///
+/// # Panics
+/// If there are no values.
+pub fn batch_of_all(values: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Bytes {
+    let mut builder = BatchBuilder::new(Compression::None);
+    for value in values {
+        let (timestamp, value) = (TimestampMs(wall_ms()), Some(value.as_ref()));
+        builder.push(NewRecord { timestamp, value, ..NewRecord::default() }).expect("it fits");
+    }
+    builder.build().expect("the batch has records")
+}
