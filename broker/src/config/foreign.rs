@@ -1,19 +1,10 @@
-//! Help for unknown keys that users know from Kafka or from an earlier version of the
-//! configuration.
+//! Help for unknown keys that users know from Kafka.
 //!
 //! The broker's file does not accept configuration of topics or of the whole cluster, because two
 //! brokers could then have different values. The error message names the right key or command.
 
-/// Returns what to do instead of setting `key`, if it is a Kafka key or was replaced.
+/// Returns what to do instead of setting `key`, if it is a Kafka key.
 pub(super) fn advice(key: &str, value: &str) -> Option<String> {
-    if key == "security.allow_insecure" {
-        return Some(
-            "this key applied to three listeners; set security.allow_insecure_kafka, \
-             security.allow_insecure_internal or security.allow_insecure_http = true for each \
-             listener that other machines may reach without authentication"
-                .to_owned(),
-        );
-    }
     let kafka_name = key.replace('_', ".");
     let name = kafka_name.as_str();
     let ours = match name {

@@ -120,9 +120,6 @@ fn listening_beyond_loopback_must_be_allowed_for_each_listener() {
         }
     }
     accepted(&allow(&listeners.map(|(_, key)| key)));
-    let message = refused("[security]\nallow_insecure = true\n");
-    assert!(message.contains("`security.allow_insecure` is not a key"), "{message}");
-    assert!(message.contains("security.allow_insecure_internal"), "{message}");
 }
 
 #[test]

@@ -3,9 +3,9 @@
 use varve_protocol::vocabulary::BrokerId;
 
 use super::reassign::{Reassignment, plan_reassignment};
-use crate::metadata::record::{ConfigRecord, ConfigTarget, MetadataRecord};
-use crate::metadata::{CONSUMER_OFFSETS, MetadataImage, TRANSACTION_STATE, TopicImage};
-use crate::topic_config::{MIN_INSYNC_REPLICAS, StaticConfig};
+use crate::metadata::record::MetadataRecord;
+use crate::metadata::{CONSUMER_OFFSETS, MetadataImage, TRANSACTION_STATE};
+use crate::topic_config::StaticConfig;
 
 /// Starts a reassignment for each partition of an internal topic that has fewer replicas than a new
 /// one would get. A partition waits while it is being reassigned, or while no broker can take a
@@ -20,7 +20,6 @@ pub fn plan_internal_replicas(
     let mut records = Vec::new();
     for name in [CONSUMER_OFFSETS, TRANSACTION_STATE] {
         let Some(topic) = image.topic(name) else { continue };
-        let count_before = records.len();
         for (index, partition) in topic.partitions.iter().enumerate() {
             if partition.is_reassigning() || partition.replicas.len() >= wanted {
                 continue;
@@ -33,9 +32,6 @@ pub fn plan_internal_replicas(
             };
             // It is refused only if a replica is on an unregistered broker, which cannot happen.
             records.extend(plan_reassignment(image, fixed, &request).unwrap_or_default());
-        }
-        if name == TRANSACTION_STATE && records.len() > count_before {
-            records.extend(remove_single_copy_minimum(topic));
         }
     }
     records
@@ -62,12 +58,4 @@ fn choose_more_replicas(
         chosen.push(free.remove(next));
     }
     chosen.into_iter().map(|id| id.0).collect()
-}
-
-/// Earlier versions gave `__transaction_state` its own minimum of 1 in clusters with fewer than
-/// three voters. Without it, the minimum grows with the replicas.
-fn remove_single_copy_minimum(topic: &TopicImage) -> Option<MetadataRecord> {
-    topic.configs.get(MIN_INSYNC_REPLICAS).filter(|value| *value == "1")?;
-    let (target, name) = (ConfigTarget::Topic(topic.id), MIN_INSYNC_REPLICAS.to_owned());
-    Some(ConfigRecord { target, name, value: None }.into())
 }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{ProducerId, TopicId};
 
-use super::conversion::Conversion;
 use super::effect::{Answer, Effect, GroupEvent, JoinAnswer, SyncAnswer};
 use super::group::{Group, State, StateName};
 use super::ids::GroupId;
@@ -38,8 +37,6 @@ pub struct Coordinator {
     /// Producers and the groups for which they have pending offsets. An entry may outlive the
     /// offsets until the producer's transaction ends.
     transactions: BTreeSet<(ProducerId, GroupId)>,
-    /// Exists only while the coordinator loads a log with records of earlier versions.
-    conversion: Option<Conversion>,
     /// Groups of the broker's other coordinators, which share the bound with these.
     groups_elsewhere: usize,
     out: Outbox,
@@ -54,7 +51,6 @@ impl Coordinator {
             phase: Phase::Resigned,
             groups: BTreeMap::new(),
             transactions: BTreeSet::new(),
-            conversion: None,
             groups_elsewhere: 0,
             out: Outbox::default(),
         }
@@ -70,7 +66,6 @@ impl Coordinator {
 
     fn activate(&mut self, now: Now, replay: Replay) {
         self.phase = Phase::Active;
-        self.conversion = None;
         for (id, replayed) in replay.groups {
             let group =
                 Group::restored(id.into(), replayed, &mut step(&self.settings, &mut self.out, now));
@@ -150,14 +145,8 @@ impl StateMachine for Coordinator {
 
     fn on_loaded(&mut self, now: Now, replay: Replay, is_live: impl Fn(&str, TopicId) -> bool) {
         assert_eq!(self.phase, Phase::Loading, "a coordinator loads once for each election");
-        if replay.old_pending.is_empty() {
-            self.activate(now, replay);
-            self.forget_deleted_topics(now, is_live);
-        } else {
-            // The next expiry check removes the offsets of deleted topics.
-            self.conversion = Some(Conversion::new(replay, now));
-            self.on_tick(now);
-        }
+        self.activate(now, replay);
+        self.forget_deleted_topics(now, is_live);
     }
 
     fn on_resigned(&mut self) {
@@ -188,7 +177,6 @@ impl StateMachine for Coordinator {
             }
         }
         self.transactions.clear();
-        self.conversion = None;
         self.out.timers.clear();
         for (token, answer) in answers {
             self.out.effects.push_back(Effect::Answer { token, answer });
@@ -217,13 +205,6 @@ impl StateMachine for Coordinator {
                 step.answer(token, Answer::Commit(error));
                 if result.is_ok() {
                     self.on_marker_durable(marker);
-                }
-            }
-            Pending::Conversion => {
-                let conversion = self.conversion.as_mut().expect("it has started the append");
-                match conversion.on_appended(now, result) {
-                    Some(replay) => self.activate(now, replay),
-                    None => conversion.on_tick(&mut step),
                 }
             }
             Pending::Reserve { group: id, generation } => {
@@ -279,14 +260,10 @@ impl StateMachine for Coordinator {
     }
 
     fn next_deadline(&self) -> Option<Millis> {
-        // There are no groups during a conversion, and so no timers.
-        self.conversion.as_ref().map_or(self.out.timers.next(), Conversion::next_deadline)
+        self.out.timers.next()
     }
 
     fn on_tick(&mut self, now: Now) {
-        if let Some(conversion) = &mut self.conversion {
-            conversion.on_tick(&mut step(&self.settings, &mut self.out, now));
-        }
         while let Some((entry, timer)) = self.out.timers.pop_due(now.monotonic) {
             let id = match &timer {
                 Timer::Session(group, _) | Timer::Join(group) | Timer::Sync(group) => group.clone(),

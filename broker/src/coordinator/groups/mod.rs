@@ -9,7 +9,6 @@
 
 mod batch_times;
 mod commit;
-mod conversion;
 mod coordinator;
 mod effect;
 mod group;

@@ -25,8 +25,6 @@ pub(super) enum Pending {
     },
     /// The offsets of a transaction become visible if it was committed. Otherwise they are dropped.
     Marker { marker: TransactionMarker, token: Token },
-    /// The conversion of old records continues.
-    Conversion,
     /// The join phase continues. Generations up to a stride above this one can be assigned.
     Reserve { group: GroupId, generation: i32 },
     /// The group becomes stable with these assignments.

@@ -4,10 +4,8 @@
 //! |---|---|---|---|---|
 //! | 0, 1 | group, topic, partition | OffsetCommitValue | 0 to 4 | 1 with an expiry, 4 with a topic id, else 3 |
 //! | 2 | group | GroupMetadataValue | 0 to 4 | 3 |
-//! | 10000 | group, producer id, topic, partition | version, producer epoch, OffsetCommitValue | 0 | only deletions |
 //!
-//! Offsets of a transaction are ordinary commits in a transactional batch. Earlier versions of varve
-//! wrote the last kind instead. A coordinator converts these records when it loads its log.
+//! Offsets of a transaction are ordinary commits in a transactional batch.
 //!
 //! Key and value open with their version, two bytes, big endian. A record without a value takes
 //! back what its key names. Keys of other versions belong to protocols that this coordinator does
@@ -17,7 +15,7 @@
 use std::collections::BTreeSet;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs, TopicId};
+use varve_protocol::vocabulary::{TimestampMs, TopicId};
 
 use self::fields::{
     Reader, put_bytes, put_compact_length, put_nullable_string, put_string, put_varint,
@@ -37,9 +35,6 @@ const GROUP_METADATA_VALUE: i16 = 3;
 const FLEXIBLE: i16 = 4;
 /// The tag of the topic id in OffsetCommitValue v4.
 const TOPIC_ID_TAG: u32 = 0;
-/// Far above the record types of Kafka, whose tools skip unknown ones.
-const PENDING_OFFSET_KEY: i16 = 10_000;
-const PENDING_OFFSET_VALUE: i16 = 0;
 
 /// One record of the offsets topic.
 #[derive(Clone, Debug, PartialEq)]
@@ -55,15 +50,6 @@ pub enum CoordinatorRecord {
         /// The position; `None` takes it back.
         value: Option<Committed>,
     },
-    /// An offset of an open transaction as earlier versions stored it, or its deletion.
-    PendingOffset {
-        /// The group.
-        group: String,
-        /// The producer and the partition.
-        key: PendingKey,
-        /// The offset. `None` deletes it.
-        value: Option<PendingOffset>,
-    },
     /// A group's generation, or its end.
     GroupMetadata {
         /// The group.
@@ -71,26 +57,6 @@ pub enum CoordinatorRecord {
         /// The generation; `None` takes the group back.
         value: Option<GroupMetadata>,
     },
-}
-
-/// Names a [`CoordinatorRecord::PendingOffset`] of a group.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PendingKey {
-    /// The producer.
-    pub producer_id: ProducerId,
-    /// The topic's name.
-    pub topic: String,
-    /// The partition.
-    pub partition: i32,
-}
-
-/// The value of a [`CoordinatorRecord::PendingOffset`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PendingOffset {
-    /// The epoch of the producer.
-    pub producer_epoch: ProducerEpoch,
-    /// The offset.
-    pub committed: Committed,
 }
 
 /// A stored generation.
@@ -144,13 +110,6 @@ impl LogRecord for CoordinatorRecord {
                 put_string(&mut out, topic);
                 out.put_i32(*partition);
             }
-            Self::PendingOffset { group, key, .. } => {
-                out.put_i16(PENDING_OFFSET_KEY);
-                put_string(&mut out, group);
-                out.put_i64(key.producer_id.0);
-                put_string(&mut out, &key.topic);
-                out.put_i32(key.partition);
-            }
             Self::GroupMetadata { group, .. } => {
                 out.put_i16(GROUP_METADATA_KEY);
                 put_string(&mut out, group);
@@ -162,7 +121,6 @@ impl LogRecord for CoordinatorRecord {
     fn encode_value(&self) -> Option<Bytes> {
         match self {
             Self::OffsetCommit { value, .. } => value.as_ref().map(encode_committed),
-            Self::PendingOffset { value, .. } => value.as_ref().map(encode_pending),
             Self::GroupMetadata { value, .. } => value.as_ref().map(encode_group),
         }
     }
@@ -175,15 +133,6 @@ impl LogRecord for CoordinatorRecord {
                 topic: reader.string()?,
                 partition: reader.i32()?,
                 value: value.map(decode_committed).transpose()?,
-            })),
-            PENDING_OFFSET_KEY => Ok(Some(Self::PendingOffset {
-                group: reader.string()?,
-                key: PendingKey {
-                    producer_id: ProducerId(reader.i64()?),
-                    topic: reader.string()?,
-                    partition: reader.i32()?,
-                },
-                value: value.map(decode_pending).transpose()?,
             })),
             GROUP_METADATA_KEY => Ok(Some(Self::GroupMetadata {
                 group: reader.string()?,
@@ -251,26 +200,6 @@ fn decode_committed(bytes: &[u8]) -> Result<Committed, RecordError> {
         expires_at: expires_at.filter(|at| *at >= 0).map(TimestampMs),
         topic_id,
     })
-}
-
-fn encode_pending(pending: &PendingOffset) -> Bytes {
-    let committed = encode_committed(&pending.committed);
-    let mut out = BytesMut::with_capacity(4 + committed.len());
-    out.put_i16(PENDING_OFFSET_VALUE);
-    out.put_i16(pending.producer_epoch.0);
-    out.put_slice(&committed);
-    out.freeze()
-}
-
-fn decode_pending(bytes: &[u8]) -> Result<PendingOffset, RecordError> {
-    let mut reader = Reader::new(bytes);
-    match reader.i16()? {
-        PENDING_OFFSET_VALUE => {}
-        unknown => return Err(RecordError::Version(unknown)),
-    }
-    let producer_epoch = ProducerEpoch(reader.i16()?);
-    let committed = decode_committed(reader.rest())?;
-    Ok(PendingOffset { producer_epoch, committed })
 }
 
 fn encode_group(group: &GroupMetadata) -> Bytes {

@@ -6,7 +6,7 @@ use varve_protocol::vocabulary::ProducerId;
 
 use super::offsets::Offsets;
 use super::pending_offsets::PendingOffsets;
-use super::records::{CoordinatorRecord, GroupMetadata, PendingKey, PendingOffset};
+use super::records::{CoordinatorRecord, GroupMetadata};
 use crate::coordinator::state_machine::LogReplay;
 
 /// The state that a partition's records leave, the later over the earlier.
@@ -15,8 +15,6 @@ pub struct Replay {
     pub(super) groups: BTreeMap<String, ReplayedGroup>,
     /// The groups for which each open transaction has committed offsets.
     transactions: BTreeMap<ProducerId, BTreeSet<String>>,
-    /// Pending offsets in the records of earlier versions, by group and key.
-    pub(super) old_pending: BTreeMap<(String, PendingKey), PendingOffset>,
 }
 
 /// One group's share of it.
@@ -43,12 +41,6 @@ impl LogReplay for Replay {
                     known.pending_offsets.on_replaced(&topic, partition);
                     self.remove_if_empty(&group);
                 }
-            }
-            CoordinatorRecord::PendingOffset { group, key, value: Some(value) } => {
-                self.old_pending.insert((group, key), value);
-            }
-            CoordinatorRecord::PendingOffset { group, key, value: None } => {
-                self.old_pending.remove(&(group, key));
             }
             CoordinatorRecord::GroupMetadata { group, value: Some(value) } => {
                 self.groups.entry(group).or_default().metadata = Some(value);

@@ -66,9 +66,8 @@ fn new_topics_follow_the_number_of_voters() {
 #[test]
 fn internal_topics_grow_with_the_voters() {
     let (mut image, fixed) = (image_with(4, &[]), StaticConfig::default());
-    let configs = vec![("min.insync.replicas".to_owned(), Some("1".to_owned()))];
     create(&mut image, 1, &NewTopic::named(CONSUMER_OFFSETS));
-    create(&mut image, 1, &NewTopic { configs, ..NewTopic::named(TRANSACTION_STATE) });
+    create(&mut image, 1, &NewTopic::named(TRANSACTION_STATE));
     create(&mut image, 1, &NewTopic::named("other"));
     assert_eq!(plan_internal_replicas(&image, &fixed, 1), []);
     let last = image.brokers().last().unwrap().clone();
@@ -85,6 +84,5 @@ fn internal_topics_grow_with_the_voters() {
     assert_eq!(shown(CONSUMER_OFFSETS), (vec![1, 2, 3], 2));
     assert_eq!(shown(TRANSACTION_STATE), (vec![2, 1, 3], 2));
     assert_eq!(shown("other"), (vec![3], 0));
-    assert!(image.topic(TRANSACTION_STATE).unwrap().configs.is_empty());
     assert_eq!(plan_internal_replicas(&image, &fixed, 3), []);
 }

@@ -56,11 +56,6 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// The bytes that have not been read.
-    pub(super) fn rest(self) -> &'a [u8] {
-        &self.bytes[self.position..]
-    }
-
     fn array<const N: usize>(&mut self) -> Result<[u8; N], RecordError> {
         Ok(self.take(N)?.try_into().expect("taken by this length"))
     }

@@ -48,22 +48,6 @@ fn offsets_in_the_versions_that_are_written() {
 }
 
 #[test]
-fn pending_offsets_of_a_transaction() {
-    let record = |value| CoordinatorRecord::PendingOffset {
-        group: "g".to_owned(),
-        key: PendingKey { producer_id: ProducerId(9), topic: "t".to_owned(), partition: 3 },
-        value,
-    };
-    let key = b"\x27\x10\0\x01g\0\0\0\0\0\0\0\x09\0\x01t\0\0\0\x03";
-    check(&record(None), key, None);
-    let pending = PendingOffset { producer_epoch: ProducerEpoch(5), committed: committed(None, 0) };
-    let value = b"\0\0\0\x05\0\x03\0\0\0\0\0\0\0\x2a\0\0\0\x07\0\x04note\0\0\0\0\0\0\x03\xe8";
-    check(&record(Some(pending)), key, Some(value));
-    let newer = CoordinatorRecord::decode(key, Some(b"\0\x01\0\x05"));
-    assert_eq!(newer, Err(RecordError::Version(1)));
-}
-
-#[test]
 fn a_group_in_the_version_that_is_written() {
     let group = |members| CoordinatorRecord::GroupMetadata {
         group: "g".to_owned(),
@@ -176,7 +160,5 @@ proptest! {
         let _ = CoordinatorRecord::decode(&key, value.as_deref());
         let _ = CoordinatorRecord::decode(b"\0\x02\0\x01g", value.as_deref());
         let _ = CoordinatorRecord::decode(COMMIT_KEY, value.as_deref());
-        let pending_key = b"\x27\x10\0\x01g\0\0\0\0\0\0\0\x09\0\x01t\0\0\0\x03";
-        let _ = CoordinatorRecord::decode(pending_key, value.as_deref());
     }
 }

@@ -10,7 +10,7 @@ use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs, TopicId
 
 use super::log::{append_id, replay};
 use crate::coordinator::TransactionMarker;
-use crate::coordinator::groups::records::{CoordinatorRecord, PendingKey, PendingOffset};
+use crate::coordinator::groups::records::CoordinatorRecord;
 use crate::coordinator::groups::tests::VERIFIED;
 use crate::coordinator::groups::{
     Answer, AppendId, Commit, CommitOffset, Coordinator, Effect, GroupEvent, GroupSettings,
@@ -155,7 +155,6 @@ impl Script {
                 };
                 self.core.on_marker(self.now(), marker, token);
             }
-            "old-pending" => self.write_old_pending(words),
             "fetch" => self.fetch(words.next()),
             "delete" => {
                 let token = self.token();
@@ -216,26 +215,6 @@ impl Script {
         self.core.on_loaded(now, replay, |topic, id| {
             id == topic_id(topic) && !topic.starts_with("deleted")
         });
-    }
-
-    /// Adds pending offsets to the log, as earlier versions wrote them.
-    fn write_old_pending(&mut self, mut words: Words<'_>) {
-        let (producer_id, producer_epoch) = producer(words.next());
-        let commit = commit_request(words);
-        let records = commit.offsets.iter().map(|offset| CoordinatorRecord::PendingOffset {
-            group: commit.group_id.clone(),
-            key: PendingKey {
-                producer_id,
-                topic: offset.topic.clone(),
-                partition: offset.partition,
-            },
-            value: Some(PendingOffset {
-                producer_epoch,
-                committed: offset.committed(None, self.now()),
-            }),
-        });
-        let records = records.collect();
-        self.log.push(Effect::Append { id: AppendId(0), records });
     }
 
     fn join(&mut self, mut words: Words<'_>) {
@@ -521,15 +500,6 @@ fn show_record(record: &CoordinatorRecord) -> String {
             Some(committed) => format!("{group}/{topic}:{partition}={}", committed.offset),
             None => format!("{group}/{topic}:{partition} gone"),
         },
-        CoordinatorRecord::PendingOffset { group, key, value } => {
-            let (topic, partition) = (&key.topic, key.partition);
-            match value {
-                Some(pending) => {
-                    format!("{group}/{topic}:{partition} pending={}", pending.committed.offset)
-                }
-                None => format!("{group}/{topic}:{partition} not pending"),
-            }
-        }
         CoordinatorRecord::GroupMetadata { group, value } => match value {
             Some(value) => {
                 let members: Vec<&str> =

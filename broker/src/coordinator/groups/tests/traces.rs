@@ -32,7 +32,6 @@ macro_rules! traces {
 traces! {
     admin
     commit
-    conversion
     cooperative
     crash
     expiry
