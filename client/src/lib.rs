@@ -111,6 +111,7 @@
 //! | `opentelemetry` | trace contexts in headers: `ProducerRecord` is an `Injector`, `ConsumerRecord` an `Extractor` |
 //! | `simulation` | producer and consumer without their IO, for simulators |
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 #![allow(
     clippy::needless_update,
     reason = "messages gain fields with Kafka's versions; what this client does not set keeps its default"

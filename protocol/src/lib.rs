@@ -1,5 +1,6 @@
 //! The protocol code that varve's client and broker share: Kafka's wire codec and record batches.
 #![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 pub mod backoff;
 pub mod error_code;
