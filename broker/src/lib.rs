@@ -6,7 +6,6 @@ mod clock;
 pub mod cluster;
 mod cluster_clock;
 pub mod config;
-pub mod controller;
 pub mod coordinator;
 mod crypto;
 /// Checks and prints the files of a data directory; does not change them.
@@ -40,4 +39,5 @@ mod ticker;
 mod transaction_markers;
 mod typed_answer;
 
+pub use varve_controller as controller;
 pub use varve_metadata::topic_config;

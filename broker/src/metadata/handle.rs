@@ -18,11 +18,11 @@ use varve_protocol::vocabulary::BrokerId;
 use varve_replication::quorum::QuorumStatus;
 
 use super::gateway::ControllerGateway;
+use super::queued_change::{QueuedChange, queued};
 use super::quorum_metrics::QuorumMetrics;
 use crate::clock;
 use crate::cluster_clock::ClusterClock;
 use crate::controller::plan::{NewTopic, ProducerIdBlock, TopicError};
-use crate::controller::queued_change::{QueuedChange, queued};
 use crate::controller::{
     AllocateProducerIds, Change, ChangeError, CreateTopics, CreatedTopic, Heartbeat,
     HeartbeatAnswer,

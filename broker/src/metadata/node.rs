@@ -17,8 +17,8 @@ use varve_replication::quorum::{
 };
 
 use super::planner::Planner;
+use super::queued_change::{PlannedChange, QueuedChange};
 use super::store::{AppendError, QuorumLog};
-use crate::controller::queued_change::{PlannedChange, QueuedChange};
 use crate::controller::{BrokerRegistration, ChangeError};
 use crate::peers::LogExtent;
 

@@ -10,11 +10,10 @@ use varve_metadata::{MetadataImage, encode_batch};
 use varve_protocol::vocabulary::BrokerId;
 use varve_replication::quorum::{LogEntry, MembershipChange, Proposed, Quorum};
 
+use super::queued_change::{PlannedChange, QueuedChange};
 use super::store::QuorumLog;
 use crate::controller::plan::PlanSettings;
-use crate::controller::planning::{IdSource, Planning};
-use crate::controller::queued_change::{PlannedChange, QueuedChange};
-use crate::controller::{ChangeError, LogReports};
+use crate::controller::{ChangeError, IdSource, LogReports, Planning};
 
 /// Changes that wait until a newly elected controller has applied all earlier entries.
 const WAITING_MAX: usize = 4_096;

@@ -17,8 +17,10 @@ use varve_storage::Disk;
 
 use super::handle::MetadataHandle;
 use super::node::{Node, QuorumTransport};
+use super::pending_heartbeats::PendingHeartbeats;
 use super::planner::Planner;
 use super::publisher::MetadataPublisher;
+use super::queued_change::queued;
 use super::quorum_metrics::{QuorumMetrics, TimedLog};
 use super::store::{
     LogOwner, MetadataStore, OpenError, QuorumLog, RecoveredMetadata, SNAPSHOT_ENTRY_BYTES_MIN,
@@ -27,12 +29,9 @@ use super::store::{
 use super::writer::MetadataWriter;
 use crate::clock;
 use crate::config::BrokerConfig;
-use crate::controller::pending_heartbeats::PendingHeartbeats;
 use crate::controller::plan::{BrokerRegistration, MetadataLimits, PlanSettings};
-use crate::controller::planning::IdSource;
-use crate::controller::queued_change::queued;
 use crate::controller::{
-    Change, ChangeError, EnsureClusterId, FailedLogs, Liveness, RegisterBroker,
+    Change, ChangeError, EnsureClusterId, FailedLogs, IdSource, Liveness, RegisterBroker,
 };
 use crate::metrics::Histogram;
 

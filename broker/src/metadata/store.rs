@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use varve_controller::ChangeError;
 use varve_metadata::record::{ClusterIdRecord, MetadataRecord};
 use varve_metadata::{ApplyError, DecodeError, MetadataImage, decode_batch};
 use varve_protocol::vocabulary::{BrokerId, TimestampMs};
@@ -113,6 +114,15 @@ pub enum AppendError {
     /// The disk failed.
     #[error("{0}")]
     Failed(String),
+}
+
+impl From<AppendError> for ChangeError {
+    fn from(error: AppendError) -> Self {
+        match error {
+            AppendError::Full => Self::DiskFull,
+            AppendError::Failed(reason) => Self::StoreFailed(reason),
+        }
+    }
 }
 
 /// Why the metadata cannot be read. Nothing was changed on the disk.

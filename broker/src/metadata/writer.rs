@@ -16,10 +16,10 @@ use varve_replication::quorum::QuorumStatus;
 
 use super::handle::{Command, Shared};
 use super::node::{Batch, Node, QuorumTransport};
+use super::pending_heartbeats::PendingHeartbeats;
+use super::queued_change::{QueuedChange, queued_by_controller};
 use crate::clock;
-use crate::controller::pending_heartbeats::PendingHeartbeats;
 use crate::controller::plan::plan_internal_replicas;
-use crate::controller::queued_change::{QueuedChange, queued_by_controller};
 use crate::controller::{
     EnsureClusterId, GrowInternalTopics, Heartbeat, HeartbeatAnswer, Liveness, LivenessChange,
 };

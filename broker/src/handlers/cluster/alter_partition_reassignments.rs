@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use varve_controller::{Reassign, Reassignment, ReassignmentRefused};
 use varve_protocol::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
     ReassignablePartitionResponse, ReassignableTopicResponse,
 };
 
 use crate::broker::Broker;
-use crate::controller::{Reassign, Reassignment, ReassignmentRefused};
 use crate::handlers::RequestContext;
 use crate::handlers::message::message;
 use crate::metadata::MetadataHandle;

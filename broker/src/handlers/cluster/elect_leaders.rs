@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use varve_controller::{ChangeError, ElectLeaders, Election, ElectionRefused};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
@@ -10,7 +11,6 @@ use varve_protocol::messages::elect_leaders::{
 use varve_protocol::vocabulary::{PartitionIndex, TopicIdPartition};
 
 use crate::broker::Broker;
-use crate::controller::{ChangeError, ElectLeaders, Election, ElectionRefused};
 use crate::handlers::RequestContext;
 use crate::handlers::message::message;
 use crate::metadata::{MetadataHandle, MetadataImage, TopicImage};

@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 
+use varve_controller::RemoveBroker;
 use varve_protocol::messages::unregister_broker::{
     UnregisterBrokerRequest, UnregisterBrokerResponse,
 };
 use varve_protocol::vocabulary::BrokerId;
 
 use crate::broker::Broker;
-use crate::controller::RemoveBroker;
 use crate::handlers::RequestContext;
 use crate::handlers::message::message;
 use crate::metadata::MetadataHandle;

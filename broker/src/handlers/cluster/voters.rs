@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use varve_controller::{VoterChange, VoterRefused};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
@@ -10,7 +11,6 @@ use varve_protocol::messages::{
 use varve_protocol::vocabulary::BrokerId;
 
 use crate::broker::Broker;
-use crate::controller::{VoterChange, VoterRefused};
 use crate::handlers::RequestContext;
 use crate::metadata::MetadataHandle;
 

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
+use varve_controller::ConfigEdits;
 use varve_protocol::messages::alter_configs::{
     AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse,
 };
 
 use super::config_changes::{ResourceChange, apply_changes};
 use crate::broker::Broker;
-use crate::controller::ConfigEdits;
 use crate::handlers::RequestContext;
 use crate::metadata::MetadataHandle;
 

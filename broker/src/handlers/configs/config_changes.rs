@@ -3,8 +3,9 @@
 
 use std::collections::HashMap;
 
+use varve_controller::{AlterConfigs, ConfigChange, ConfigEdits, ConfigError};
+
 use super::config_resource::{ResourceError, parse_resource};
-use crate::controller::{AlterConfigs, ConfigChange, ConfigEdits, ConfigError};
 use crate::handlers::message::message;
 use crate::metadata::MetadataHandle;
 

@@ -1,9 +1,9 @@
 //! The resources of configuration requests: converts the type and name from the request.
 
+use varve_controller::{ConfigError, ConfigResource};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::BrokerId;
 
-use crate::controller::{ConfigError, ConfigResource};
 use crate::metadata::MetadataHandle;
 
 pub(crate) const TOPIC: i8 = 2;

@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use varve_controller::{ConfigError, ConfigResource};
 use varve_protocol::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
     DescribeConfigsResponse, DescribeConfigsResult, DescribeConfigsSynonym,
@@ -11,7 +12,6 @@ use varve_protocol::messages::describe_configs::{
 
 use super::config_resource::{BROKER, ResourceError, is_without_keys, parse_own_resource};
 use crate::broker::Broker;
-use crate::controller::{ConfigError, ConfigResource};
 use crate::handlers::RequestContext;
 use crate::handlers::message::message;
 use crate::metadata::{MetadataHandle, check_topic_name};

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use varve_controller::ConfigEdits;
 use varve_protocol::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterConfigsResourceResponse, AlterableConfig,
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
@@ -10,7 +11,6 @@ use varve_protocol::messages::incremental_alter_configs::{
 use super::config_changes::{ResourceChange, apply_changes};
 use super::config_resource::ResourceError;
 use crate::broker::Broker;
-use crate::controller::ConfigEdits;
 use crate::handlers::RequestContext;
 use crate::metadata::MetadataHandle;
 use crate::topic_config::{AlterOperation, ConfigEdit};

@@ -3,12 +3,12 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use varve_controller::{CreatePartitions, NewPartitions, TopicError};
 use varve_protocol::messages::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopicResult,
 };
 
 use crate::broker::Broker;
-use crate::controller::{CreatePartitions, NewPartitions, TopicError};
 use crate::handlers::RequestContext;
 use crate::handlers::message::message;
 use crate::metadata::MetadataHandle;

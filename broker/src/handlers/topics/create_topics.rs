@@ -3,13 +3,13 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use varve_controller::{CreatedTopic, NewTopic, ReplicaAssignment, TopicError};
 use varve_protocol::messages::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest,
     CreateTopicsResponse,
 };
 
 use crate::broker::Broker;
-use crate::controller::{CreatedTopic, NewTopic, ReplicaAssignment, TopicError};
 use crate::handlers::RequestContext;
 use crate::handlers::message::message;
 use crate::metadata::MetadataHandle;

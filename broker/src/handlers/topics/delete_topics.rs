@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use varve_controller::{DeleteTopics, TopicError, TopicSelector};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::delete_topics::{
     DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse,
@@ -10,7 +11,6 @@ use varve_protocol::messages::delete_topics::{
 use varve_protocol::vocabulary::TopicId;
 
 use crate::broker::Broker;
-use crate::controller::{DeleteTopics, TopicError, TopicSelector};
 use crate::handlers::RequestContext;
 use crate::handlers::message::message;
 use crate::metadata::MetadataHandle;

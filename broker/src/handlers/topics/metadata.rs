@@ -4,6 +4,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
+use varve_controller::NewTopic;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
@@ -14,7 +15,6 @@ use varve_protocol::wire::decode_body;
 
 use super::response_cache::{EncodedResponse, ResponseCache, encode};
 use crate::broker::Broker;
-use crate::controller::NewTopic;
 use crate::handlers::RequestContext;
 use crate::handlers::security::authorized_operations::{CLUSTER_OPERATIONS, TOPIC_OPERATIONS};
 use crate::metadata::{
@@ -188,7 +188,7 @@ async fn create_missing(
             for (name, result) in missing.into_iter().zip(results) {
                 match result {
                     // A concurrent request may have created the topic.
-                    Ok(_) | Err(crate::controller::TopicError::Exists(_)) => {}
+                    Ok(_) | Err(varve_controller::TopicError::Exists(_)) => {}
                     Err(error) => errors.push((name, error.code())),
                 }
             }

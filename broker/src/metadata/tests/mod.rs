@@ -1,11 +1,8 @@
-//! Tests of the metadata at its boundaries: planning by tables, the image by properties, the handle
-//! with a log in memory and a host that records all calls.
+//! Tests of the metadata log on a simulated disk, and of the handle with a log in memory and a host
+//! that records all calls.
 
 mod cluster_settings;
-mod control;
 mod handle;
-mod image;
-mod plan;
 mod store;
 pub(crate) mod world;
 

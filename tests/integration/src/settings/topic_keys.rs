@@ -146,7 +146,7 @@ static UNSEEN: &[(&str, &str, &str)] = &[
     (
         "unclean.leader.election.enable",
         "all replicas in sync must be lost; the tests of elections do that to a metadata image",
-        "broker/src/controller/plan/partition_changes.rs",
+        "broker/controller/src/plan/partition_changes.rs",
     ),
 ];
 

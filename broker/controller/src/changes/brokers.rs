@@ -1,0 +1,152 @@
+//! Requests that concern brokers.
+
+use varve_metadata::record::MetadataRecord;
+use varve_protocol::vocabulary::BrokerId;
+use varve_replication::sabotage::{self, Sabotage};
+
+use crate::change::{Change, ChangeError};
+use crate::plan::{
+    BrokerRegistration, RegisterRefused, RemovalRefused, check_registration, plan_fence,
+    plan_preferred_leaders, plan_register_broker, plan_register_member, plan_remove_broker,
+    plan_shutdown, plan_unfence,
+};
+use crate::planning::Planning;
+
+/// A broker that forms a cluster by itself has started.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RegisterBroker(pub BrokerRegistration);
+
+impl Change for RegisterBroker {
+    type Outcome = ();
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
+        planning.ensure_cluster_settings();
+        let planned = plan_register_broker(planning.image, &self.0);
+        planning.apply(with_new_epoch(planned, planning.quorum.last()));
+        Ok(())
+    }
+}
+
+/// Makes the epoch of a registration higher than every earlier one. The image knows only the epochs of brokers
+/// that are still registered, so the epoch is at least the index of the log entry, as in Kafka (KIP-631).
+fn with_new_epoch(mut records: Vec<MetadataRecord>, last_index: u64) -> Vec<MetadataRecord> {
+    let index = i64::try_from(last_index + 1).expect("a log has fewer entries");
+    for record in &mut records {
+        if let MetadataRecord::RegisterBroker(broker) = record {
+            broker.epoch = broker.epoch.max(index);
+        }
+    }
+    records
+}
+
+/// One broker of several has started.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RegisterMember(pub BrokerRegistration);
+
+impl Change for RegisterMember {
+    /// The epoch of the registration.
+    type Outcome = Result<i64, RegisterRefused>;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        let Self(registration) = self;
+        if let Err(refused) = check_registration(planning.image, &registration) {
+            return Ok(Err(refused));
+        }
+        // The former process is fenced first, together with all others that ended with it.
+        let former = planning.image.broker(registration.id);
+        let former =
+            former.filter(|it| !it.is_fenced && it.incarnation != registration.incarnation);
+        if let Some(former) = former.filter(|_| !sabotage::is_on(Sabotage::StayInSyncOnRestart)) {
+            planning.restarted.insert(former.id, former.epoch);
+            return Err(ChangeError::Busy);
+        }
+        planning.ensure_cluster_settings();
+        let planned = plan_register_member(planning.image, planning.fixed(), &registration);
+        planning.apply(with_new_epoch(planned, planning.quorum.last()));
+        let registered = planning.image.broker(registration.id);
+        Ok(Ok(registered.expect("it is registered by now").epoch))
+    }
+}
+
+/// Removes a broker for good.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RemoveBroker(pub BrokerId);
+
+impl Change for RemoveBroker {
+    type Outcome = Result<(), RemovalRefused>;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        let voters = planning.quorum.membership().voters;
+        let planned = plan_remove_broker(planning.image, &voters, self.0);
+        Ok(planned.map(|planned| planning.apply(planned)))
+    }
+}
+
+/// A change that the controller makes by itself, because brokers sent heartbeats or did not.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LivenessChange {
+    /// Fence brokers together.
+    Fence(Vec<Fencing>),
+    /// Unfence a broker that is alive again.
+    Unfence {
+        /// Which.
+        id: BrokerId,
+        /// Of its registration.
+        epoch: i64,
+    },
+    /// A broker is about to shut down.
+    ShutDown {
+        /// Which.
+        id: BrokerId,
+        /// Of its registration.
+        epoch: i64,
+    },
+    /// Elect the preferred replica of every partition where possible.
+    PreferLeaders,
+}
+
+/// A broker to fence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Fencing {
+    /// The broker.
+    pub id: BrokerId,
+    /// The epoch of its registration.
+    pub epoch: i64,
+    /// The reason.
+    pub why: &'static str,
+    /// Time since its last heartbeat.
+    pub silent_ms: i64,
+}
+
+impl Change for LivenessChange {
+    type Outcome = ();
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
+        let (image, fixed) = (&*planning.image, planning.fixed());
+        let is_unfence = matches!(self, Self::Unfence { .. });
+        let planned = match self {
+            Self::Fence(fencings) => {
+                let mut brokers = Vec::new();
+                for Fencing { id, epoch, why, silent_ms } in fencings {
+                    if image.broker(id).is_some_and(|it| !it.is_fenced && it.epoch == epoch) {
+                        tracing::warn!(
+                            broker = %id, broker_epoch = epoch, reason = why, silent_ms,
+                            "broker fenced"
+                        );
+                        brokers.push((id, epoch));
+                    }
+                }
+                plan_fence(image, fixed, &brokers)
+            }
+            Self::Unfence { id, epoch } => plan_unfence(image, fixed, id, epoch),
+            Self::ShutDown { id, epoch } => plan_shutdown(image, fixed, id, epoch),
+            Self::PreferLeaders => plan_preferred_leaders(image),
+        };
+        planning.apply(planned);
+        if is_unfence {
+            // The broker has reported its logs while it was fenced.
+            planning.elect_from_reports(&planning.reports.partitions());
+        }
+        Ok(())
+    }
+}

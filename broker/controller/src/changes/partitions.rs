@@ -1,0 +1,110 @@
+//! Requests that concern the replicas and leaders of partitions.
+
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+
+use crate::change::{Change, ChangeError};
+use crate::plan::{
+    AlteredPartition, Election, ElectionRefused, IsrChange, Reassignment, ReassignmentRefused,
+    plan_alter_partition, plan_election, plan_reassignment,
+};
+use crate::planning::Planning;
+use crate::reports::ReportedLog;
+
+/// A broker requests other in-sync replicas, and reports its logs for elections.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AlterPartitions {
+    /// The leader.
+    pub leader: BrokerId,
+    /// Of its registration.
+    pub epoch: i64,
+    /// The requested changes.
+    pub changes: Vec<IsrChange>,
+    /// The reported logs. They have no outcome.
+    pub reports: Vec<ReportedLog>,
+}
+
+impl Change for AlterPartitions {
+    type Outcome = Vec<Result<AlteredPartition, ErrorCode>>;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        let Self { leader, epoch, changes, reports } = self;
+        let reported: Vec<_> = reports.iter().map(|report| report.partition).collect();
+        for report in reports {
+            planning.reports.insert(report, planning.image);
+        }
+        planning.elect_from_reports(&reported);
+        let is_same_run = planning.image.broker(leader).is_some_and(|broker| broker.epoch == epoch);
+        let mut alter = |change: &IsrChange| {
+            if !is_same_run {
+                return Err(ErrorCode::StaleBrokerEpoch);
+            }
+            let (planned, altered) =
+                plan_alter_partition(planning.image, planning.fixed(), leader, change)?;
+            planning.apply(planned);
+            // A finished reassignment may have taken the leader itself away.
+            let leads_on = altered.leader == Some(leader);
+            // With eligible replicas, the leader must not commit. It may not know the minimum that
+            // says so yet, so it learns this ISR only from the metadata.
+            let has_elr =
+                planning.image.partition(&change.partition).is_some_and(|it| !it.elr.is_empty());
+            match (leads_on, has_elr) {
+                (false, _) => Err(ErrorCode::NewLeaderElected),
+                (true, true) => Err(ErrorCode::InvalidUpdateVersion),
+                (true, false) => Ok(altered),
+            }
+        };
+        Ok(changes.iter().map(&mut alter).collect())
+    }
+}
+
+/// Elects leaders.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ElectLeaders {
+    /// How.
+    pub election: Election,
+    /// Of which partitions.
+    pub partitions: Vec<TopicIdPartition>,
+}
+
+impl Change for ElectLeaders {
+    type Outcome = Vec<Result<(), ElectionRefused>>;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        let mut elect = |name: &TopicIdPartition| {
+            let planned = plan_election(
+                planning.image,
+                planning.fixed(),
+                planning.reports,
+                self.election,
+                *name,
+            )?;
+            if self.election == Election::Unclean {
+                tracing::warn!(
+                    partition = %name,
+                    "unclean leader elected, acknowledged records may be lost"
+                );
+            }
+            planning.apply(planned);
+            Ok(())
+        };
+        Ok(self.partitions.iter().map(&mut elect).collect())
+    }
+}
+
+/// Moves replicas, or stops moving them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reassign(pub Vec<Reassignment>);
+
+impl Change for Reassign {
+    type Outcome = Vec<Result<(), ReassignmentRefused>>;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        let mut reassign = |request: &Reassignment| {
+            let planned = plan_reassignment(planning.image, planning.fixed(), request)?;
+            planning.apply(planned);
+            Ok(())
+        };
+        Ok(self.0.iter().map(&mut reassign).collect())
+    }
+}

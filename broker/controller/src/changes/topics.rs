@@ -1,0 +1,146 @@
+//! Requests that create and delete topics and partitions.
+
+use std::sync::Arc;
+
+use varve_metadata::TopicImage;
+use varve_metadata::topic_config::ConfigMap;
+use varve_protocol::vocabulary::TopicId;
+
+use crate::change::{Change, ChangeError, FailedLogs};
+use crate::plan::{
+    NewPartitions, NewTopic, PlanSettings, TopicError, TopicSelector, plan_create_partitions,
+    plan_create_topic, plan_delete_topic,
+};
+use crate::planning::Planning;
+
+/// Creates topics, each under a fresh id.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CreateTopics {
+    /// Which.
+    pub topics: Vec<NewTopic>,
+    /// Only check the request.
+    pub validate_only: bool,
+}
+
+/// A topic that was created, or passed validation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CreatedTopic {
+    /// Its id. The id of a topic that was only validated is never used.
+    pub id: TopicId,
+    /// How many partitions it has.
+    pub partition_count: i32,
+    /// How many replicas each has.
+    pub replication_factor: i16,
+    /// Its own configuration values.
+    pub configs: ConfigMap,
+}
+
+impl Change for CreateTopics {
+    type Outcome = Vec<Result<CreatedTopic, TopicError>>;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        let mut new_partitions = NewPartitionCount::new(planning.settings);
+        let mut create = |request: &NewTopic| {
+            let id = planning.fresh_id();
+            let planned = plan_create_topic(planning.image, planning.settings, request, id)?;
+            new_partitions.add(usize::try_from(planned.partition_count).unwrap_or(0))?;
+            if !self.validate_only {
+                planning.apply(planned.records);
+            }
+            Ok(CreatedTopic {
+                id,
+                partition_count: planned.partition_count,
+                replication_factor: planned.replication_factor,
+                configs: planned.configs,
+            })
+        };
+        Ok(self.topics.iter().map(&mut create).collect())
+    }
+
+    fn report_failed_logs(outcome: &mut Self::Outcome, failed: &FailedLogs) {
+        report_failed_logs(outcome, failed, |created| created.id);
+    }
+}
+
+/// Deletes topics.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeleteTopics(pub Vec<TopicSelector>);
+
+impl Change for DeleteTopics {
+    /// The topics as they were.
+    type Outcome = Vec<Result<Arc<TopicImage>, TopicError>>;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        let mut delete = |selector: &TopicSelector| {
+            let (removal, topic) = plan_delete_topic(planning.image, selector)?;
+            planning.apply(removal);
+            Ok(topic)
+        };
+        Ok(self.0.iter().map(&mut delete).collect())
+    }
+}
+
+/// Adds partitions to topics.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CreatePartitions {
+    /// To which, and how many.
+    pub topics: Vec<NewPartitions>,
+    /// Only check the request.
+    pub validate_only: bool,
+}
+
+impl Change for CreatePartitions {
+    /// The ids of the topics.
+    type Outcome = Vec<Result<TopicId, TopicError>>;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        let mut new_partitions = NewPartitionCount::new(planning.settings);
+        let mut create = |request: &NewPartitions| {
+            let planned = plan_create_partitions(planning.image, planning.settings, request)?;
+            new_partitions.add(planned.len())?;
+            if !self.validate_only {
+                planning.apply(planned);
+            }
+            planning.image.topic_id(&request.name).ok_or(TopicError::UnknownTopic)
+        };
+        Ok(self.topics.iter().map(&mut create).collect())
+    }
+
+    fn report_failed_logs(outcome: &mut Self::Outcome, failed: &FailedLogs) {
+        report_failed_logs(outcome, failed, |id| *id);
+    }
+}
+
+fn report_failed_logs<T>(
+    results: &mut [Result<T, TopicError>],
+    failed: &FailedLogs,
+    topic_id: impl Fn(&T) -> TopicId,
+) {
+    for result in results {
+        let reason = result.as_ref().ok().and_then(|topic| failed.get(&topic_id(topic)));
+        if let Some(reason) = reason {
+            *result = Err(TopicError::Storage(reason.clone()));
+        }
+    }
+}
+
+/// Bounds the partitions that one request creates, as Kafka does. This includes requests that are
+/// only validated, because their responses are as long.
+struct NewPartitionCount {
+    count: usize,
+    count_max: usize,
+}
+
+impl NewPartitionCount {
+    fn new(settings: &PlanSettings) -> Self {
+        Self { count: 0, count_max: settings.limits.new_partitions_max }
+    }
+
+    fn add(&mut self, count: usize) -> Result<(), TopicError> {
+        if self.count + count > self.count_max {
+            return Err(TopicError::TooManyNewPartitions);
+        }
+        self.count += count;
+        Ok(())
+    }
+}

@@ -1,0 +1,41 @@
+//! What only the active controller does: it decides every change of the metadata.
+//!
+//! - `change`: what a request to the controller defines. `changes`: the requests.
+//! - `planning`: the state in which a request is planned.
+//! - `plan`: the decisions, as pure functions from an image to records. `placement`: which brokers
+//!   get replicas.
+//! - `liveness`: which brokers are alive.
+//! - `reports`: the logs that replicas have reported for elections.
+//! - `voters`: changes of the metadata quorum.
+//!
+//! This crate does no I/O and reads no clock. The broker's planner runs it on the leader of the
+//! metadata quorum.
+#![forbid(unsafe_code)]
+
+mod change;
+mod changes;
+mod liveness;
+mod placement;
+pub mod plan;
+mod planning;
+mod reports;
+#[cfg(test)]
+mod tests;
+mod voters;
+
+pub use change::{Change, ChangeError, FailedLogs};
+pub use changes::{
+    AllocateProducerIds, AlterConfigs, AlterPartitions, CreatePartitions, CreateTopics,
+    CreatedTopic, DeleteTopics, ElectLeaders, EnsureClusterId, Fencing, GrowInternalTopics,
+    LivenessChange, Reassign, RegisterBroker, RegisterMember, RemoveBroker,
+};
+pub use liveness::{Heartbeat, HeartbeatAnswer, Liveness};
+pub use plan::{
+    AlteredPartition, BrokerRegistration, ConfigChange, ConfigEdits, ConfigError, ConfigResource,
+    Election, ElectionRefused, IsrChange, MetadataLimits, NewPartitions, NewTopic, PlanSettings,
+    ProducerIdBlock, Reassignment, ReassignmentRefused, RegisterRefused, RemovalRefused,
+    ReplicaAssignment, TopicError, TopicSelector, leads_nothing_movable,
+};
+pub use planning::{IdSource, Planning};
+pub use reports::{LogReports, ReportedLog};
+pub use voters::{VoterChange, VoterRefused};

@@ -1,0 +1,199 @@
+//! Decides which brokers are alive. Runs on the controller.
+//!
+//! A broken connection shows that a broker's process has died. A broker that sends no heartbeat is
+//! fenced after a timeout. This is a pure value: the caller passes the time.
+//!
+//! ```text
+//! registered (fenced) ── heartbeat ─► alive ── silent for a second, or process gone ─► fenced
+//!        ▲                              ▲ └─ wants to end ─► in controlled shutdown ─► ends
+//!        └── registers anew ────────────┴──────── heartbeat ◄──────────────────────────┘
+//! ```
+//! Source: KIP-631 (heartbeats, fencing); Kafka's balancing of preferred leaders.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use varve_metadata::MetadataImage;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::BrokerId;
+
+use super::changes::{Fencing, LivenessChange};
+use super::plan::{leads_nothing_movable, unbalanced};
+
+/// A broker that sends no heartbeat for this long is fenced.
+const SILENCE_MS_MAX: i64 = 1_000;
+/// Preferred leaders are restored once nothing has changed for this long. librdkafka waits up to 10
+/// s before it reconnects to a broker that was away, and could not produce until then.
+const BALANCE_AFTER_MS: i64 = 15_000;
+
+/// The heartbeat that each broker sends regularly.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Heartbeat {
+    /// The sender.
+    pub broker: BrokerId,
+    /// The epoch of its registration.
+    pub epoch: i64,
+    /// The last metadata log entry that the sender has applied.
+    pub applied: u64,
+    /// The sender wants to shut down.
+    pub wants_shutdown: bool,
+}
+
+/// The response to a heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HeartbeatAnswer {
+    /// Why the heartbeat was rejected, or none.
+    pub code: ErrorCode,
+    /// The broker has applied its registration, or the record that fenced it.
+    pub is_caught_up: bool,
+    /// The broker is fenced.
+    pub is_fenced: bool,
+    /// The broker leads no partition that another broker can lead, and may shut down.
+    pub may_end: bool,
+}
+
+impl HeartbeatAnswer {
+    /// The response to a rejected heartbeat.
+    pub fn refused(code: ErrorCode) -> Self {
+        Self { code, is_caught_up: false, is_fenced: true, may_end: false }
+    }
+}
+
+/// When each broker sent its last heartbeat.
+#[derive(Debug, Default)]
+pub struct Liveness {
+    /// Empty while another broker is the controller.
+    last_heartbeat_ms: BTreeMap<BrokerId, i64>,
+    /// Fenced brokers that send heartbeats, and the log entry that each must apply before it is
+    /// unfenced. Once it has, it knows that it leads nothing.
+    must_show: BTreeMap<BrokerId, u64>,
+    /// Brokers that have sent no heartbeat since [`Self::on_elected_after_start`].
+    unheard: BTreeSet<BrokerId>,
+    /// When a broker's state last changed.
+    stirred_ms: i64,
+    /// The time of the last tick.
+    ticked_ms: i64,
+}
+
+impl Liveness {
+    /// This broker becomes the controller. All timeouts start now.
+    pub fn on_elected(&mut self, now_ms: i64, image: &MetadataImage) {
+        self.last_heartbeat_ms = image.brokers().map(|broker| (broker.id, now_ms)).collect();
+        self.must_show.clear();
+        self.stirred_ms = now_ms;
+        self.ticked_ms = now_ms;
+    }
+
+    /// This broker has become the controller before its process was registered, so all brokers may
+    /// have lost power. It fences none of them until it knows which ones are alive. If it fenced
+    /// them one by one, the first would lose its eligibility to others that cannot commit either.
+    pub fn on_elected_after_start(&mut self, image: &MetadataImage) {
+        let unfenced = image.brokers().filter(|broker| !broker.is_fenced);
+        self.unheard = unfenced.map(|broker| broker.id).collect();
+    }
+
+    /// Another broker is the controller.
+    pub fn on_resigned(&mut self) {
+        self.last_heartbeat_ms.clear();
+        self.unheard.clear();
+        self.must_show.clear();
+    }
+
+    /// A broker sent a heartbeat. `last` is the last entry of the log.
+    pub fn on_heartbeat(
+        &mut self,
+        heartbeat: Heartbeat,
+        last: u64,
+        now_ms: i64,
+        image: &MetadataImage,
+    ) -> (HeartbeatAnswer, Option<LivenessChange>) {
+        let Heartbeat { broker: id, epoch, applied, wants_shutdown } = heartbeat;
+        let refused = HeartbeatAnswer::refused;
+        let Some(broker) = image.broker(id) else {
+            return (refused(ErrorCode::BrokerIdNotRegistered), None);
+        };
+        if broker.epoch != epoch {
+            return (refused(ErrorCode::StaleBrokerEpoch), None);
+        }
+        self.last_heartbeat_ms.insert(id, now_ms);
+        self.unheard.remove(&id);
+        let is_caught_up = if broker.is_fenced {
+            applied >= *self.must_show.entry(id).or_insert(last)
+        } else {
+            self.must_show.remove(&id);
+            true
+        };
+        let answer = HeartbeatAnswer {
+            code: ErrorCode::None,
+            is_caught_up,
+            is_fenced: broker.is_fenced,
+            may_end: wants_shutdown && leads_nothing_movable(image, id),
+        };
+        let change = if wants_shutdown && !broker.in_controlled_shutdown {
+            Some(LivenessChange::ShutDown { id, epoch })
+        } else if broker.is_fenced && is_caught_up && !wants_shutdown {
+            self.stirred_ms = now_ms;
+            Some(LivenessChange::Unfence { id, epoch })
+        } else {
+            None
+        };
+        (answer, change)
+    }
+
+    /// The processes that registered with these epochs have died. Other processes of the same
+    /// brokers may already run. Leaves in `lost` those that are to be fenced later.
+    pub fn on_peers_lost(
+        &mut self,
+        lost: &mut BTreeMap<BrokerId, i64>,
+        now_ms: i64,
+        image: &MetadataImage,
+    ) -> Option<LivenessChange> {
+        let unfenced = |id: &BrokerId| image.broker(*id).filter(|broker| !broker.is_fenced);
+        self.unheard.retain(|id| unfenced(id).is_some());
+        lost.retain(|id, epoch| unfenced(id).is_some_and(|broker| broker.epoch == *epoch));
+        if lost.is_empty() || self.unheard.iter().any(|id| !lost.contains_key(id)) {
+            return None;
+        }
+        self.stirred_ms = now_ms;
+        let fencing = |(id, epoch)| {
+            let silent_ms = self.last_heartbeat_ms.get(&id).map_or(0, |last_ms| now_ms - last_ms);
+            Fencing { id, epoch, why: "process exited", silent_ms }
+        };
+        Some(LivenessChange::Fence(std::mem::take(lost).into_iter().map(fencing).collect()))
+    }
+
+    /// Time passes.
+    pub fn on_tick(&mut self, now_ms: i64, image: &MetadataImage) -> Vec<LivenessChange> {
+        self.ignore_own_pause(now_ms);
+        let mut silent = Vec::new();
+        for broker in image.brokers().filter(|broker| !broker.is_fenced) {
+            let last_heartbeat_ms = *self.last_heartbeat_ms.entry(broker.id).or_insert(now_ms);
+            let silent_ms = now_ms - last_heartbeat_ms;
+            if silent_ms > SILENCE_MS_MAX {
+                let (id, epoch, why) = (broker.id, broker.epoch, "missed heartbeats");
+                silent.push(Fencing { id, epoch, why, silent_ms });
+                self.stirred_ms = now_ms;
+            }
+        }
+        let mut changes =
+            Vec::from_iter((!silent.is_empty()).then_some(LivenessChange::Fence(silent)));
+        if changes.is_empty() && now_ms - self.stirred_ms > BALANCE_AFTER_MS {
+            self.stirred_ms = now_ms;
+            if !unbalanced(image, 1).is_empty() {
+                changes.push(LivenessChange::PreferLeaders);
+            }
+        }
+        changes
+    }
+
+    /// If the controller itself was paused (by the scheduler or a slow disk), brokers are not
+    /// fenced for that time.
+    fn ignore_own_pause(&mut self, now_ms: i64) {
+        let absent_ms = now_ms - self.ticked_ms;
+        if absent_ms > SILENCE_MS_MAX / 2 {
+            self.last_heartbeat_ms.values_mut().for_each(|last_heartbeat_ms| {
+                *last_heartbeat_ms = now_ms.min(*last_heartbeat_ms + absent_ms);
+            });
+        }
+        self.ticked_ms = now_ms;
+    }
+}

@@ -1,0 +1,162 @@
+//! Brokers that fail, return, shut down, or enter maintenance.
+//!
+//! Each is one batch of records, whatever the number of partitions: all leaders move in one commit.
+
+use varve_metadata::record::{BrokerChangeRecord, MetadataRecord};
+use varve_metadata::topic_config::StaticConfig;
+use varve_metadata::{BrokerImage, MetadataImage};
+use varve_protocol::vocabulary::BrokerId;
+
+use super::partition_changes::{
+    BrokerState, BrokerStates, PartitionChangePlanner, change, for_each_partition,
+};
+
+/// Plans the fencing of brokers, each with the epoch of its registration. They leave the in-sync
+/// sets together, and other brokers lead their partitions. Skips brokers that are already fenced or
+/// have registered again.
+#[must_use]
+pub fn plan_fence(
+    image: &MetadataImage,
+    fixed: &StaticConfig,
+    brokers: &[(BrokerId, i64)],
+) -> Vec<MetadataRecord> {
+    let brokers = brokers.iter().filter_map(|(id, epoch)| registered(image, *id, *epoch));
+    let fence = |broker: &BrokerImage| (broker.id, changed(broker, |it| it.is_fenced = Some(true)));
+    let (ids, mut records): (Vec<_>, Vec<_>) =
+        brokers.filter(|broker| !broker.is_fenced).map(fence).unzip();
+    if ids.is_empty() {
+        return records;
+    }
+    let planner = ids.iter().fold(PartitionChangePlanner::new(image, fixed), |planner, id| {
+        planner.with(*id, BrokerState::Unavailable)
+    });
+    for_each_partition(image, &planner, |name, old, rule| {
+        if !old.isr.iter().any(|member| ids.contains(member)) {
+            return;
+        }
+        let mut next = old.clone();
+        planner.remove_from_isr(&mut next, &ids, rule);
+        if old.leader.is_some_and(|leader| ids.contains(&leader)) {
+            planner.elect(&mut next);
+        }
+        records.extend(change(name, old, &next, false));
+    });
+    records
+}
+
+/// Plans the unfencing of a broker. It leads again where it has the only replica.
+#[must_use]
+pub fn plan_unfence(
+    image: &MetadataImage,
+    fixed: &StaticConfig,
+    id: BrokerId,
+    epoch: i64,
+) -> Vec<MetadataRecord> {
+    let Some(broker) = registered(image, id, epoch).filter(|broker| broker.is_fenced) else {
+        return Vec::new();
+    };
+    let mut records = vec![changed(broker, |record| record.is_fenced = Some(false))];
+    let is_reluctant = broker.in_controlled_shutdown || broker.is_draining;
+    let broker_state = if is_reluctant { BrokerState::Draining } else { BrokerState::Ready };
+    let planner = PartitionChangePlanner::new(image, fixed).with(id, broker_state);
+    for_each_partition(image, &planner, |name, old, _| {
+        if old.leader.is_none() && old.isr.contains(&id) {
+            let mut next = old.clone();
+            planner.elect(&mut next);
+            records.extend(change(name, old, &next, false));
+        }
+    });
+    records
+}
+
+/// Plans the controlled shutdown of a broker. It leaves the in-sync sets, so that no
+/// acknowledgement waits for it, and other brokers lead its partitions. It keeps those that no
+/// other broker can lead.
+#[must_use]
+pub fn plan_shutdown(
+    image: &MetadataImage,
+    fixed: &StaticConfig,
+    id: BrokerId,
+    epoch: i64,
+) -> Vec<MetadataRecord> {
+    let broker = registered(image, id, epoch).filter(|broker| !broker.in_controlled_shutdown);
+    let Some(broker) = broker else { return Vec::new() };
+    let mut records = vec![changed(broker, |record| record.in_controlled_shutdown = Some(true))];
+    let planner = PartitionChangePlanner::new(image, fixed).with(id, BrokerState::Draining);
+    for_each_partition(image, &planner, |name, old, rule| {
+        let is_leader = old.leader == Some(id);
+        if !is_leader && !old.isr.contains(&id) {
+            return;
+        }
+        let mut next = old.clone();
+        planner.remove_from_isr(&mut next, &[id], rule);
+        if is_leader {
+            planner.elect(&mut next);
+            if next.leader.is_none() {
+                return;
+            }
+        }
+        records.extend(change(name, old, &next, false));
+    });
+    records
+}
+
+/// Plans that a broker enters or leaves maintenance. During maintenance, other brokers lead its
+/// partitions where possible. The broker stays in sync, so that maintenance costs no redundancy.
+#[must_use]
+pub fn plan_maintenance(
+    image: &MetadataImage,
+    fixed: &StaticConfig,
+    id: BrokerId,
+    is_draining: bool,
+) -> Vec<MetadataRecord> {
+    let broker = image.broker(id).filter(|broker| broker.is_draining != is_draining);
+    let Some(broker) = broker else { return Vec::new() };
+    let mut records = vec![changed(broker, |record| record.is_draining = Some(is_draining))];
+    if !is_draining {
+        // It leads partitions again after the next election of preferred leaders.
+        return records;
+    }
+    let broker_state =
+        if broker.is_fenced { BrokerState::Unavailable } else { BrokerState::Draining };
+    let planner = PartitionChangePlanner::new(image, fixed).with(id, broker_state);
+    for_each_partition(image, &planner, |name, old, _| {
+        if old.leader != Some(id) {
+            return;
+        }
+        let mut next = old.clone();
+        planner.elect(&mut next);
+        // Only an in-sync replica on a broker that stays is better than the current leader.
+        let is_ready =
+            next.leader.is_some_and(|next| planner.broker_state(next) == BrokerState::Ready);
+        if is_ready {
+            records.extend(change(name, old, &next, false));
+        }
+    });
+    records
+}
+
+/// Whether no other broker can take over a partition that this broker leads. It can shut down then.
+#[must_use]
+pub fn leads_nothing_movable(image: &MetadataImage, id: BrokerId) -> bool {
+    let broker_states = BrokerStates::of(image);
+    let is_ready = |member: &BrokerId| broker_states.get(*member) == BrokerState::Ready;
+    let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
+    !partitions.any(|one| one.leader == Some(id) && one.isr.iter().any(is_ready))
+}
+
+fn registered(image: &MetadataImage, id: BrokerId, epoch: i64) -> Option<&BrokerImage> {
+    image.broker(id).map(|broker| &**broker).filter(|broker| broker.epoch == epoch)
+}
+
+fn changed(broker: &BrokerImage, set: impl FnOnce(&mut BrokerChangeRecord)) -> MetadataRecord {
+    let mut record = BrokerChangeRecord {
+        id: broker.id,
+        epoch: broker.epoch,
+        is_fenced: None,
+        in_controlled_shutdown: None,
+        is_draining: None,
+    };
+    set(&mut record);
+    MetadataRecord::BrokerChange(record)
+}

@@ -1,0 +1,156 @@
+//! Changes of in-sync sets that replicas propose (KIP-497, KIP-903, KIP-966).
+
+use varve_metadata::record::MetadataRecord;
+use varve_metadata::topic_config::StaticConfig;
+use varve_metadata::{MetadataImage, PartitionImage};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, TopicIdPartition};
+use varve_replication::sabotage::{self, Sabotage};
+
+use super::partition_changes::{
+    BrokerState, PartitionChangePlanner, TopicRule, change, finish_reassignment,
+    starts_leader_epoch,
+};
+
+/// A leader's proposal of a new in-sync set, or a replica's request to leave it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IsrChange {
+    /// The partition to change.
+    pub partition: TopicIdPartition,
+    /// The epoch of the leader that the sender knows.
+    pub leader_epoch: LeaderEpoch,
+    /// The partition epoch that the request is based on.
+    pub partition_epoch: i32,
+    /// The in-sync replicas, each with its broker's epoch where that is known.
+    pub isr: Vec<(BrokerId, Option<i64>)>,
+}
+
+/// A partition after a change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AlteredPartition {
+    /// `None` if no replica can lead.
+    pub leader: Option<BrokerId>,
+    /// The epoch of the leader.
+    pub leader_epoch: LeaderEpoch,
+    /// The in-sync replicas.
+    pub isr: Vec<BrokerId>,
+    /// Increases with each change of the partition.
+    pub partition_epoch: i32,
+}
+
+/// Plans a change of the in-sync set, and the end of a reassignment that it completes. The result
+/// can have a different leader.
+///
+/// # Errors
+/// Kafka's error codes: the sender is not the leader, its epochs are stale, or a proposed member is
+/// not eligible.
+pub fn plan_alter_partition(
+    image: &MetadataImage,
+    fixed: &StaticConfig,
+    leader: BrokerId,
+    request: &IsrChange,
+) -> Result<(Vec<MetadataRecord>, AlteredPartition), ErrorCode> {
+    let TopicIdPartition { topic_id, partition: index } = request.partition;
+    let topic = image.topic_by_id(topic_id).ok_or(ErrorCode::UnknownTopicId)?;
+    let old = topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    if request.leader_epoch > old.leader_epoch || request.partition_epoch > old.partition_epoch {
+        return Err(ErrorCode::NotController);
+    }
+    if !request.isr.iter().any(|(member, _)| *member == leader) {
+        let planner = PartitionChangePlanner::new(image, fixed);
+        return plan_withdrawal(&planner, planner.rule(topic), leader, old, request);
+    }
+    if request.leader_epoch < old.leader_epoch || old.leader != Some(leader) {
+        return Err(ErrorCode::FencedLeaderEpoch);
+    }
+    // In the order of the replicas, as everywhere.
+    let is_member = |id: &BrokerId| request.isr.iter().any(|(member, _)| member == id);
+    let isr: Vec<BrokerId> = old.replicas.iter().copied().filter(is_member).collect();
+    if isr.len() != request.isr.len() || !isr.contains(&leader) {
+        return Err(ErrorCode::InvalidRequest);
+    }
+    if isr.len() == old.isr.len() && isr.iter().all(|id| old.isr.contains(id)) {
+        return Ok((Vec::new(), altered(old, old)));
+    }
+    if !sabotage::is_on(Sabotage::IsrWithoutEpochs) {
+        if request.partition_epoch < old.partition_epoch {
+            return Err(ErrorCode::InvalidUpdateVersion);
+        }
+        check_members(image, old, request)?;
+    }
+    let planner = PartitionChangePlanner::new(image, fixed);
+    let rule = planner.rule(topic);
+    let mut next = old.clone();
+    planner.set_isr(&mut next, isr, rule);
+    finish_reassignment(&mut next, &planner, rule);
+    let altered = altered(old, &next);
+    Ok((change(request.partition, old, &next, false).into_iter().collect(), altered))
+}
+
+/// A replica with unreadable records leaves the in-sync set. If it was the leader, another in-sync
+/// replica leads. A new leader epoch starts in any case, so that the leader forgets the progress of
+/// the replica. The last in-sync replica stays, unless an eligible replica is alive: then both
+/// report their logs for an election.
+fn plan_withdrawal(
+    planner: &PartitionChangePlanner<'_>,
+    rule: TopicRule,
+    broker: BrokerId,
+    old: &PartitionImage,
+    request: &IsrChange,
+) -> Result<(Vec<MetadataRecord>, AlteredPartition), ErrorCode> {
+    if request.leader_epoch < old.leader_epoch || !old.replicas.contains(&broker) {
+        return Err(ErrorCode::FencedLeaderEpoch);
+    }
+    if request.partition_epoch < old.partition_epoch {
+        return Err(ErrorCode::InvalidUpdateVersion);
+    }
+    let rest: Vec<_> = old.isr.iter().copied().filter(|member| *member != broker).collect();
+    let is_rest = |(member, _): &(BrokerId, Option<i64>)| rest.contains(member);
+    if request.isr.len() != rest.len() || !request.isr.iter().all(is_rest) {
+        return Err(ErrorCode::InvalidRequest);
+    }
+    let mut next = old.clone();
+    planner.set_isr(&mut next, rest, rule);
+    if old.leader == Some(broker) {
+        planner.elect(&mut next);
+    }
+    let is_alive = |id: &BrokerId| planner.broker_state(*id) > BrokerState::Unavailable;
+    if next.leader.is_none() && !old.elr.iter().any(is_alive) {
+        return Err(ErrorCode::IneligibleReplica);
+    }
+    let altered = AlteredPartition {
+        leader: next.leader,
+        leader_epoch: LeaderEpoch(old.leader_epoch.0 + 1),
+        isr: next.isr.clone(),
+        partition_epoch: old.partition_epoch + 1,
+    };
+    Ok((change(request.partition, old, &next, true).into_iter().collect(), altered))
+}
+
+fn check_members(
+    image: &MetadataImage,
+    known: &PartitionImage,
+    request: &IsrChange,
+) -> Result<(), ErrorCode> {
+    for (id, epoch) in &request.isr {
+        let broker = image.broker(*id).ok_or(ErrorCode::IneligibleReplica)?;
+        // The leader may not have received the broker epoch of an existing member yet.
+        let is_same_run = epoch.is_none_or(|epoch| epoch == broker.epoch);
+        let is_new = !known.isr.contains(id);
+        if !is_same_run || (is_new && (epoch.is_none() || !broker.is_active())) {
+            return Err(ErrorCode::IneligibleReplica);
+        }
+    }
+    Ok(())
+}
+
+/// The state of a partition after `next` has been applied to `old`.
+fn altered(old: &PartitionImage, next: &PartitionImage) -> AlteredPartition {
+    let is_new_epoch = starts_leader_epoch(old, next);
+    AlteredPartition {
+        leader: next.leader,
+        leader_epoch: LeaderEpoch(old.leader_epoch.0 + i32::from(is_new_epoch)),
+        isr: next.isr.clone(),
+        partition_epoch: old.partition_epoch + i32::from(next != old),
+    }
+}

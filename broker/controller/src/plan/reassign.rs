@@ -1,0 +1,202 @@
+//! Moving replicas to other brokers (KIP-455).
+//!
+//! ```text
+//! asked ─► replicas = target + those to be removed; adding, removing ─► (the added ones catch up)
+//!       ─► all of them in sync, and enough in-sync copies remain: replicas = target
+//!   cancelled before that: replicas = those of before
+//! ```
+
+use varve_metadata::record::MetadataRecord;
+use varve_metadata::topic_config::{MinInSync, StaticConfig};
+use varve_metadata::{MetadataImage, PartitionImage};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicIdPartition};
+
+use super::partition_changes::{
+    PartitionChangePlanner, change, drop_replicas, finish_reassignment, set_replicas,
+};
+use super::remaining_copies::may_cancel;
+
+/// A request to reassign one partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reassignment {
+    /// The topic's name.
+    pub topic: String,
+    /// The partition.
+    pub partition: i32,
+    /// The new replicas, preferred leader first; `None` cancels the current reassignment.
+    pub replicas: Option<Vec<i32>>,
+    /// Whether the replication factor may change (KIP-860).
+    pub may_change_factor: bool,
+}
+
+/// Why a reassignment is refused.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ReassignmentRefused {
+    /// There is no such topic.
+    #[error("Unable to find a topic named {0}.")]
+    UnknownTopic(String),
+    /// There is no such partition.
+    #[error("Unable to find partition {topic}:{partition}.")]
+    UnknownPartition {
+        /// The topic.
+        topic: String,
+        /// The partition.
+        partition: i32,
+    },
+    /// The list is empty.
+    #[error("The manual partition assignment includes an empty replica list.")]
+    Empty,
+    /// A broker that is not registered.
+    #[error(
+        "The manual partition assignment includes broker {0}, but no such broker is registered."
+    )]
+    UnknownBroker(i32),
+    /// The list contains a broker twice.
+    #[error("The manual partition assignment includes the broker {0} more than once.")]
+    BrokerTwice(i32),
+    /// The replication factor would change, and the request does not allow this.
+    #[error(
+        "The reassignment would change the replication factor from {current} to {wanted}, which \
+         the request does not allow."
+    )]
+    FactorChange {
+        /// The current replication factor.
+        current: usize,
+        /// The requested replication factor.
+        wanted: usize,
+    },
+    /// There is nothing to cancel.
+    #[error("No partition reassignment is in progress.")]
+    NotInProgress,
+    /// The partition could never have enough in-sync replicas again.
+    #[error(
+        "The reassignment would leave {wanted} replica(s), but min.insync.replicas is {min}. \
+         Lower min.insync.replicas first."
+    )]
+    BelowMinimum {
+        /// The requested replication factor.
+        wanted: usize,
+        /// The `min.insync.replicas` of the topic.
+        min: usize,
+    },
+    /// The added replicas are needed, because too few of the others are in sync.
+    #[error(
+        "The reassignment cannot be cancelled: too few of the original replicas are in sync. \
+         Start their brokers, or reassign the partition to brokers that are running."
+    )]
+    TooFewInSync,
+}
+
+impl ReassignmentRefused {
+    /// The Kafka error code.
+    #[must_use]
+    pub fn code(&self) -> ErrorCode {
+        match self {
+            Self::UnknownTopic(_) | Self::UnknownPartition { .. } => {
+                ErrorCode::UnknownTopicOrPartition
+            }
+            Self::Empty | Self::UnknownBroker(_) | Self::BrokerTwice(_) | Self::TooFewInSync => {
+                ErrorCode::InvalidReplicaAssignment
+            }
+            Self::FactorChange { .. } | Self::BelowMinimum { .. } => {
+                ErrorCode::InvalidReplicationFactor
+            }
+            Self::NotInProgress => ErrorCode::NoReassignmentInProgress,
+        }
+    }
+}
+
+/// Plans the start or the cancellation of a reassignment.
+///
+/// # Errors
+/// [`ReassignmentRefused`].
+pub fn plan_reassignment(
+    image: &MetadataImage,
+    fixed: &StaticConfig,
+    request: &Reassignment,
+) -> Result<Vec<MetadataRecord>, ReassignmentRefused> {
+    let Reassignment { topic: name, partition, replicas, may_change_factor } = request;
+    let unknown = || ReassignmentRefused::UnknownTopic(name.clone());
+    let topic = image.topic(name).ok_or_else(unknown)?;
+    let partition = PartitionIndex(*partition);
+    let old = topic.partition(partition).ok_or_else(|| ReassignmentRefused::UnknownPartition {
+        topic: name.clone(),
+        partition: partition.0,
+    })?;
+    let planner = PartitionChangePlanner::new(image, fixed);
+    let rule = planner.rule(topic);
+    let mut next = old.clone();
+    match replicas {
+        None => cancel(image, &mut next, rule.min_in_sync)?,
+        Some(target) => {
+            let current = old.replication_factor();
+            let wanted = target.len();
+            if !may_change_factor && current != wanted {
+                return Err(ReassignmentRefused::FactorChange { current, wanted });
+            }
+            begin(image, &mut next, target)?;
+            let min = rule.min_in_sync.replicas(wanted);
+            if wanted < min.min(current) {
+                return Err(ReassignmentRefused::BelowMinimum { wanted, min });
+            }
+        }
+    }
+    finish_reassignment(&mut next, &planner, rule);
+    if next.leader.is_none_or(|leader| !next.replicas.contains(&leader)) {
+        next.leader = None;
+        planner.elect(&mut next);
+    }
+    planner.clear_eligible_if_isr_commits(&mut next, rule);
+    let name = TopicIdPartition { topic_id: topic.id, partition };
+    Ok(change(name, old, &next, false).into_iter().collect())
+}
+
+fn begin(
+    image: &MetadataImage,
+    next: &mut PartitionImage,
+    target: &[i32],
+) -> Result<(), ReassignmentRefused> {
+    if target.is_empty() {
+        return Err(ReassignmentRefused::Empty);
+    }
+    for (index, broker) in target.iter().enumerate() {
+        if image.broker(BrokerId(*broker)).is_none() {
+            return Err(ReassignmentRefused::UnknownBroker(*broker));
+        }
+        if target[..index].contains(broker) {
+            return Err(ReassignmentRefused::BrokerTwice(*broker));
+        }
+    }
+    let target: Vec<BrokerId> = target.iter().copied().map(BrokerId).collect();
+    // This replaces a running reassignment. Replicas that it was adding stay in `adding` if they
+    // are in the new target. Otherwise they are removed.
+    let is_new = |id: &BrokerId| !next.replicas.contains(id) || next.adding.contains(id);
+    let adding: Vec<_> = target.iter().copied().filter(is_new).collect();
+    let removing: Vec<_> =
+        next.replicas.iter().copied().filter(|id| !target.contains(id)).collect();
+    let all = target.iter().chain(&removing).copied().collect();
+    set_replicas(next, all);
+    next.adding = adding;
+    next.removing = removing;
+    Ok(())
+}
+
+fn cancel(
+    image: &MetadataImage,
+    next: &mut PartitionImage,
+    min: MinInSync,
+) -> Result<(), ReassignmentRefused> {
+    if !next.is_reassigning() {
+        return Err(ReassignmentRefused::NotInProgress);
+    }
+    if !may_cancel(image, next, min) {
+        return Err(ReassignmentRefused::TooFewInSync);
+    }
+    let added = std::mem::take(&mut next.adding);
+    next.removing.clear();
+    drop_replicas(next, &added);
+    next.isr.retain(|id| !added.contains(id));
+    next.elr.retain(|id| !added.contains(id));
+    Ok(())
+}

@@ -1,0 +1,53 @@
+//! When a reassignment may delete replicas: only if enough in-sync copies remain.
+
+use std::collections::BTreeSet;
+
+use varve_metadata::topic_config::MinInSync;
+use varve_metadata::{MetadataImage, PartitionImage};
+use varve_protocol::vocabulary::BrokerId;
+
+/// Whether the reassignment of a partition can end. The added replicas must be in sync. As in
+/// Kafka, a lower replication factor needs all target replicas in sync.
+pub(super) fn may_finish(
+    image: &MetadataImage,
+    partition: &PartitionImage,
+    min: MinInSync,
+) -> bool {
+    let PartitionImage { replicas, isr, adding, removing, .. } = partition;
+    let target = without(replicas, removing);
+    let awaited = if adding.len() < removing.len() { &target } else { adding };
+    awaited.iter().all(|id| isr.contains(id))
+        && (removing.is_empty() || has_enough_copies(image, &target, isr, min))
+}
+
+/// Whether the reassignment of a partition can be cancelled. This deletes the added replicas, and
+/// those that are in sync or eligible have all committed records.
+pub(super) fn may_cancel(
+    image: &MetadataImage,
+    partition: &PartitionImage,
+    min: MinInSync,
+) -> bool {
+    let PartitionImage { replicas, isr, elr, adding, .. } = partition;
+    !adding.iter().any(|id| isr.contains(id) || elr.contains(id))
+        || has_enough_copies(image, &without(replicas, adding), isr, min)
+}
+
+/// Whether a partition with only these replicas reaches the minimum, as far as they can at all.
+fn has_enough_copies(
+    image: &MetadataImage,
+    replicas: &[BrokerId],
+    isr: &[BrokerId],
+    min: MinInSync,
+) -> bool {
+    let in_sync: Vec<_> = replicas.iter().copied().filter(|id| isr.contains(id)).collect();
+    let domain_count = |ids: &[BrokerId]| {
+        let racks = ids.iter().map(|id| image.broker(*id).and_then(|it| it.rack.as_deref()));
+        racks.collect::<BTreeSet<_>>().len()
+    };
+    in_sync.len() >= min.replicas(replicas.len()).min(replicas.len())
+        && domain_count(&in_sync) >= min.domains().min(domain_count(replicas))
+}
+
+fn without(replicas: &[BrokerId], gone: &[BrokerId]) -> Vec<BrokerId> {
+    replicas.iter().copied().filter(|id| !gone.contains(id)).collect()
+}

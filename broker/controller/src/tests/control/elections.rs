@@ -1,0 +1,73 @@
+//! Leaders that change although no broker has failed: shutdown, maintenance, and requested
+//! elections.
+
+use varve_metadata::MetadataImage;
+use varve_protocol::vocabulary::BrokerId;
+
+use super::{alter, apply, check, fence, fixed, name, restart, shut_down, unfence, world};
+use crate::plan::{leads_nothing_movable, plan_election, plan_maintenance, unbalanced};
+use crate::{Election, ElectionRefused, LogReports};
+
+#[test]
+fn a_controlled_shutdown_moves_leadership() {
+    let mut image = world(&[&[1, 2, 3], &[1], &[2, 1]], &[]);
+    assert!(!leads_nothing_movable(&image, BrokerId(1)));
+    shut_down(&mut image, 1);
+    check(&image, 0, "2@1 2,3/");
+    check(&image, 1, "1@0 1/");
+    check(&image, 2, "2@0 2/");
+    assert!(leads_nothing_movable(&image, BrokerId(1)));
+    // The other brokers shut down too. The last in-sync replica stays the leader.
+    shut_down(&mut image, 2);
+    shut_down(&mut image, 3);
+    check(&image, 0, "3@2 3/2");
+}
+
+#[test]
+fn maintenance_moves_leaders_and_keeps_the_isr() {
+    let set_maintenance = |image: &mut MetadataImage, is_on| {
+        let records = plan_maintenance(image, &fixed(), BrokerId(1), is_on);
+        apply(image, &records);
+    };
+    let mut image = world(&[&[1, 2, 3], &[1]], &[]);
+    set_maintenance(&mut image, true);
+    check(&image, 0, "2@1 1,2,3/");
+    check(&image, 1, "1@0 1/");
+    // A restart does not end maintenance.
+    restart(&mut image, 1);
+    unfence(&mut image, 1);
+    assert!(image.broker(BrokerId(1)).unwrap().is_draining);
+    check(&image, 1, "1@2 1/");
+    assert_eq!(unbalanced(&image, 10), []);
+    alter(&mut image, 0, &[1, 2, 3]).unwrap();
+    set_maintenance(&mut image, false);
+    assert_eq!(unbalanced(&image, 10), [name(0)]);
+}
+
+#[test]
+fn elections_on_request() {
+    let mut image = world(&[&[1, 2], &[1, 3]], &[]);
+    let elect = |image: &mut MetadataImage, election, index| {
+        let planned = plan_election(image, &fixed(), &LogReports::default(), election, name(index));
+        planned.map(|records| apply(image, &records)).map(|_| ())
+    };
+    let not_needed = Err(ElectionRefused::NotNeeded);
+    assert_eq!(elect(&mut image, Election::Preferred, 0), not_needed);
+    assert_eq!(elect(&mut image, Election::Unclean, 0), not_needed);
+    assert!(elect(&mut image, Election::Preferred, 7).is_err());
+    fence(&mut image, 1);
+    let unavailable = Err(ElectionRefused::PreferredNotAvailable(BrokerId(1)));
+    assert_eq!(elect(&mut image, Election::Preferred, 0), unavailable);
+    unfence(&mut image, 1);
+    assert_eq!(elect(&mut image, Election::Preferred, 0), unavailable);
+    alter(&mut image, 0, &[1, 2]).unwrap();
+    assert_eq!(elect(&mut image, Election::Preferred, 0), Ok(()));
+    check(&image, 0, "1@2 1,2/");
+    // Broker 3 is the only in-sync replica of partition 1. Without it, an election must be unclean.
+    fence(&mut image, 3);
+    check(&image, 1, "-@2 /3");
+    assert_eq!(elect(&mut image, Election::Unclean, 1), Ok(()));
+    check(&image, 1, "1@3 1/");
+    fence(&mut image, 1);
+    assert_eq!(elect(&mut image, Election::Unclean, 1), Err(ElectionRefused::NoReplicaAlive));
+}

@@ -1,0 +1,81 @@
+//! Requests of leaders and replicas to change the in-sync set.
+
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
+
+use super::{
+    alter, alter_as, check, fence, fixed, isr_change, partition, shut_down, unfence, world,
+};
+use crate::IsrChange;
+use crate::plan::plan_alter_partition;
+
+#[test]
+fn only_the_current_leader_changes_the_isr() {
+    let image = world(&[&[1, 2, 3]], &[]);
+    let check = |change: &dyn Fn(&mut IsrChange), leader, expected| {
+        let mut request = isr_change(&image, 0, &[1, 2]);
+        change(&mut request);
+        let planned = plan_alter_partition(&image, &fixed(), BrokerId(leader), &request);
+        assert_eq!(planned.map(|(records, _)| records.len()), expected);
+    };
+    check(&|_| {}, 1, Ok(1));
+    check(&|request| request.partition.topic_id = TopicId(9), 1, Err(ErrorCode::UnknownTopicId));
+    check(
+        &|request| request.partition.partition = PartitionIndex(9),
+        1,
+        Err(ErrorCode::UnknownTopicOrPartition),
+    );
+    check(&|_| {}, 2, Err(ErrorCode::FencedLeaderEpoch));
+    check(&|request| request.leader_epoch = LeaderEpoch(1), 1, Err(ErrorCode::NotController));
+    check(&|request| request.leader_epoch = LeaderEpoch(-1), 1, Err(ErrorCode::FencedLeaderEpoch));
+    check(&|request| request.partition_epoch = -1, 1, Err(ErrorCode::InvalidUpdateVersion));
+    check(&|request| request.partition_epoch = 1, 1, Err(ErrorCode::NotController));
+    check(&|request| request.isr.clear(), 1, Err(ErrorCode::InvalidRequest));
+    check(&|request| request.isr = vec![request.isr[1]], 1, Err(ErrorCode::InvalidRequest));
+    check(&|request| request.isr.push((BrokerId(4), None)), 1, Err(ErrorCode::InvalidRequest));
+    check(&|request| request.isr.push(request.isr[1]), 1, Err(ErrorCode::InvalidRequest));
+    check(&|request| request.isr[1].1 = Some(0), 1, Err(ErrorCode::IneligibleReplica));
+    // The leader may not have received the epoch of a member yet. The member stays.
+    check(&|request| request.isr[1].1 = None, 1, Ok(1));
+}
+
+/// A replica with unreadable records leaves the in-sync set.
+#[test]
+fn a_replica_takes_itself_out_of_sync() {
+    let mut image = world(&[&[1, 2, 3]], &[("min.insync.replicas", "2")]);
+    let mut withdraw = |broker: i32, expected: &str| {
+        let isr = partition(&image, 0).isr.iter().map(|id| id.0);
+        let rest: Vec<i32> = isr.filter(|id| *id != broker).collect();
+        let result = alter_as(&mut image, BrokerId(broker), 0, &rest);
+        check(&image, 0, expected);
+        result
+    };
+    // Another replica leads.
+    assert_eq!(withdraw(1, "2@1 2,3/"), Ok(()));
+    // The same replica leads, in a new epoch.
+    assert_eq!(withdraw(3, "2@2 2/3"), Ok(()));
+    // The replica was out of sync already. A new epoch starts nevertheless.
+    assert_eq!(withdraw(1, "2@3 2/3"), Ok(()));
+    assert_eq!(withdraw(4, "2@3 2/3"), Err(ErrorCode::FencedLeaderEpoch));
+}
+
+#[test]
+fn the_last_in_sync_replica_can_hand_over_to_an_eligible_one() {
+    let mut image = world(&[&[1, 2, 3]], &[("min.insync.replicas", "2")]);
+    fence(&mut image, 3);
+    fence(&mut image, 2);
+    assert_eq!(alter_as(&mut image, BrokerId(1), 0, &[]), Err(ErrorCode::IneligibleReplica));
+    unfence(&mut image, 2);
+    assert_eq!(alter_as(&mut image, BrokerId(1), 0, &[]), Ok(()));
+    check(&image, 0, "-@1 /2,1");
+}
+
+#[test]
+fn fenced_and_stopping_brokers_do_not_join_the_isr() {
+    let mut image = world(&[&[1, 2, 3]], &[]);
+    fence(&mut image, 2);
+    assert_eq!(alter(&mut image, 0, &[1, 2, 3]), Err(ErrorCode::IneligibleReplica));
+    unfence(&mut image, 2);
+    shut_down(&mut image, 2);
+    assert_eq!(alter(&mut image, 0, &[1, 2, 3]), Err(ErrorCode::IneligibleReplica));
+}

@@ -1,0 +1,143 @@
+//! Partitions that get other replicas.
+
+use varve_metadata::MetadataImage;
+
+use super::{alter, apply, check, fixed, ids, partition, registration, unfence, world};
+use crate::plan::{plan_reassignment, plan_register_member};
+use crate::{Reassignment, ReassignmentRefused};
+
+/// Requests these replicas for partition 0. `None` cancels the reassignment.
+fn reassign(
+    image: &mut MetadataImage,
+    replicas: Option<&[i32]>,
+) -> Result<(), ReassignmentRefused> {
+    let replicas = replicas.map(<[i32]>::to_vec);
+    let topic = "t".to_owned();
+    let request = Reassignment { topic, partition: 0, replicas, may_change_factor: true };
+    let records = plan_reassignment(image, &fixed(), &request)?;
+    apply(image, &records);
+    Ok(())
+}
+
+#[test]
+fn replicas_move_when_the_new_ones_are_in_sync() {
+    let mut image = world(&[&[1, 2]], &[]);
+    reassign(&mut image, Some(&[3, 2])).unwrap();
+    let moving = partition(&image, 0);
+    assert_eq!(moving.replicas, ids(&[3, 2, 1]));
+    assert_eq!((moving.adding.clone(), moving.removing.clone()), (ids(&[3]), ids(&[1])));
+    assert_eq!(moving.directories.len(), 3);
+    check(&image, 0, "1@0 1,2/");
+    alter(&mut image, 0, &[1, 2, 3]).unwrap();
+    let moved = partition(&image, 0);
+    assert_eq!(moved.replicas, ids(&[3, 2]));
+    assert!(!moved.is_reassigning());
+    check(&image, 0, "3@1 3,2/");
+}
+
+/// A replica is removed from a partition and added again before its broker has applied either
+/// change. Within one leader epoch, the replica could report its old log and join the in-sync set.
+/// It would then apply the removal, delete the log, start an empty one, and could be elected with
+/// it. As in Kafka, the removal of a replica therefore starts a new leader epoch.
+#[test]
+fn removing_a_replica_starts_a_new_leader_epoch() {
+    let mut image = world(&[&[1, 2, 3]], &[]);
+    reassign(&mut image, Some(&[1, 2])).unwrap();
+    check(&image, 0, "1@1 1,2/");
+    reassign(&mut image, Some(&[1, 2, 3])).unwrap();
+    check(&image, 0, "1@1 1,2/");
+}
+
+#[test]
+fn an_ongoing_reassignment_can_be_changed_or_cancelled() {
+    let mut image = world(&[&[1, 2]], &[]);
+    assert_eq!(reassign(&mut image, None), Err(ReassignmentRefused::NotInProgress));
+    reassign(&mut image, Some(&[3])).unwrap();
+    reassign(&mut image, None).unwrap();
+    assert_eq!(partition(&image, 0).replicas, ids(&[1, 2]));
+    check(&image, 0, "1@1 1,2/");
+    reassign(&mut image, Some(&[3])).unwrap();
+    // The original replicas have all records, so this completes at once. Their order is new.
+    reassign(&mut image, Some(&[2, 1])).unwrap();
+    let back = partition(&image, 0);
+    assert_eq!((back.replicas.clone(), back.is_reassigning()), (ids(&[2, 1]), false));
+    // The removal of a replica completes at once too.
+    reassign(&mut image, Some(&[2])).unwrap();
+    check(&image, 0, "2@3 2/");
+    let refused = [
+        (vec![], ReassignmentRefused::Empty),
+        (vec![1, 1], ReassignmentRefused::BrokerTwice(1)),
+        (vec![7], ReassignmentRefused::UnknownBroker(7)),
+    ];
+    for (replicas, expected) in refused {
+        assert_eq!(reassign(&mut image, Some(&replicas)), Err(expected));
+    }
+}
+
+/// Registers another broker.
+fn join(image: &mut MetadataImage, id: i32, rack: &str) {
+    let records = plan_register_member(image, &fixed(), &registration(id, Some(rack)));
+    apply(image, &records);
+    unfence(image, id);
+}
+
+/// The move completed at once, deleted the second in-sync copy, and stopped all producers.
+#[test]
+fn fewer_replicas_wait_until_all_of_them_are_in_sync() {
+    let mut image = world(&[&[1, 2, 3]], &[]);
+    alter(&mut image, 0, &[1, 2]).unwrap();
+    reassign(&mut image, Some(&[1, 3])).unwrap();
+    assert_eq!(partition(&image, 0).replicas, ids(&[1, 3, 2]));
+    check(&image, 0, "1@0 1,2/");
+    alter(&mut image, 0, &[1, 2, 3]).unwrap();
+    assert_eq!(partition(&image, 0).replicas, ids(&[1, 3]));
+    check(&image, 0, "1@1 1,3/");
+}
+
+#[test]
+fn a_move_waits_until_enough_replicas_and_racks_are_in_sync() {
+    // The in-sync replicas before broker 4 replaces broker 1, and the minimum that this misses.
+    let cases =
+        [(&[1][..], ("min.insync.replicas", "2")), (&[1, 2][..], ("min.insync.domains", "2"))];
+    for (isr, config) in cases {
+        let mut image = world(&[&[1, 2, 3]], &[config]);
+        join(&mut image, 4, "r2");
+        alter(&mut image, 0, isr).unwrap();
+        reassign(&mut image, Some(&[4, 2, 3])).unwrap();
+        alter(&mut image, 0, &[isr, &[4]].concat()).unwrap();
+        assert_eq!(partition(&image, 0).removing, ids(&[1]), "{config:?}");
+        alter(&mut image, 0, &[isr, &[3, 4]].concat()).unwrap();
+        assert_eq!(partition(&image, 0).replicas, ids(&[4, 2, 3]), "{config:?}");
+    }
+}
+
+#[test]
+fn a_cancellation_keeps_copies_that_the_minimum_needs() {
+    let mut image = world(&[&[1, 2, 3]], &[]);
+    join(&mut image, 4, "r4");
+    alter(&mut image, 0, &[1]).unwrap();
+    reassign(&mut image, Some(&[4, 2, 3])).unwrap();
+    alter(&mut image, 0, &[1, 4]).unwrap();
+    assert_eq!(reassign(&mut image, None), Err(ReassignmentRefused::TooFewInSync));
+    reassign(&mut image, Some(&[1, 4, 3])).unwrap();
+    check(&image, 0, "1@1 4,1/");
+}
+
+#[test]
+fn fewer_replicas_than_the_configured_minimum_are_refused() {
+    let mut image = world(&[&[1, 2, 3]], &[("min.insync.replicas", "2")]);
+    let refused = ReassignmentRefused::BelowMinimum { wanted: 1, min: 2 };
+    assert_eq!(reassign(&mut image, Some(&[1])), Err(refused));
+}
+
+/// The leader commits alone until the move is complete, so no replica stays eligible before that.
+#[test]
+fn added_replicas_raise_the_default_minimum_when_they_are_in_sync() {
+    let mut image = world(&[&[1, 2]], &[]);
+    reassign(&mut image, Some(&[1, 2, 3])).unwrap();
+    alter(&mut image, 0, &[1]).unwrap();
+    check(&image, 0, "1@0 1/");
+    alter(&mut image, 0, &[1, 3]).unwrap();
+    alter(&mut image, 0, &[1]).unwrap();
+    check(&image, 0, "1@0 1/3");
+}

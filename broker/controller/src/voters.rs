@@ -1,0 +1,286 @@
+//! Adding and removing voters of the metadata quorum.
+//!
+//! One broker at a time, through the quorum's own log (Raft's single-server change, §4.1 of the
+//! thesis): two sets of voters that follow each other always share a majority.
+
+use varve_metadata::MetadataImage;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::BrokerId;
+use varve_replication::quorum::{MembershipChange, QuorumStatus};
+
+use super::change::{Change, ChangeError};
+use super::planning::Planning;
+
+/// More voters make every change slower, and survive no failure that happens.
+const VOTERS_MAX: usize = 5;
+/// A broker that is further behind would hold up a quorum that needs it.
+const LAG_ENTRIES_MAX: u64 = 1_000;
+
+/// A request to add a broker to the quorum's voters, or to remove it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VoterChange {
+    /// Whose vote.
+    pub broker: BrokerId,
+    /// The expected id of its data directory; 0 if it is not to be checked.
+    pub directory: u128,
+    /// To vote, or not to.
+    pub votes: bool,
+    /// The number of voters may become even.
+    pub allow_even: bool,
+}
+
+/// Why the voters stay as they are.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum VoterRefused {
+    /// It is not registered.
+    #[error(
+        "broker {0} is not registered: start it with this cluster's cluster.voters first. If it has \
+         created a cluster of its own, its log says so, and it needs an empty data directory"
+    )]
+    Unknown(BrokerId),
+    /// Its data directory is another one.
+    #[error("broker {0} does not have the given directory id")]
+    OtherDirectory(BrokerId),
+    /// It votes already.
+    #[error("broker {0} is already a voter")]
+    Votes(BrokerId),
+    /// It does not vote.
+    #[error("broker {0} is not a voter")]
+    VotesNot(BrokerId),
+    /// It is fenced.
+    #[error("broker {0} is fenced; start it before you make it a voter")]
+    Fenced(BrokerId),
+    /// It has not got the log yet.
+    #[error("broker {broker} is {entries} entries behind; try again when it has caught up")]
+    Behind {
+        /// Which.
+        broker: BrokerId,
+        /// How far.
+        entries: u64,
+    },
+    /// There are as many voters as there can be.
+    #[error("there are already {VOTERS_MAX} voters, the maximum; remove one first")]
+    Full,
+    /// There would be no voter.
+    #[error("broker {0} is the only voter")]
+    Last(BrokerId),
+    /// An even number of voters.
+    #[error(
+        "there would be {0} voters, and an even number tolerates no more failures than one voter \
+         less; allow it with --allow-even on the way to another odd number"
+    )]
+    Even(usize),
+    /// Too few of the voters would live.
+    #[error(
+        "only {alive} of the {voters} voters would be alive, which is not a majority; start the \
+         other voters first"
+    )]
+    NoMajority {
+        /// How many there would be.
+        voters: usize,
+        /// How many of them live.
+        alive: usize,
+    },
+    /// The controller cannot take its own vote.
+    #[error("broker {0} was the controller and has transferred its leadership; try again")]
+    IsController(BrokerId),
+}
+
+impl VoterRefused {
+    /// The Kafka error code.
+    #[must_use]
+    pub fn code(&self) -> ErrorCode {
+        match self {
+            Self::Unknown(_) => ErrorCode::BrokerIdNotRegistered,
+            Self::OtherDirectory(_) => ErrorCode::InvalidVoterKey,
+            Self::Votes(_) => ErrorCode::DuplicateVoter,
+            Self::VotesNot(_) => ErrorCode::VoterNotFound,
+            Self::IsController(_) => ErrorCode::NotController,
+            Self::Behind { .. } => ErrorCode::RequestTimedOut,
+            Self::Fenced(_)
+            | Self::Full
+            | Self::Last(_)
+            | Self::Even(_)
+            | Self::NoMajority { .. } => ErrorCode::InvalidRequest,
+        }
+    }
+}
+
+impl Change for VoterChange {
+    type Outcome = Result<(), VoterRefused>;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        let status = planning.quorum.status();
+        let planned = plan_voter(&self, planning.image, &status, planning.broker);
+        Ok(planned.map(|change| planning.membership = Some(change)))
+    }
+}
+
+/// The change of the members that a request leads to on the controller `own`.
+fn plan_voter(
+    request: &VoterChange,
+    image: &MetadataImage,
+    status: &QuorumStatus,
+    own: BrokerId,
+) -> Result<MembershipChange, VoterRefused> {
+    let id = request.broker;
+    let mut voters = status.membership.voters.clone();
+    let registered = image.broker(id);
+    let other = |directory: u128| request.directory != 0 && directory != request.directory;
+    if registered.is_some_and(|broker| other(broker.directory)) {
+        return Err(VoterRefused::OtherDirectory(id));
+    }
+    let change = if request.votes {
+        let broker = registered.ok_or(VoterRefused::Unknown(id))?;
+        if voters.contains(&id) {
+            return Err(VoterRefused::Votes(id));
+        }
+        if broker.is_fenced {
+            return Err(VoterRefused::Fenced(id));
+        }
+        let matched = status.matched.iter().find(|(member, _)| *member == id);
+        let entries = status.last - matched.map_or(0, |(_, matched)| (*matched).min(status.last));
+        if matched.is_none() || entries > LAG_ENTRIES_MAX {
+            return Err(VoterRefused::Behind { broker: id, entries });
+        }
+        if voters.len() >= VOTERS_MAX {
+            return Err(VoterRefused::Full);
+        }
+        voters.push(id);
+        MembershipChange::AddVoter(id)
+    } else {
+        if !voters.contains(&id) {
+            return Err(VoterRefused::VotesNot(id));
+        }
+        if voters.len() == 1 {
+            return Err(VoterRefused::Last(id));
+        }
+        voters.retain(|voter| *voter != id);
+        // It goes on getting the log, as all brokers do.
+        MembershipChange::AddLearner(id)
+    };
+    if voters.len().is_multiple_of(2) && !request.allow_even {
+        return Err(VoterRefused::Even(voters.len()));
+    }
+    let lives = |voter: &&BrokerId| {
+        **voter == own || image.broker(**voter).is_some_and(|broker| !broker.is_fenced)
+    };
+    let alive = voters.iter().filter(lives).count();
+    if alive <= voters.len() / 2 {
+        return Err(VoterRefused::NoMajority { voters: voters.len(), alive });
+    }
+    if !request.votes && id == own {
+        return Err(VoterRefused::IsController(own));
+    }
+    Ok(change)
+}
+
+#[cfg(test)]
+mod tests {
+    use varve_metadata::record::{MetadataRecord, RegisterBrokerRecord};
+    use varve_replication::quorum::{Membership, QuorumRole};
+
+    use super::*;
+
+    fn image(alive: &[i32], dead: &[i32]) -> MetadataImage {
+        let mut image = MetadataImage::default();
+        for (epoch, id) in (1..).zip(alive.iter().chain(dead)) {
+            let record = RegisterBrokerRecord {
+                id: BrokerId(*id),
+                incarnation: 1,
+                epoch,
+                unfenced_epoch: -1,
+                rack: None,
+                endpoints: Vec::new(),
+                directory: 100 + id.unsigned_abs() as u128,
+                is_fenced: dead.contains(id),
+                in_controlled_shutdown: false,
+                is_draining: false,
+            };
+            image.apply_all(&[MetadataRecord::RegisterBroker(record)]).unwrap();
+        }
+        image
+    }
+
+    /// `request` is such as `+4` or `-1`, with `even` behind it where that is allowed; broker 1 is
+    /// the controller, and all that are registered have the log but 9, which is far behind.
+    #[track_caller]
+    fn check(voters: &[i32], (alive, dead): (&[i32], &[i32]), request: &str, expected: &str) {
+        let ids = |ids: &[i32]| ids.iter().copied().map(BrokerId).collect::<Vec<_>>();
+        let members = [alive, dead].concat();
+        let behind = |id: &i32| (BrokerId(*id), if *id == 9 { 10 } else { 5_000 });
+        let status = QuorumStatus {
+            role: QuorumRole { term: 1, leader: Some(BrokerId(1)), is_leader: true },
+            commit: 5_000,
+            applied: 5_000,
+            last: 5_000,
+            membership: Membership { voters: ids(voters), learners: Vec::new() },
+            first_voters: ids(voters),
+            matched: members.iter().map(behind).collect(),
+            doubt: None,
+            is_catching_up: false,
+        };
+        let (number, allow_even) = match request.split_once(' ') {
+            Some((number, _)) => (number, true),
+            None => (request, false),
+        };
+        let broker = BrokerId(number[1..].parse().unwrap());
+        let request =
+            VoterChange { broker, directory: 0, votes: number.starts_with('+'), allow_even };
+        let planned = match plan_voter(&request, &image(alive, dead), &status, BrokerId(1)) {
+            Ok(change) => format!("{change:?}"),
+            Err(refused) => refused.to_string(),
+        };
+        assert!(planned.contains(expected), "{planned}");
+    }
+
+    #[test]
+    fn voters_change_only_where_that_is_safe() {
+        let four = (&[1, 2, 3, 4][..], &[][..]);
+        check(&[1, 2, 3], four, "+4", "there would be 4 voters");
+        check(&[1, 2, 3], four, "+4 even", "AddVoter(BrokerId(4))");
+        check(&[1, 2], four, "+4", "AddVoter(BrokerId(4))");
+        check(&[1, 2, 3], four, "-3 even", "AddLearner(BrokerId(3))");
+        check(&[1, 2, 3, 4], four, "-3", "AddLearner(BrokerId(3))");
+        check(&[1, 2, 3], four, "-3", "there would be 2 voters");
+        check(&[1], four, "-1", "the only voter");
+        check(&[1, 2, 3, 4], four, "-1", "has transferred its leadership");
+        check(&[1, 2, 3], four, "+3", "is already a voter");
+        check(&[1, 2, 3], four, "-4", "is not a voter");
+        check(&[1, 2, 3], four, "+5 even", "is not registered");
+        let six = (&[1, 2, 3, 4, 5, 6][..], &[][..]);
+        check(&[1, 2, 3, 4, 5], six, "+6 even", "the maximum");
+    }
+
+    #[test]
+    fn a_change_must_leave_a_live_majority() {
+        let some_dead = (&[1, 2, 4, 9][..], &[3, 5][..]);
+        check(&[1, 2, 3], some_dead, "+5 even", "is fenced");
+        check(&[1, 2, 3], some_dead, "+9 even", "4990 entries behind");
+        check(&[1, 2, 3], some_dead, "-2 even", "only 1 of the 2 voters would be alive");
+        check(&[1, 2, 3], some_dead, "-3 even", "AddLearner(BrokerId(3))");
+        check(&[1, 2, 3, 5], some_dead, "-5", "AddLearner(BrokerId(5))");
+        check(&[1, 2, 3], some_dead, "+4 even", "AddVoter(BrokerId(4))");
+    }
+
+    #[test]
+    fn another_directory_is_another_broker() {
+        let image = image(&[1, 2], &[]);
+        let status = QuorumStatus {
+            role: QuorumRole::default(),
+            commit: 0,
+            applied: 0,
+            last: 0,
+            membership: Membership { voters: vec![BrokerId(1)], learners: vec![BrokerId(2)] },
+            first_voters: vec![BrokerId(1)],
+            matched: vec![(BrokerId(2), 0)],
+            doubt: None,
+            is_catching_up: false,
+        };
+        let broker = BrokerId(2);
+        let request = |directory| VoterChange { broker, directory, votes: true, allow_even: true };
+        let plan = |directory| plan_voter(&request(directory), &image, &status, BrokerId(1));
+        assert_eq!(plan(102), Ok(MembershipChange::AddVoter(broker)));
+        assert_eq!(plan(7), Err(VoterRefused::OtherDirectory(broker)));
+    }
+}

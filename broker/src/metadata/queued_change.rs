@@ -1,0 +1,81 @@
+//! Changes of all types in one queue. Each keeps the channel for its result, so that the result has
+//! the type that belongs to the change.
+
+use std::fmt::Debug;
+
+use tokio::sync::oneshot;
+use varve_controller::{Change, ChangeError, FailedLogs, Planning};
+
+/// A change that waits until the controller plans it.
+pub(crate) trait QueuedChange: Debug + Send {
+    /// Plans the change. If that fails, the requester receives the error, and there is no result.
+    fn plan(self: Box<Self>, planning: &mut Planning<'_>) -> Option<Box<dyn PlannedChange>>;
+
+    /// Sends an error to the requester.
+    fn refuse(self: Box<Self>, error: ChangeError);
+}
+
+/// A change that waits until its log entry is committed.
+pub(crate) trait PlannedChange: Debug + Send {
+    /// Sends the outcome to the requester.
+    fn complete(self: Box<Self>, failed: &FailedLogs);
+
+    /// Sends an error to the requester.
+    fn refuse(self: Box<Self>, error: ChangeError);
+}
+
+type Answer<C> = oneshot::Sender<Result<<C as Change>::Outcome, ChangeError>>;
+type Answered<C> = oneshot::Receiver<Result<<C as Change>::Outcome, ChangeError>>;
+
+/// A change for the queue, and the receiver of its result.
+pub(crate) fn queued<C: Change>(change: C) -> (Box<dyn QueuedChange>, Answered<C>) {
+    let (answer, answered) = oneshot::channel();
+    (Box::new(Queued { change, answer }), answered)
+}
+
+/// A change that the controller makes by itself. Nobody receives the result.
+pub(crate) fn queued_by_controller(change: impl Change) -> Box<dyn QueuedChange> {
+    queued(change).0
+}
+
+#[derive(Debug)]
+struct Queued<C: Change> {
+    change: C,
+    answer: Answer<C>,
+}
+
+#[derive(Debug)]
+struct Planned<C: Change> {
+    outcome: C::Outcome,
+    answer: Answer<C>,
+}
+
+// The receiver of an answer may be gone: dropping a request does not cancel its change.
+
+impl<C: Change> QueuedChange for Queued<C> {
+    fn plan(self: Box<Self>, planning: &mut Planning<'_>) -> Option<Box<dyn PlannedChange>> {
+        let Self { change, answer } = *self;
+        match change.plan(planning) {
+            Ok(outcome) => Some(Box::new(Planned::<C> { outcome, answer })),
+            Err(error) => {
+                let _ = answer.send(Err(error));
+                None
+            }
+        }
+    }
+
+    fn refuse(self: Box<Self>, error: ChangeError) {
+        let _ = self.answer.send(Err(error));
+    }
+}
+
+impl<C: Change> PlannedChange for Planned<C> {
+    fn complete(mut self: Box<Self>, failed: &FailedLogs) {
+        C::report_failed_logs(&mut self.outcome, failed);
+        let _ = self.answer.send(Ok(self.outcome));
+    }
+
+    fn refuse(self: Box<Self>, error: ChangeError) {
+        let _ = self.answer.send(Err(error));
+    }
+}
