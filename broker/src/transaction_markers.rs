@@ -8,13 +8,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use varve_coordinator::TransactionMarker;
+use varve_coordinator::groups::partition_of;
 use varve_metadata::PartitionImage;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Acks, PartitionIndex, TopicIdPartition};
 
 use crate::clock;
-use crate::coordinator::TransactionMarker;
-use crate::coordinator::groups::{GroupCoordinator, partition_of};
+use crate::coordinator::groups::GroupCoordinator;
 use crate::handlers::records::leadership::leader_partition;
 use crate::handlers::transactions::VerifiedPartitions;
 use crate::metadata::{CONSUMER_OFFSETS, MetadataHandle, MetadataImage, TRANSACTION_STATE};

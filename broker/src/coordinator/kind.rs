@@ -2,11 +2,11 @@
 
 use std::fmt;
 
+use varve_coordinator::StateMachine;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::PartitionIndex;
 
 use super::load::LoadError;
-use super::state_machine::StateMachine;
 use crate::metadata::InternalTopic;
 
 /// One kind of coordinator, such as those of consumer groups: its topic, its state machine, and its

@@ -7,13 +7,12 @@
 use std::io;
 
 use thiserror::Error;
+use varve_coordinator::{LogRecord, LogReplay};
 use varve_protocol::records::{
     BatchError, Batches, DecompressLimits, EndTransactionMarker, RecordBatch,
 };
 use varve_protocol::vocabulary::Offset;
 use varve_storage::{Disk, LogReader, ReadError};
-
-use super::state_machine::{LogRecord, LogReplay};
 
 /// Bytes read at once.
 const READ_BYTES_MAX: usize = 1 << 20;

@@ -11,14 +11,12 @@ use std::sync::{Arc, Weak};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
+use varve_coordinator::{Now, StateMachine, Token, partition_of};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{PartitionIndex, TopicId, TopicIdPartition};
 
 use super::kind::CoordinatorKind;
-use super::placement::partition_of;
 use super::shard::{CoordinatorContext, CoordinatorShard};
-use super::state_machine::{StateMachine, Token};
-use super::time::Now;
 use crate::metadata::{MetadataHandle, MetadataUpdate};
 use crate::shard::Partitions;
 use crate::spawn::Tasks;

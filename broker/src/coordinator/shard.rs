@@ -15,15 +15,14 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
+use varve_coordinator::{
+    AppendId, CoordinatorCore, LogAppend, Millis, Now, Output, Phase, StateMachine, Token,
+};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Acks, LeaderEpoch, TopicId, TopicIdPartition};
 
-use super::batch::LogAppend;
-use super::core::{CoordinatorCore, Output};
 use super::kind::{CoordinatorKind, LogEvent};
 use super::load::{LoadError, LoadedLog, load};
-use super::state_machine::{AppendId, Phase, StateMachine, Token};
-use super::time::{Millis, Now};
 use crate::clock;
 use crate::metadata::{MetadataHandle, MetadataImage};
 use crate::shard::error_codes::produce_error;

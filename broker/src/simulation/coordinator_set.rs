@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use varve_coordinator::Millis;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Acks, BrokerId, PartitionIndex, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
@@ -12,9 +13,7 @@ use varve_storage::ReadError;
 
 use super::shard::{SteppedShard, Token};
 use crate::coordinator::groups::partition_of;
-use crate::coordinator::{
-    AppendId, CoordinatorCore, LoadError, Millis, Now, StateMachine, is_live, load,
-};
+use crate::coordinator::{AppendId, CoordinatorCore, LoadError, Now, StateMachine, is_live, load};
 use crate::metadata::MetadataImage;
 use crate::shard::error_codes::produce_error;
 use crate::shard::{self, AppendItem, AppendResponse, Command, ProduceError, ReplicaRole};

@@ -97,7 +97,7 @@ pub(super) struct TransactionCoordinators {
 
 impl Default for TransactionCoordinators {
     fn default() -> Self {
-        let settings = TransactionSettings::from_config(&BrokerConfig::default());
+        let settings = TransactionSettings::from(&BrokerConfig::default());
         Self { coordinators: CoordinatorSet::default(), settings: Arc::new(settings) }
     }
 }

@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
+use varve_coordinator::groups::{Coordinator, GroupEvent, GroupSettings};
 use varve_protocol::vocabulary::PartitionIndex;
 
-use super::coordinator::Coordinator;
-use super::effect::GroupEvent;
-use super::settings::GroupSettings;
 use crate::coordinator::kind::{CoordinatorKind, LogEvent};
 use crate::metadata::InternalTopic;
 use crate::metrics::Metrics;

@@ -4,30 +4,25 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use varve_coordinator::groups::{
+    Answer, Commit, Coordinator, GroupSettings, Join, JoinAnswer, RebalanceCause, StateName, Sync,
+    SyncAnswer, TEXT_BYTES_MAX, TransactionalCommit,
+};
+use varve_coordinator::{Now, Token, TransactionMarker};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Offset, PartitionIndex, TimestampMs, TopicId, TopicIdPartition};
 use varve_storage::TransactionCheck;
 
 use super::batch_times::BatchTimes;
-use super::commit::{Commit, TransactionalCommit};
-use super::coordinator::Coordinator;
-use super::effect::{Answer, JoinAnswer, RebalanceCause, SyncAnswer};
-use super::group::StateName;
-use super::join::Join;
 use super::kind::ConsumerGroups;
-use super::settings::{GroupSettings, TEXT_BYTES_MAX};
-use super::sync::Sync;
 use crate::clock;
 use crate::config::BrokerConfig;
-use crate::coordinator::marker::TransactionMarker;
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::coordinator::shard::is_live;
-use crate::coordinator::state_machine::Token;
-use crate::coordinator::time::Now;
 use crate::metadata::{MetadataHandle, MetadataImage};
 use crate::metrics::Metrics;
 use crate::shard::{PartitionHandle, Partitions};
-use crate::typed_answer::TypedAnswer;
+use crate::typed_answer::{TypedAnswer, typed_answers};
 
 /// The groups of this broker. Clones share the same state.
 #[derive(Clone, Debug)]
@@ -73,10 +68,14 @@ pub struct OffsetSnapshot {
     pub behind_ms: Option<u64>,
 }
 
-impl GroupSettings {
-    /// The settings of the broker's configuration file.
-    #[must_use]
-    pub fn from_config(config: &BrokerConfig) -> Self {
+typed_answers!(Answer {
+    Join => JoinAnswer,
+    Sync => SyncAnswer,
+    Commit | Delete => ErrorCode,
+});
+
+impl From<&BrokerConfig> for GroupSettings {
+    fn from(config: &BrokerConfig) -> Self {
         let groups = &config.groups;
         let ms =
             |duration: crate::config::DurationMs| i32::try_from(duration.0).unwrap_or(i32::MAX);
@@ -101,7 +100,7 @@ impl GroupCoordinator {
         partitions: Partitions,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let groups = ConsumerGroups::new(GroupSettings::from_config(config), metrics);
+        let groups = ConsumerGroups::new(GroupSettings::from(config), metrics);
         let offset_metadata_bytes_max =
             config.groups.offset_metadata_bytes_max.as_usize().min(TEXT_BYTES_MAX);
         let runtime = CoordinatorRuntime::start(groups, metadata, partitions);

@@ -4,13 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 
 use bytes::Bytes;
+use varve_coordinator::{
+    AppendId, Effect, LogRecord, LogReplay, Millis, Now, Phase, StateMachine, Timers, Token,
+};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::TopicId;
-
-use crate::coordinator::time::Timers;
-use crate::coordinator::{
-    AppendId, Effect, LogRecord, LogReplay, Millis, Now, Phase, StateMachine, Token,
-};
 
 /// The total after an addition, or why it failed.
 pub(super) type Total = Result<i64, ErrorCode>;

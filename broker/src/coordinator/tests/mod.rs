@@ -2,5 +2,6 @@
 //! power, and with real tasks, shards and metadata.
 
 mod counter;
+mod groups;
 mod power_failure;
 mod running;

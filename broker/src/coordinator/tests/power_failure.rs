@@ -1,6 +1,7 @@
 //! A counter on a simulated disk: only durable additions are acknowledged, and the next coordinator
 //! loads exactly these.
 
+use varve_coordinator::{AppendId, CoordinatorCore, Millis, Now, Output};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
     Acks, BrokerId, LeaderEpoch, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
@@ -9,7 +10,7 @@ use varve_storage::config::{ShardId, ShardOptions};
 use varve_storage::{AppendOrigin, LogConfig, LogShard, SimDisk};
 
 use super::counter::{Counter, Total};
-use crate::coordinator::{AppendId, CoordinatorCore, Millis, Now, Output, load};
+use crate::coordinator::load;
 use crate::shard::{
     self, AppendItem, Command, CoreSettings, Effect, NewLog, Outcome, PartitionRole, ShardCore,
 };

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
+use varve_coordinator::partition_of;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, PartitionIndex, TopicIdPartition};
 use varve_storage::config::ShardOptions;
@@ -11,7 +12,6 @@ use varve_storage::{DataDir, LogConfig};
 
 use super::counter::{Counter, Total};
 use crate::coordinator::kind::{CoordinatorKind, LogEvent};
-use crate::coordinator::placement::partition_of;
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::metadata::tests::world::{MemoryHost, MemoryLog, with_metadata};
 use crate::metadata::{HostedLog, InternalTopic, MetadataHandle};

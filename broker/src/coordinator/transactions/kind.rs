@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
+use varve_coordinator::transactions::{
+    MarkerWork, TransactionEvent, TransactionMachine, TransactionSettings,
+};
 use varve_protocol::vocabulary::PartitionIndex;
 
-use super::event::{MarkerWork, TransactionEvent};
-use super::machine::TransactionMachine;
-use super::settings::TransactionSettings;
 use crate::coordinator::kind::{CoordinatorKind, LogEvent};
 use crate::metadata::InternalTopic;
 use crate::metrics::Metrics;

@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use varve_protocol::backoff::{Backoff, Jitter};
+use varve_coordinator::TransactionMarker;
+use varve_coordinator::transactions::MarkerWork;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::WriteTxnMarkersRequest;
 use varve_protocol::messages::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic};
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex};
 use varve_replication::sabotage::{self, Sabotage};
 
-use super::event::MarkerWork;
 use super::kind::Transactions;
-use crate::coordinator::marker::TransactionMarker;
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::metadata::MetadataImage;
 use crate::peers::Peers;

@@ -1,44 +1,11 @@
-//! Transactions: producers write to several partitions, and commit offsets, atomically.
-//!
-//! A transactional ID belongs to a partition of the topic `__transaction_state`, whose leader
-//! coordinates it. `machine` is the state machine of one partition, and `transaction` contains its
-//! rules. The runtime in [`super`] runs it. [`TransactionCoordinator`] gives request handlers access
-//! to it.
-//!
-//! ```text
-//! EndTxn ─► PrepareCommit or PrepareAbort is durable ─► answer
-//!                        └─► markers: WriteTxnMarkers to all leaders ─► CompleteCommit or CompleteAbort
-//! ```
-//!
-//! Absent: two-phase commit with other systems (KIP-939).
-//! Source: Kafka's `transaction-coordinator`, KIP-98, 360, 447, 588, 664, 890.
+//! Runs the state machine of transactions, and sends their markers. [`TransactionCoordinator`] gives
+//! request handlers access to it.
 
-mod description;
-mod entry;
-mod event;
 mod kind;
-mod machine;
 mod markers;
-mod producer_identity;
-mod records;
-mod replay;
-mod request;
 mod service;
-mod settings;
-mod state;
-#[cfg(test)]
-mod tests;
-mod transaction;
 
-pub use description::{PartitionCodes, TransactionDescription, TransactionListing};
-pub(crate) use event::{MarkerWork, TransactionEvent};
-pub(crate) use machine::TransactionMachine;
 pub use markers::MarkerSender;
 pub(crate) use markers::{Destinations, is_written, request as marker_request};
-pub use producer_identity::ProducerIdentity;
-pub(crate) use request::{AddPartitions, Answer, End, Init, Request};
 pub use service::TransactionCoordinator;
-pub(crate) use settings::TransactionSettings;
-pub use state::TransactionState;
-
-pub use super::placement::partition_of;
+pub use varve_coordinator::transactions::*;

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use varve_coordinator::StateMachine;
+use varve_coordinator::transactions::{
+    AddPartitions, Answer, End, Init, PartitionCodes, ProducerIdentity, Request,
+    TransactionDescription, TransactionListing, TransactionSettings,
+};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::ProducerId;
 
-use super::description::{PartitionCodes, TransactionDescription, TransactionListing};
 use super::kind::Transactions;
 use super::markers::{self, MarkerSender};
-use super::producer_identity::ProducerIdentity;
-use super::request::{AddPartitions, Answer, End, Init, Request};
-use super::settings::TransactionSettings;
 use crate::config::BrokerConfig;
 use crate::coordinator::runtime::CoordinatorRuntime;
-use crate::coordinator::state_machine::StateMachine;
 use crate::metadata::{MetadataHandle, ProducerIds};
 use crate::metrics::Metrics;
 use crate::shard::Partitions;
@@ -44,6 +44,16 @@ pub struct TransactionCoordinator {
     tasks: Arc<Mutex<Tasks>>,
 }
 
+impl From<&BrokerConfig> for TransactionSettings {
+    fn from(config: &BrokerConfig) -> Self {
+        let transactions = &config.transactions;
+        Self::new(
+            i32::try_from(transactions.timeout_max_ms.0).unwrap_or(i32::MAX),
+            usize::try_from(transactions.ids_max).unwrap_or(usize::MAX),
+        )
+    }
+}
+
 impl TransactionCoordinator {
     /// Starts the coordinators of the partitions that this broker leads, and follows the metadata
     /// until [`TransactionCoordinator::close`].
@@ -56,7 +66,7 @@ impl TransactionCoordinator {
         markers: MarkerSender,
     ) -> Self {
         let (sender, works) = mpsc::unbounded_channel();
-        let settings = TransactionSettings::from_config(config);
+        let settings = TransactionSettings::from(config);
         let ids_max = settings.ids_max;
         let transactions = Transactions::new(settings, metrics, sender);
         let runtime = CoordinatorRuntime::start(transactions, metadata, partitions);

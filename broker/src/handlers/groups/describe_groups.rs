@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use varve_coordinator::groups::{Group, StateName};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::describe_groups::{
     DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, DescribedGroupMember,
 };
 
 use crate::broker::Broker;
-use crate::coordinator::groups::{Group, StateName};
 use crate::handlers::RequestContext;
 use crate::handlers::security::authorized_operations::GROUP_OPERATIONS;
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use varve_coordinator::groups::partition_of;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::find_coordinator::{
     Coordinator, FindCoordinatorRequest, FindCoordinatorResponse,
@@ -10,7 +11,6 @@ use varve_protocol::messages::find_coordinator::{
 use varve_protocol::vocabulary::BrokerId;
 
 use crate::broker::Broker;
-use crate::coordinator::groups::partition_of;
 use crate::handlers::RequestContext;
 use crate::metadata::{CONSUMER_OFFSETS, Endpoint, MetadataImage, TRANSACTION_STATE};
 

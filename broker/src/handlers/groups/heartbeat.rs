@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use varve_coordinator::groups::Heartbeat;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 
 use crate::broker::Broker;
-use crate::coordinator::groups::Heartbeat;
 use crate::handlers::RequestContext;
 
 pub(crate) async fn handle(

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use varve_coordinator::groups::{Join, JoinAnswer, Protocol};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::join_group::{
     JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember,
 };
 
 use crate::broker::Broker;
-use crate::coordinator::groups::{Join, JoinAnswer, Protocol};
 use crate::handlers::RequestContext;
 
 /// The first version in which a new member gets its ID first, and then joins again with it

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use varve_coordinator::groups::LeavingMember;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::leave_group::{
     LeaveGroupRequest, LeaveGroupResponse, MemberResponse,
 };
 
 use crate::broker::Broker;
-use crate::coordinator::groups::LeavingMember;
 use crate::handlers::RequestContext;
 
 /// The first version with several members per request (KIP-345).

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use varve_coordinator::groups::{Group, StateName};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedGroup};
 
 use crate::broker::Broker;
-use crate::coordinator::groups::{Group, StateName};
 use crate::handlers::RequestContext;
 
 /// The only supported group type.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use varve_coordinator::groups::{Commit, CommitOffset};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
@@ -10,7 +11,6 @@ use varve_protocol::messages::offset_commit::{
 use varve_protocol::vocabulary::PartitionIndex;
 
 use crate::broker::Broker;
-use crate::coordinator::groups::{Commit, CommitOffset};
 use crate::handlers::RequestContext;
 use crate::metadata::{MetadataImage, TopicImage};
 

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use varve_coordinator::groups::{Committed, Offsets, PendingOffsets};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchResponse, OffsetFetchResponseGroup,
@@ -13,7 +14,6 @@ use varve_protocol::messages::offset_fetch::{
 };
 
 use crate::broker::Broker;
-use crate::coordinator::groups::{Committed, Offsets, PendingOffsets};
 use crate::handlers::RequestContext;
 
 /// The first version with several groups per request (KIP-709).

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use varve_coordinator::groups::{Sync, SyncAnswer};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 
 use crate::broker::Broker;
-use crate::coordinator::groups::{Sync, SyncAnswer};
 use crate::handlers::RequestContext;
 
 /// The first version in which the request must contain the protocol (KIP-559).

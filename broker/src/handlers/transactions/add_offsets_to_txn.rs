@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use varve_coordinator::groups::partition_of;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 
 use super::{FENCED_VERSION_MIN, fencing_error};
 use crate::broker::Broker;
-use crate::coordinator::groups::partition_of;
 use crate::handlers::RequestContext;
 use crate::metadata::CONSUMER_OFFSETS;
 

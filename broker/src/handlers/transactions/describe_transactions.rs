@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
+use varve_coordinator::transactions::TransactionDescription;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::describe_transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, TopicData, TransactionState,
 };
 
 use crate::broker::Broker;
-use crate::coordinator::transactions::TransactionDescription;
 use crate::handlers::RequestContext;
 use crate::transaction_markers::group_by_topic;
 

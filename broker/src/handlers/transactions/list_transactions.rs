@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use regex::{Regex, RegexBuilder};
+use varve_coordinator::transactions::TransactionListing;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::list_transactions::{
     ListTransactionsRequest, ListTransactionsResponse, TransactionState,
@@ -10,10 +11,9 @@ use varve_protocol::messages::list_transactions::{
 use varve_protocol::vocabulary::TimestampMs;
 
 use crate::broker::Broker;
-use crate::clock;
-use crate::coordinator::transactions::{self, TransactionCoordinator, TransactionListing};
+use crate::coordinator::transactions::{self, TransactionCoordinator};
 use crate::handlers::RequestContext;
-use crate::spawn;
+use crate::{clock, spawn};
 
 /// A state of Kafka that varve does not use. Clients can filter by it.
 const PREPARE_EPOCH_FENCE: &str = "PrepareEpochFence";

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use varve_coordinator::groups::{Commit, CommitOffset, TransactionalCommit, partition_of};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitResponse,
@@ -15,7 +16,6 @@ use varve_storage::TransactionCheck;
 
 use super::partition_check::{CheckRetries, PartitionCheck, TransactionalProducer, is_not_ready};
 use crate::broker::Broker;
-use crate::coordinator::groups::{Commit, CommitOffset, TransactionalCommit, partition_of};
 use crate::handlers::RequestContext;
 use crate::metadata::{CONSUMER_OFFSETS, TopicImage};
 use crate::transaction_markers::coordinator_epoch;

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use varve_coordinator::TransactionMarker;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult,
@@ -13,7 +14,6 @@ use varve_protocol::messages::write_txn_markers::{
 use varve_protocol::messages::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
 
 use crate::broker::Broker;
-use crate::coordinator::TransactionMarker;
 use crate::handlers::RequestContext;
 use crate::spawn;
 use crate::transaction_markers::{MarkerWriter, PartitionName};

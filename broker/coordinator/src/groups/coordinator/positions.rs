@@ -1,0 +1,230 @@
+//! Committed offsets: commits, their deletion, and their end with topics and time.
+
+use std::collections::BTreeSet;
+
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::{ProducerId, TopicId};
+
+use super::super::commit::Commit;
+use super::super::effect::{Answer, Effect, GroupEvent};
+use super::super::group::{Group, State, StateName};
+use super::super::ids::GroupId;
+use super::super::offsets::{Committed, Positions};
+use super::super::pending::Pending;
+use super::super::records::CoordinatorRecord;
+use super::super::settings::TEXT_BYTES_MAX;
+use super::removal::tombstone;
+use super::{Coordinator, step};
+use crate::state_machine::Token;
+use crate::time::Now;
+
+impl Coordinator {
+    /// OffsetCommit: one error code for all positions.
+    pub fn on_commit(&mut self, now: Now, commit: Commit, token: Token) {
+        assert!(!commit.offsets.is_empty(), "a commit has positions");
+        if let Err(error) = self.accept_commit(now, &commit) {
+            self.out.effects.push_back(Effect::Answer { token, answer: Answer::Commit(error) });
+            return;
+        }
+        let (pending, records) = commit_append(commit, None, now, token);
+        step(&self.settings, &mut self.out, now).append(pending, records);
+    }
+
+    /// Offsets outside of a transaction are durable.
+    pub(super) fn on_committed(
+        &mut self,
+        now: Now,
+        id: GroupId,
+        offsets: Vec<(String, i32, Committed)>,
+    ) {
+        let event = GroupEvent::OffsetsCommitted { count: offsets.len() };
+        self.out.effects.push_back(Effect::Event(event));
+        let group = self.groups.entry(id.clone()).or_insert_with(|| Group::new(id, now));
+        for (topic, partition, committed) in offsets {
+            group.offsets.insert(&topic, partition, committed);
+            group.pending_offsets.on_replaced(&topic, partition);
+        }
+    }
+
+    fn accept_commit(&mut self, now: Now, commit: &Commit) -> Result<(), ErrorCode> {
+        self.require_active()?;
+        if commit.group_id.len() > TEXT_BYTES_MAX {
+            return Err(ErrorCode::InvalidGroupId);
+        }
+        match self.groups.get_mut(commit.group_id.as_str()) {
+            Some(group) => {
+                group.validate_commit(commit)?;
+                let mut step = step(&self.settings, &mut self.out, now);
+                group.on_commit_accepted(&mut step, &commit.member_id);
+                Ok(())
+            }
+            None if commit.generation < 0 => {
+                if self.is_full() {
+                    return Err(ErrorCode::PolicyViolation);
+                }
+                Ok(())
+            }
+            None if commit.knows_group_id_not_found => Err(ErrorCode::GroupIdNotFound),
+            None => Err(ErrorCode::IllegalGeneration),
+        }
+    }
+
+    /// OffsetDelete. Positions of topics that the group subscribes to must not be among `offsets`;
+    /// check with [`Coordinator::is_subscribed`].
+    pub fn on_delete_offsets(
+        &mut self,
+        now: Now,
+        group_id: &str,
+        offsets: Positions,
+        token: Token,
+    ) {
+        self.forget_offsets(now, &group_id.into(), offsets, Some(token));
+    }
+
+    /// Whether offsets of the group may be deleted at all.
+    ///
+    /// # Errors
+    /// GROUP_ID_NOT_FOUND; NON_EMPTY_GROUP for a group whose subscriptions cannot be known; the
+    /// coordinator's own state.
+    pub fn validate_delete_offsets(&self, group_id: &str) -> Result<(), ErrorCode> {
+        self.require_active()?;
+        let group = self.groups.get(group_id).ok_or(ErrorCode::GroupIdNotFound)?;
+        match group.state {
+            State::Dead => Err(ErrorCode::GroupIdNotFound),
+            State::Empty => Ok(()),
+            _ if group.protocol_type() == Some(super::super::subscription::CONSUMER) => Ok(()),
+            _ => Err(ErrorCode::NonEmptyGroup),
+        }
+    }
+
+    /// Whether the group's members subscribe to a topic.
+    #[must_use]
+    pub fn is_subscribed(&self, group_id: &str, topic: &str) -> bool {
+        self.groups.get(group_id).is_some_and(|group| group.is_subscribed(topic))
+    }
+
+    pub(super) fn forget_deleted_topics(
+        &mut self,
+        now: Now,
+        is_live: impl Fn(&str, TopicId) -> bool,
+    ) {
+        let is_gone = |topic: &str, committed: &Committed| !is_live(topic, committed.topic_id);
+        let doomed: Vec<(GroupId, Positions)> = self
+            .groups
+            .values()
+            .map(|group| {
+                let all = group.offsets.iter().chain(group.pending_offsets.iter());
+                let gone: BTreeSet<(&str, i32)> = all
+                    .filter(|(topic, _, committed)| is_gone(topic, committed))
+                    .map(|(topic, partition, _)| (topic, partition))
+                    .collect();
+                // A tombstone would also delete an offset of a new topic with the same name.
+                let gone = gone.into_iter().filter(|(topic, partition)| {
+                    let mut pending = group.pending_offsets.of_partition(topic, *partition);
+                    pending.all(|committed| is_gone(topic, committed))
+                });
+                let gone = gone.map(|(topic, partition)| (topic.to_owned(), partition));
+                (group.id.clone(), gone.collect())
+            })
+            .collect();
+        for (group, mut offsets) in doomed.into_iter().filter(|(_, gone)| !gone.is_empty()) {
+            let running = self.offsets_under_way(&group);
+            let replaced: BTreeSet<(&str, i32)> = running
+                .filter(|(topic, _, committed)| !is_gone(topic, committed))
+                .map(|(topic, partition, _)| (topic.as_str(), *partition))
+                .collect();
+            offsets.retain(|(topic, partition)| !replaced.contains(&(topic.as_str(), *partition)));
+            self.forget_offsets(now, &group, offsets, None);
+        }
+    }
+
+    /// Deletes committed and pending offsets.
+    fn forget_offsets(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        mut offsets: Positions,
+        token: Option<Token>,
+    ) {
+        let known = self.groups.get(group);
+        offsets.retain(|(topic, partition)| {
+            known.is_some_and(|known| {
+                known.offsets.get(topic, *partition).is_some()
+                    || known.pending_offsets.contains(topic, *partition)
+            })
+        });
+        let records: Vec<CoordinatorRecord> =
+            offsets.iter().map(|(topic, partition)| tombstone(group, topic, *partition)).collect();
+        let mut step = step(&self.settings, &mut self.out, now);
+        if !records.is_empty() {
+            let pending = Pending::RemoveOffsets { group: group.clone(), offsets, token };
+            step.append(pending, records);
+        } else if let Some(token) = token {
+            step.answer(token, Answer::Delete(ErrorCode::None));
+        }
+    }
+
+    /// Removes expired offsets, and groups that then have neither members nor offsets.
+    pub(super) fn expire_offsets(&mut self, now: Now) {
+        let retention_ms = self.settings.offsets_retention_ms;
+        let expired: Vec<(GroupId, Positions, bool)> = self
+            .groups
+            .values()
+            .filter_map(|group| {
+                let (offsets, is_all) = group.expired_offsets(now, retention_ms);
+                let is_over =
+                    is_all && group.state() == StateName::Empty && group.pending_members.is_empty();
+                (is_over || !offsets.is_empty()).then(|| (group.id.clone(), offsets, is_over))
+            })
+            .collect();
+        for (id, offsets, is_over) in expired {
+            if self.offsets_under_way(&id).next().is_some() {
+                // It may replace an expired offset. The next check decides.
+                continue;
+            }
+            if !offsets.is_empty() {
+                let event = GroupEvent::OffsetsExpired { group: id.clone(), count: offsets.len() };
+                self.out.effects.push_back(Effect::Event(event));
+            }
+            if is_over {
+                self.remove_group(now, &id, None);
+            } else {
+                self.forget_offsets(now, &id, offsets, None);
+            }
+        }
+    }
+
+    /// The offsets of a group in appends that have not completed.
+    fn offsets_under_way(&self, id: &GroupId) -> impl Iterator<Item = &(String, i32, Committed)> {
+        self.out.appends.values().flat_map(move |pending| match pending {
+            Pending::Commit { group, offsets, .. } if group == id => offsets.as_slice(),
+            _ => &[],
+        })
+    }
+}
+
+/// The records of a commit, and what follows when they are durable.
+pub(super) fn commit_append(
+    commit: Commit,
+    producer_id: Option<ProducerId>,
+    now: Now,
+    token: Token,
+) -> (Pending, Vec<CoordinatorRecord>) {
+    let Commit { group_id, offsets, retention_ms, .. } = commit;
+    let offsets: Vec<(String, i32, Committed)> = offsets
+        .into_iter()
+        .map(|entry| {
+            let committed = entry.committed(retention_ms, now);
+            (entry.topic, entry.partition, committed)
+        })
+        .collect();
+    let records =
+        offsets.iter().map(|(topic, partition, committed)| CoordinatorRecord::OffsetCommit {
+            group: group_id.clone(),
+            topic: topic.clone(),
+            partition: *partition,
+            value: Some(committed.clone()),
+        });
+    let records = records.collect();
+    (Pending::Commit { group: group_id.into(), producer_id, offsets, token }, records)
+}

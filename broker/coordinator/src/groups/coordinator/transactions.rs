@@ -1,0 +1,127 @@
+//! Offsets that are committed in transactions, and the ends of transactions.
+//!
+//! ```text
+//! TxnOffsetCommit ──► pending offset ──► marker: commit ──► committed offset
+//!                                    └─► marker: abort ───► dropped
+//! ```
+//!
+//! The log checks the epochs of producers and transaction coordinators, as in all other partitions.
+//! The state changes only when the log has accepted a batch.
+
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::ProducerId;
+use varve_replication::sabotage::{self, Sabotage};
+use varve_storage::TransactionCheck;
+
+use super::super::commit::{Commit, TransactionalCommit};
+use super::super::effect::{Answer, Effect, GroupEvent};
+use super::super::group::Group;
+use super::super::ids::GroupId;
+use super::super::offsets::Committed;
+use super::super::settings::TEXT_BYTES_MAX;
+use super::positions::commit_append;
+use super::{Coordinator, step};
+use crate::marker::TransactionMarker;
+use crate::state_machine::{Token, VerifiedTransaction};
+use crate::time::Now;
+
+impl Coordinator {
+    /// TxnOffsetCommit: one error code for all offsets. See [`VerifiedTransaction`] for
+    /// `check`. After INVALID_TXN_STATE, the caller can verify the partition again.
+    pub fn on_transactional_commit(
+        &mut self,
+        now: Now,
+        request: TransactionalCommit,
+        check: TransactionCheck,
+        token: Token,
+    ) {
+        let TransactionalCommit { commit, producer_id, producer_epoch } = request;
+        let accepted = self.accept_transactional_commit(&commit, producer_id);
+        let mut step = step(&self.settings, &mut self.out, now);
+        if accepted.is_err() || commit.offsets.is_empty() {
+            return step.answer(token, Answer::Commit(accepted.err().unwrap_or(ErrorCode::None)));
+        }
+        let (pending, records) = commit_append(commit, Some(producer_id), now, token);
+        let transaction = VerifiedTransaction { producer_id, producer_epoch, check };
+        step.append_in_transaction(pending, transaction, records);
+    }
+
+    fn accept_transactional_commit(
+        &self,
+        commit: &Commit,
+        producer_id: ProducerId,
+    ) -> Result<(), ErrorCode> {
+        self.require_active()?;
+        if commit.group_id.is_empty() || commit.group_id.len() > TEXT_BYTES_MAX {
+            return Err(ErrorCode::InvalidGroupId);
+        }
+        match self.groups.get(commit.group_id.as_str()) {
+            Some(group) => group.validate_transactional_commit(commit)?,
+            None if commit.generation >= 0 => return Err(ErrorCode::IllegalGeneration),
+            None if self.is_full() => return Err(ErrorCode::PolicyViolation),
+            None => {}
+        }
+        if self.transactions.len() < self.settings.transactions_max {
+            return Ok(());
+        }
+        let transaction = (producer_id, GroupId::from(commit.group_id.as_str()));
+        let is_known = self.transactions.contains(&transaction);
+        if is_known { Ok(()) } else { Err(ErrorCode::PolicyViolation) }
+    }
+
+    /// Offsets of a transaction are durable.
+    pub(super) fn on_committed_in_transaction(
+        &mut self,
+        now: Now,
+        (producer_id, id): (ProducerId, GroupId),
+        offsets: Vec<(String, i32, Committed)>,
+    ) {
+        let group = self.groups.entry(id.clone()).or_insert_with(|| Group::new(id.clone(), now));
+        for (topic, partition, committed) in offsets {
+            if sabotage::is_on(Sabotage::ApplyPendingOffsets) {
+                group.offsets.insert(&topic, partition, committed.clone());
+            }
+            group.pending_offsets.insert(producer_id, (&topic, partition), committed);
+        }
+        self.transactions.insert((producer_id, id));
+    }
+
+    /// WriteTxnMarkers: commits or drops the pending offsets of a producer in all groups. Answers with
+    /// [`Answer::Commit`]. The marker is appended even if no offset is pending: only the append shows
+    /// that this broker still leads the partition.
+    pub fn on_marker(&mut self, now: Now, marker: TransactionMarker, token: Token) {
+        let active = self.require_active();
+        let mut step = step(&self.settings, &mut self.out, now);
+        match active {
+            Ok(()) if sabotage::is_on(Sabotage::KeepMarkersInMemory) => {
+                step.answer(token, Answer::Commit(ErrorCode::None));
+                self.on_marker_durable(marker);
+            }
+            Ok(()) => step.append_marker(marker, token),
+            Err(error) => step.answer(token, Answer::Commit(error)),
+        }
+    }
+
+    pub(super) fn on_marker_durable(&mut self, marker: TransactionMarker) {
+        let TransactionMarker { producer_id, is_commit, .. } = marker;
+        let ended: Vec<(ProducerId, GroupId)> = self
+            .transactions
+            .range((producer_id, GroupId::from(""))..)
+            .take_while(|(producer, _)| *producer == producer_id)
+            .cloned()
+            .collect();
+        let mut count = 0;
+        for transaction in ended {
+            self.transactions.remove(&transaction);
+            let (_, id) = transaction;
+            if let Some(group) = self.groups.get_mut(&id) {
+                count +=
+                    group.pending_offsets.on_marker(producer_id, is_commit, &mut group.offsets);
+            }
+            self.drop_if_unused(&id);
+        }
+        if count > 0 {
+            self.out.effects.push_back(Effect::Event(GroupEvent::OffsetsCommitted { count }));
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Heartbeat, LeaveGroup, and expired sessions.
+
+use varve_protocol::error_code::ErrorCode;
+
+use super::effect::{GroupEvent, RebalanceCause};
+use super::group::{Group, State};
+use super::ids::MemberId;
+use super::member::SessionTimer;
+use super::step::Step;
+use super::timer::Timer;
+use crate::time::Millis;
+
+/// A Heartbeat request.
+#[derive(Clone, Debug)]
+pub struct Heartbeat<'a> {
+    /// The group's id.
+    pub group_id: &'a str,
+    /// The member's id.
+    pub member_id: &'a str,
+    /// Its instance id.
+    pub instance_id: Option<&'a str>,
+    /// Its generation.
+    pub generation: i32,
+}
+
+/// A member that leaves, or that an administrator removes by its instance id.
+#[derive(Clone, Debug)]
+pub struct LeavingMember {
+    /// Its id; empty when an administrator removes a static member.
+    pub member_id: String,
+    /// Its instance id.
+    pub instance_id: Option<String>,
+    /// Why, for the log.
+    pub reason: Option<String>,
+}
+
+impl Group {
+    /// Handles Heartbeat.
+    pub(super) fn on_heartbeat(&mut self, step: &mut Step<'_>, beat: &Heartbeat<'_>) -> ErrorCode {
+        if self.is_dead() {
+            return ErrorCode::CoordinatorNotAvailable;
+        }
+        if let Err(error) = self.validate_member(beat.member_id, beat.instance_id) {
+            return error;
+        }
+        if beat.generation != self.generation {
+            return ErrorCode::IllegalGeneration;
+        }
+        self.renew_session(step, beat.member_id);
+        match self.state {
+            State::PreparingRebalance(_) => ErrorCode::RebalanceInProgress,
+            _ => ErrorCode::None,
+        }
+    }
+
+    /// Handles LeaveGroup. Returns one result for each member.
+    pub(super) fn on_leave(
+        &mut self,
+        step: &mut Step<'_>,
+        leaving: &[LeavingMember],
+    ) -> Vec<ErrorCode> {
+        let mut reason = None;
+        let mut had_pending = false;
+        let results: Vec<ErrorCode> = leaving
+            .iter()
+            .map(|member| {
+                if self.pending_members.remove(member.member_id.as_str()).is_some() {
+                    had_pending = true;
+                    return ErrorCode::None;
+                }
+                let result = self.leave_one(step, member);
+                if result == ErrorCode::None && reason.is_none() {
+                    let why = member.reason.as_deref().unwrap_or("no reason given");
+                    let instance = member.instance_id.as_deref().unwrap_or_default();
+                    let name = [member.member_id.as_str(), instance].join(" ");
+                    reason = Some(format!("member {} left ({why})", name.trim()));
+                }
+                result
+            })
+            .collect();
+        match reason {
+            Some(reason) => self.after_removal(step, RebalanceCause::Left, &reason),
+            None if had_pending => self.after_pending_removal(step),
+            None => {}
+        }
+        results
+    }
+
+    fn leave_one(&mut self, step: &mut Step<'_>, leaving: &LeavingMember) -> ErrorCode {
+        if leaving.member_id.is_empty() {
+            let instance = leaving.instance_id.as_deref();
+            let id = instance.and_then(|id| self.static_members.get(id)).cloned();
+            return match id {
+                Some(id) if self.remove_member(step, &id) => ErrorCode::None,
+                _ => ErrorCode::UnknownMemberId,
+            };
+        }
+        match self.validate_member(&leaving.member_id, leaving.instance_id.as_deref()) {
+            Ok(()) => {
+                self.remove_member(step, &leaving.member_id);
+                ErrorCode::None
+            }
+            Err(error) => error,
+        }
+    }
+
+    /// Starts or continues a rebalance after a member was removed.
+    fn after_removal(&mut self, step: &mut Step<'_>, cause: RebalanceCause, reason: &str) {
+        match self.state {
+            State::Stable(_) | State::CompletingRebalance { .. } => {
+                self.rebalance(step, cause, reason);
+            }
+            // No member is left to wait for. Pending members will join an empty group.
+            State::PreparingRebalance(_) if self.members.is_empty() => self.complete_join(step),
+            State::PreparingRebalance(_) => self.maybe_complete_join(step),
+            State::Empty | State::Dead => {}
+        }
+    }
+
+    /// Handles the removal of a pending member. It had no partitions, so no rebalance starts. A
+    /// rebalance that waited for it may complete.
+    fn after_pending_removal(&mut self, step: &mut Step<'_>) {
+        if matches!(self.state, State::PreparingRebalance(_)) {
+            self.maybe_complete_join(step);
+        }
+    }
+
+    /// Handles a session timer.
+    pub(super) fn on_session_timer(&mut self, step: &mut Step<'_>, id: &MemberId, entry: Millis) {
+        let now = step.now.monotonic;
+        let session = match (self.members.get_mut(id), self.pending_members.get_mut(id)) {
+            (Some(member), _) => &mut member.session,
+            (None, Some(pending)) => &mut pending.session,
+            (None, None) => return,
+        };
+        match session.on_timer(entry, now) {
+            SessionTimer::Stale => return,
+            SessionTimer::Rearm(at) => {
+                step.out.timers.arm(at, Timer::Session(self.id.clone(), id.clone()));
+                return;
+            }
+            SessionTimer::Expired => {}
+        }
+        if self.members.get(id).is_some_and(|member| member.satisfies_session()) {
+            return;
+        }
+        if !self.remove_member(step, id) {
+            self.after_pending_removal(step);
+            return;
+        }
+        step.event(GroupEvent::MemberExpired { group: self.id.clone(), member: id.clone() });
+        let reason = format!("member {id} timed out");
+        self.after_removal(step, RebalanceCause::Expired, &reason);
+    }
+}

@@ -1,0 +1,87 @@
+//! What the offsets partition's records say, before a coordinator takes it over.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use varve_protocol::vocabulary::ProducerId;
+
+use super::offsets::Offsets;
+use super::pending_offsets::PendingOffsets;
+use super::records::{CoordinatorRecord, GroupMetadata};
+use crate::state_machine::LogReplay;
+
+/// The state that a partition's records leave, the later over the earlier.
+#[derive(Debug, Default)]
+pub struct Replay {
+    pub(super) groups: BTreeMap<String, ReplayedGroup>,
+    /// The groups for which each open transaction has committed offsets.
+    transactions: BTreeMap<ProducerId, BTreeSet<String>>,
+}
+
+/// One group's share of it.
+#[derive(Debug, Default)]
+pub(super) struct ReplayedGroup {
+    pub(super) metadata: Option<GroupMetadata>,
+    pub(super) offsets: Offsets,
+    pub(super) pending_offsets: PendingOffsets,
+}
+
+impl LogReplay for Replay {
+    type Record = CoordinatorRecord;
+
+    fn apply(&mut self, record: CoordinatorRecord) {
+        match record {
+            CoordinatorRecord::OffsetCommit { group, topic, partition, value: Some(value) } => {
+                let known = self.groups.entry(group).or_default();
+                known.offsets.insert(&topic, partition, value);
+                known.pending_offsets.on_replaced(&topic, partition);
+            }
+            CoordinatorRecord::OffsetCommit { group, topic, partition, value: None } => {
+                if let Some(known) = self.groups.get_mut(&group) {
+                    known.offsets.remove(&topic, partition);
+                    known.pending_offsets.on_replaced(&topic, partition);
+                    self.remove_if_empty(&group);
+                }
+            }
+            CoordinatorRecord::GroupMetadata { group, value: Some(value) } => {
+                self.groups.entry(group).or_default().metadata = Some(value);
+            }
+            CoordinatorRecord::GroupMetadata { group, value: None } => {
+                if let Some(known) = self.groups.get_mut(&group) {
+                    known.metadata = None;
+                    self.remove_if_empty(&group);
+                }
+            }
+        }
+    }
+
+    fn apply_in_transaction(&mut self, producer_id: ProducerId, record: CoordinatorRecord) {
+        // Transactions contain no other records.
+        if let CoordinatorRecord::OffsetCommit { group, topic, partition, value: Some(value) } =
+            record
+        {
+            self.transactions.entry(producer_id).or_default().insert(group.clone());
+            let known = self.groups.entry(group).or_default();
+            known.pending_offsets.insert(producer_id, (&topic, partition), value);
+        }
+    }
+
+    fn apply_marker(&mut self, producer_id: ProducerId, is_commit: bool) {
+        for group in self.transactions.remove(&producer_id).unwrap_or_default() {
+            if let Some(known) = self.groups.get_mut(&group) {
+                known.pending_offsets.on_marker(producer_id, is_commit, &mut known.offsets);
+                self.remove_if_empty(&group);
+            }
+        }
+    }
+}
+
+impl Replay {
+    fn remove_if_empty(&mut self, group: &str) {
+        let is_bare = self.groups.get(group).is_some_and(|known| {
+            known.metadata.is_none() && known.offsets.is_empty() && known.pending_offsets.is_empty()
+        });
+        if is_bare {
+            self.groups.remove(group);
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The context of one input, and the queue of its effects.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::effect::{Answer, Effect, GroupEvent, JoinAnswer, SyncAnswer};
+use super::pending::Pending;
+use super::records::CoordinatorRecord;
+use super::settings::GroupSettings;
+use super::timer::Timer;
+use crate::marker::TransactionMarker;
+use crate::state_machine::{AppendId, Token, VerifiedTransaction};
+use crate::time::{Now, Timers};
+
+/// The effects, deadlines and pending appends of a coordinator.
+#[derive(Debug, Default)]
+pub(super) struct Outbox {
+    pub(super) effects: VecDeque<Effect>,
+    pub(super) timers: Timers<Timer>,
+    /// Invariant: keys are below `next_append`; they leave in order.
+    pub(super) appends: BTreeMap<AppendId, Pending>,
+    next_append: u64,
+}
+
+/// The context in which one input is handled.
+pub(super) struct Step<'a> {
+    pub(super) now: Now,
+    pub(super) settings: &'a GroupSettings,
+    pub(super) out: &'a mut Outbox,
+}
+
+impl Step<'_> {
+    pub(super) fn join(&mut self, token: Token, answer: JoinAnswer) {
+        self.answer(token, Answer::Join(answer));
+    }
+
+    pub(super) fn sync(&mut self, token: Token, answer: SyncAnswer) {
+        self.answer(token, Answer::Sync(answer));
+    }
+
+    pub(super) fn answer(&mut self, token: Token, answer: Answer) {
+        self.out.effects.push_back(Effect::Answer { token, answer });
+    }
+
+    pub(super) fn event(&mut self, event: GroupEvent) {
+        self.out.effects.push_back(Effect::Event(event));
+    }
+
+    /// Requests an append. `pending` is what to do when it completes.
+    pub(super) fn append(&mut self, pending: Pending, records: Vec<CoordinatorRecord>) -> AppendId {
+        assert!(!records.is_empty(), "an append carries records");
+        let id = self.begin_append(pending);
+        self.out.effects.push_back(Effect::Append { id, records });
+        id
+    }
+
+    pub(super) fn append_in_transaction(
+        &mut self,
+        pending: Pending,
+        transaction: VerifiedTransaction,
+        records: Vec<CoordinatorRecord>,
+    ) {
+        assert!(!records.is_empty(), "an append carries records");
+        let id = self.begin_append(pending);
+        self.out.effects.push_back(Effect::AppendInTransaction { id, transaction, records });
+    }
+
+    pub(super) fn append_marker(&mut self, marker: TransactionMarker, token: Token) {
+        let id = self.begin_append(Pending::Marker { marker, token });
+        self.out.effects.push_back(Effect::AppendMarker { id, marker });
+    }
+
+    fn begin_append(&mut self, pending: Pending) -> AppendId {
+        let id = AppendId(self.out.next_append);
+        self.out.next_append += 1;
+        self.out.appends.insert(id, pending);
+        id
+    }
+}

@@ -1,0 +1,28 @@
+//! The state machines of consumer groups and transactions.
+//!
+//! Each partition of an internal topic has one [`StateMachine`], whose state is the replay of the
+//! partition's records. [`groups`] contains the state machine of consumer groups, [`transactions`]
+//! that of transactions. [`CoordinatorCore`] adds the election, the pending requests and the queue
+//! of appends.
+//!
+//! This crate does no I/O and reads no clock. The broker loads the logs, appends the records, runs
+//! the timers and sends the markers of transactions.
+#![forbid(unsafe_code)]
+
+mod batch;
+mod core;
+pub mod groups;
+mod marker;
+mod placement;
+mod state_machine;
+mod time;
+pub mod transactions;
+
+pub use self::batch::{LogAppend, Operation};
+pub use self::core::{CoordinatorCore, Output};
+pub use self::marker::TransactionMarker;
+pub use self::placement::partition_of;
+pub use self::state_machine::{
+    AppendId, Effect, LogRecord, LogReplay, Phase, StateMachine, Token, VerifiedTransaction,
+};
+pub use self::time::{Millis, Now, Timers};

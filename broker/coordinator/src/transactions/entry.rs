@@ -1,0 +1,95 @@
+//! One transactional ID in the memory of its coordinator.
+
+use std::collections::VecDeque;
+
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::TimestampMs;
+
+use super::request::{Answer, Request};
+use super::state::TransactionState;
+use super::transaction::Transaction;
+use crate::state_machine::Token;
+use crate::time::Millis;
+
+/// Requests of one transactional ID that wait for its running append.
+const WAITING_REQUESTS_MAX: usize = 256;
+
+#[derive(Debug, Default)]
+pub(super) struct Entry {
+    /// The durable state. `None` while the first one is being appended.
+    pub(super) transaction: Option<Transaction>,
+    /// The running append. There is at most one.
+    pub(super) pending: Option<Pending>,
+    /// Requests that arrived during the append, with the clients that wait for the answer.
+    waiting: VecDeque<(Request, Vec<Token>)>,
+    /// When the coordinator has to abort the transaction, or to repeat its own failed append.
+    pub(super) deadline: Option<Millis>,
+    /// The earliest timer of this entry. Each transaction sets a deadline, but most do not need a
+    /// new timer.
+    pub(super) timer: Option<Millis>,
+    pub(super) are_markers_written: bool,
+}
+
+/// A change that is not durable yet.
+#[derive(Debug)]
+pub(super) struct Pending {
+    /// The next state. `None` removes the transactional ID.
+    pub(super) next: Option<Transaction>,
+    /// The clients that wait for it. None if the coordinator itself has decided.
+    pub(super) tokens: Vec<Token>,
+    /// Their answer when the change is durable.
+    pub(super) answer: Answer,
+}
+
+impl Entry {
+    pub(super) fn state(&self) -> TransactionState {
+        if self.pending.as_ref().is_some_and(|pending| pending.next.is_none()) {
+            return TransactionState::Dead;
+        }
+        self.transaction.as_ref().map_or(TransactionState::Empty, |transaction| transaction.state)
+    }
+
+    /// When the transactional ID was used last. `None` while it is in use, or being removed.
+    pub(super) fn unused_since(&self) -> Option<TimestampMs> {
+        let transaction = self.transaction.as_ref().filter(|_| self.pending.is_none())?;
+        transaction.has_ended().then_some(transaction.updated_at)
+    }
+
+    /// Adds a request that is handled after the running append. Consecutive requests that add
+    /// partitions to the same transaction become one, because a producer sends them to several
+    /// brokers at the same time.
+    ///
+    /// # Errors
+    /// CONCURRENT_TRANSACTIONS if too many requests wait. `tokens` is unchanged then.
+    pub(super) fn wait(
+        &mut self,
+        request: Request,
+        tokens: &mut Vec<Token>,
+    ) -> Result<(), ErrorCode> {
+        if self.waiting.iter().map(|(_, tokens)| tokens.len()).sum::<usize>()
+            >= WAITING_REQUESTS_MAX
+        {
+            return Err(ErrorCode::ConcurrentTransactions);
+        }
+        if let Request::AddPartitions(add) = &request
+            && let Some((Request::AddPartitions(last), last_tokens)) = self.waiting.back_mut()
+            && last.producer == add.producer
+        {
+            last.partitions.extend_from_slice(&add.partitions);
+            last_tokens.append(tokens);
+            return Ok(());
+        }
+        self.waiting.push_back((request, std::mem::take(tokens)));
+        Ok(())
+    }
+
+    pub(super) fn take_waiting(&mut self) -> VecDeque<(Request, Vec<Token>)> {
+        std::mem::take(&mut self.waiting)
+    }
+
+    /// Returns all clients that wait for an answer.
+    pub(super) fn into_tokens(self) -> impl Iterator<Item = Token> {
+        let pending = self.pending.into_iter().flat_map(|pending| pending.tokens);
+        pending.chain(self.waiting.into_iter().flat_map(|(_, tokens)| tokens))
+    }
+}

@@ -1,0 +1,428 @@
+//! The transactional IDs of one partition of the transaction state topic, as a [`StateMachine`].
+//!
+//! Each transactional ID has at most one running append. Later requests wait for it, so the state in
+//! memory is always the durable one. While markers are being written, requests fail with
+//! CONCURRENT_TRANSACTIONS, and clients repeat them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use varve_metadata::topic_config::ConfigLayers;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs, TopicId};
+use varve_replication::sabotage::{self, Sabotage};
+
+use super::entry::{Entry, Pending};
+use super::event::{MarkerWork, TransactionEvent, TransactionalId};
+use super::records::TransactionRecord;
+use super::replay::Replay;
+use super::request::{Answer, Request};
+use super::settings::{TRANSACTIONAL_ID_BYTES_MAX, TransactionSettings};
+use super::state::TransactionState;
+use super::transaction::{Decision, Transaction};
+use crate::state_machine::{self, AppendId, Phase, StateMachine, Token};
+use crate::time::{Millis, Now, Timers};
+
+mod queries;
+
+/// The pause before the coordinator repeats its own append that failed.
+const RETRY_MS: i64 = 1_000;
+
+pub(super) type Effect = state_machine::Effect<Answer, TransactionRecord, TransactionEvent>;
+
+/// The transactional IDs of one partition.
+#[derive(Debug)]
+pub struct TransactionMachine {
+    settings: Arc<TransactionSettings>,
+    phase: Phase,
+    /// The leader epoch of the last election.
+    leader_epoch: LeaderEpoch,
+    entries: BTreeMap<TransactionalId, Entry>,
+    /// The entries whose removal is being appended.
+    removing: usize,
+    /// Transactional IDs of the broker's other coordinators, which share the limit with these.
+    entries_elsewhere: usize,
+    effects: VecDeque<Effect>,
+    timers: Timers<TransactionalId>,
+    /// The running appends. Each belongs to an entry.
+    appends: BTreeMap<AppendId, TransactionalId>,
+    next_append: u64,
+}
+
+impl TransactionMachine {
+    /// A coordinator of a partition that another broker leads.
+    pub fn new(settings: Arc<TransactionSettings>) -> Self {
+        Self {
+            settings,
+            phase: Phase::Resigned,
+            leader_epoch: LeaderEpoch(-1),
+            entries: BTreeMap::new(),
+            removing: 0,
+            entries_elsewhere: 0,
+            effects: VecDeque::new(),
+            timers: Timers::default(),
+            appends: BTreeMap::new(),
+            next_append: 0,
+        }
+    }
+
+    /// A request of a producer.
+    pub fn on_request(&mut self, now: Now, id: &str, request: Request, token: Token) {
+        match self.validate(id, &request) {
+            Ok(()) => self.handle(now, &id.into(), request, vec![token]),
+            Err(error) => self.answer([token], Answer::Failed(error)),
+        }
+    }
+
+    fn validate(&self, id: &str, request: &Request) -> Result<(), ErrorCode> {
+        self.phase.require_active()?;
+        validate_id(id)?;
+        match request {
+            Request::Init(init)
+                if !(1..=self.settings.timeout_ms_max).contains(&init.timeout_ms) =>
+            {
+                Err(ErrorCode::InvalidTransactionTimeout)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn handle(&mut self, now: Now, id: &TransactionalId, request: Request, mut tokens: Vec<Token>) {
+        if let Some(entry) = self.entries.get_mut(id)
+            && entry.pending.is_some()
+        {
+            if let Err(error) = entry.wait(request, &mut tokens) {
+                self.answer(tokens, Answer::Failed(error));
+            }
+            return;
+        }
+        let transaction = self.entries.get(id).and_then(|entry| entry.transaction.as_ref());
+        let decision = match transaction {
+            Some(transaction) => transaction.decide(&request, &self.settings, now.wall),
+            None => self.decide_first(&request, now),
+        };
+        match decision {
+            Ok(Decision::Change(next)) => {
+                let answer = Answer::Done(next.current_producer());
+                self.change(id, Pending { next: Some(next), tokens, answer });
+            }
+            Ok(Decision::AbortFirst(next)) => {
+                let answer = Answer::Failed(ErrorCode::ConcurrentTransactions);
+                self.change(id, Pending { next: Some(next), tokens, answer });
+            }
+            Ok(Decision::Done(producer)) => self.answer(tokens, Answer::Done(producer)),
+            Ok(Decision::NeedsProducerId) => self.answer(tokens, Answer::NeedsProducerId),
+            Err(error) => self.answer(tokens, Answer::Failed(error)),
+        }
+    }
+
+    /// Decides about a request with an unknown transactional ID.
+    fn decide_first(&self, request: &Request, now: Now) -> Result<Decision, ErrorCode> {
+        let Request::Init(init) = request else { return Err(ErrorCode::InvalidProducerIdMapping) };
+        if self.entry_count() + self.entries_elsewhere >= self.settings.ids_max {
+            return Err(ErrorCode::PolicyViolation);
+        }
+        Ok(Decision::Change(Transaction::new(init, now.wall)))
+    }
+
+    /// All markers of a transaction are durable.
+    pub fn on_markers_written(&mut self, now: Now, work: &MarkerWork) {
+        if self.is_writing(work)
+            && let Some(entry) = self.entries.get_mut(&work.id)
+        {
+            entry.are_markers_written = true;
+            self.complete(now, &work.id);
+        }
+    }
+
+    /// Whether these markers are still needed. After another election, the coordinator starts to
+    /// write them again.
+    pub fn is_writing(&self, work: &MarkerWork) -> bool {
+        let is_same = |entry: &Entry| {
+            let transaction = entry.transaction.as_ref();
+            let is_preparing = transaction.is_some_and(|transaction| {
+                let producer = (work.producer_id, work.producer_epoch);
+                transaction.state.is_preparing() && transaction.producer == producer
+            });
+            is_preparing && !entry.are_markers_written
+        };
+        self.phase == Phase::Active
+            && self.leader_epoch.0 == work.coordinator_epoch
+            && self.entries.get(&work.id).is_some_and(is_same)
+    }
+
+    /// Removes a transactional ID, unless it was used after `unused_since`.
+    pub fn remove_unused(&mut self, id: &TransactionalId, unused_since: TimestampMs) {
+        let found = self.entries.get(id).and_then(Entry::unused_since);
+        if found == Some(unused_since) {
+            self.change_unasked(id, None);
+        }
+    }
+
+    fn complete(&mut self, now: Now, id: &TransactionalId) {
+        let transaction = self.entries.get(id).and_then(|entry| entry.transaction.as_ref());
+        if let Some(next) = transaction.map(|transaction| transaction.completed(now.wall)) {
+            self.change_unasked(id, Some(next));
+        }
+    }
+
+    /// Appends a change that the coordinator itself has decided. `None` removes the ID.
+    fn change_unasked(&mut self, id: &TransactionalId, next: Option<Transaction>) {
+        // Nobody receives the answer.
+        let answer = Answer::Failed(ErrorCode::None);
+        self.change(id, Pending { next, tokens: Vec::new(), answer });
+    }
+
+    fn change(&mut self, id: &TransactionalId, pending: Pending) {
+        self.removing += usize::from(pending.next.is_none());
+        let value = pending.next.clone();
+        let record = TransactionRecord { transactional_id: id.to_string(), value };
+        let entry = self.entries.entry(Arc::clone(id)).or_default();
+        assert!(entry.pending.is_none(), "a transactional ID has one running append");
+        entry.pending = Some(pending);
+        let append = AppendId(self.next_append);
+        self.next_append += 1;
+        self.appends.insert(append, Arc::clone(id));
+        self.effects.push_back(Effect::Append { id: append, records: vec![record] });
+    }
+
+    /// A state is durable. Starts what has to follow.
+    fn enter(&mut self, now: Now, id: &TransactionalId, next: Transaction) {
+        let entry = self.entries.entry(Arc::clone(id)).or_default();
+        let was_ongoing = entry.state() == TransactionState::Ongoing;
+        let state = next.state;
+        match state {
+            TransactionState::Ongoing if was_ongoing => {}
+            TransactionState::Ongoing => {
+                // Only the remaining time counts if the transaction began with another coordinator.
+                let started_at = next.started_at.unwrap_or(now.wall);
+                let elapsed_ms = now.wall.0.saturating_sub(started_at.0).max(0);
+                let remaining_ms = i64::from(next.timeout_ms).saturating_sub(elapsed_ms);
+                entry.deadline = Some(now.monotonic.after(remaining_ms));
+            }
+            _ => entry.deadline = None,
+        }
+        if state.is_preparing() {
+            entry.are_markers_written = false;
+            let work = MarkerWork {
+                id: Arc::clone(id),
+                producer_id: next.producer.0,
+                producer_epoch: next.producer.1,
+                coordinator_epoch: self.leader_epoch.0,
+                is_commit: state == TransactionState::PrepareCommit,
+                transaction_version: next.transaction_version,
+                partitions: next.partition_names(),
+            };
+            self.effects.push_back(Effect::Event(TransactionEvent::WriteMarkers(work)));
+        }
+        entry.transaction = Some(next);
+        self.arm(id);
+    }
+
+    /// Sets a timer for the deadline of an entry, unless an earlier timer exists.
+    fn arm(&mut self, id: &TransactionalId) {
+        let Some(entry) = self.entries.get_mut(id) else { return };
+        if let Some(deadline) = entry.deadline
+            && entry.timer.is_none_or(|timer| deadline < timer)
+        {
+            entry.timer = Some(deadline);
+            self.timers.arm(deadline, Arc::clone(id));
+        }
+    }
+
+    fn on_deadline(&mut self, now: Now, id: &TransactionalId) {
+        let Some(entry) = self.entries.get_mut(id) else { return };
+        if entry.pending.is_some() {
+            // The append decides whether the transaction still has to be aborted.
+            entry.deadline = Some(now.monotonic.after(RETRY_MS));
+            return self.arm(id);
+        }
+        entry.deadline = None;
+        let are_markers_written = entry.are_markers_written;
+        let Some(transaction) = &entry.transaction else { return };
+        let is_ignored = sabotage::is_on(Sabotage::IgnoreTransactionTimeout);
+        if transaction.state == TransactionState::Ongoing && !is_ignored {
+            let next = transaction.aborted_by_coordinator(now.wall);
+            self.change_unasked(id, Some(next));
+        } else if transaction.state.is_preparing() && are_markers_written {
+            self.complete(now, id);
+        }
+    }
+
+    fn on_change_durable(
+        &mut self,
+        now: Now,
+        id: &TransactionalId,
+        next: Option<Transaction>,
+        is_unasked: bool,
+    ) {
+        let event = match next {
+            None => {
+                self.entries.remove(id);
+                TransactionEvent::Expired { id: Arc::clone(id) }
+            }
+            Some(next) => {
+                // Without a request, the coordinator aborts a transaction only after its timeout.
+                if is_unasked && next.state == TransactionState::PrepareAbort {
+                    let event = TransactionEvent::TimedOut { id: Arc::clone(id) };
+                    self.effects.push_back(Effect::Event(event));
+                }
+                let was_preparing = self.entries.get(id).is_some_and(|e| e.state().is_preparing());
+                let is_commit = next.state.is_commit().filter(|_| was_preparing);
+                self.enter(now, id, next);
+                let Some(is_commit) = is_commit else { return };
+                TransactionEvent::Completed { id: Arc::clone(id), is_commit }
+            }
+        };
+        self.effects.push_back(Effect::Event(event));
+    }
+
+    fn on_change_failed(&mut self, now: Now, id: &TransactionalId, is_unasked: bool) {
+        let Some(entry) = self.entries.get_mut(id) else { return };
+        if entry.transaction.is_none() {
+            self.entries.remove(id);
+        } else if is_unasked {
+            entry.deadline = Some(now.monotonic.after(RETRY_MS));
+            self.arm(id);
+        }
+    }
+
+    fn answer(&mut self, tokens: impl IntoIterator<Item = Token>, answer: Answer) {
+        let answers = tokens.into_iter().map(|token| Effect::Answer { token, answer });
+        self.effects.extend(answers);
+    }
+}
+
+impl StateMachine for TransactionMachine {
+    type Record = TransactionRecord;
+    type Replay = Replay;
+    type Answer = Answer;
+    type Event = TransactionEvent;
+
+    fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    fn on_leader_epoch(&mut self, epoch: LeaderEpoch) {
+        self.leader_epoch = epoch;
+    }
+
+    fn on_elected(&mut self) {
+        self.on_resigned();
+        self.phase = Phase::Loading;
+    }
+
+    fn on_loaded(&mut self, now: Now, replay: Replay, _is_live: impl Fn(&str, TopicId) -> bool) {
+        assert_eq!(self.phase, Phase::Loading, "a coordinator loads once for each election");
+        self.phase = Phase::Active;
+        for (id, transaction) in replay.transactions {
+            self.enter(now, &id.into(), transaction);
+        }
+        if sabotage::is_on(Sabotage::ForgetMarkers) {
+            self.effects.retain(|effect| !matches!(effect, Effect::Event(_)));
+        }
+    }
+
+    fn on_resigned(&mut self) {
+        self.phase = Phase::Resigned;
+        self.removing = 0;
+        self.appends.clear();
+        self.timers.clear();
+        for entry in std::mem::take(&mut self.entries).into_values() {
+            self.answer(entry.into_tokens(), Answer::Failed(ErrorCode::NotCoordinator));
+        }
+    }
+
+    fn on_appended(&mut self, now: Now, append: AppendId, result: Result<(), ErrorCode>) {
+        let Some(id) = self.appends.remove(&append) else { return };
+        let entry = self.entries.get_mut(&id).expect("an entry stays while its append runs");
+        let pending = entry.pending.take().expect("the append belongs to this change");
+        let waiting = entry.take_waiting();
+        self.removing -= usize::from(pending.next.is_none());
+        let is_unasked = pending.tokens.is_empty();
+        match result {
+            Ok(()) => {
+                self.answer(pending.tokens, pending.answer);
+                self.on_change_durable(now, &id, pending.next, is_unasked);
+            }
+            Err(error) => {
+                self.answer(pending.tokens, Answer::Failed(coordinator_error(error)));
+                self.on_change_failed(now, &id, is_unasked);
+            }
+        }
+        for (request, tokens) in waiting {
+            self.handle(now, &id, request, tokens);
+        }
+    }
+
+    fn next_deadline(&self) -> Option<Millis> {
+        self.timers.next()
+    }
+
+    fn on_tick(&mut self, now: Now) {
+        while let Some((at, id)) = self.timers.pop_due(now.monotonic) {
+            let Some(entry) = self.entries.get_mut(&id) else { continue };
+            if entry.timer != Some(at) {
+                continue;
+            }
+            entry.timer = None;
+            if entry.deadline.is_some_and(|deadline| deadline <= now.monotonic) {
+                self.on_deadline(now, &id);
+            } else {
+                self.arm(&id);
+            }
+        }
+    }
+
+    fn on_expiry_check(&mut self, now: Now, _is_live: impl Fn(&str, TopicId) -> bool) {
+        let expiration_ms = self.settings.id_expiration_ms;
+        let is_expired = |entry: &Entry| {
+            let unused_since = entry.unused_since();
+            unused_since.is_some_and(|since| now.wall.0.saturating_sub(since.0) >= expiration_ms)
+        };
+        let expired = self.entries.iter().filter(|(_, entry)| is_expired(entry));
+        let expired: Vec<TransactionalId> = expired.map(|(id, _)| Arc::clone(id)).collect();
+        for id in expired {
+            self.change_unasked(&id, None);
+        }
+    }
+
+    fn on_cluster_settings(&mut self, settings: &ConfigLayers<'_>) {
+        Arc::make_mut(&mut self.settings).id_expiration_ms =
+            settings.broker_integer("transactional.id.expiration.ms");
+    }
+
+    fn expiration_ms(&self) -> i64 {
+        self.settings.id_expiration_ms
+    }
+
+    fn entry_count(&self) -> usize {
+        self.entries.len() - self.removing
+    }
+
+    fn on_entries_elsewhere(&mut self, count: usize) {
+        self.entries_elsewhere = count;
+    }
+
+    fn poll_effect(&mut self) -> Option<Effect> {
+        self.effects.pop_front()
+    }
+}
+
+fn validate_id(id: &str) -> Result<(), ErrorCode> {
+    let is_valid = !id.is_empty() && id.len() <= TRANSACTIONAL_ID_BYTES_MAX;
+    if is_valid { Ok(()) } else { Err(ErrorCode::InvalidRequest) }
+}
+
+/// The error code for the client when an append has failed, as in Kafka.
+fn coordinator_error(append: ErrorCode) -> ErrorCode {
+    match append {
+        ErrorCode::UnknownTopicOrPartition
+        | ErrorCode::NotEnoughReplicas
+        | ErrorCode::NotEnoughReplicasAfterAppend
+        | ErrorCode::RequestTimedOut => ErrorCode::CoordinatorNotAvailable,
+        ErrorCode::NotLeaderOrFollower | ErrorCode::KafkaStorageError => ErrorCode::NotCoordinator,
+        ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge => ErrorCode::UnknownServerError,
+        other => other,
+    }
+}

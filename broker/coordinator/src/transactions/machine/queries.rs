@@ -1,0 +1,92 @@
+//! Requests that change nothing: verification, DescribeTransactions and ListTransactions.
+
+use std::sync::Arc;
+
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::TimestampMs;
+use varve_replication::sabotage::{self, Sabotage};
+
+use super::{TransactionMachine, validate_id};
+use crate::transactions::description::{
+    PartitionCodes, TransactionDescription, TransactionListing,
+};
+use crate::transactions::entry::Entry;
+use crate::transactions::event::TransactionalId;
+use crate::transactions::producer_identity::ProducerIdentity;
+use crate::transactions::state::TransactionState;
+use crate::transactions::transaction::Transaction;
+
+impl TransactionMachine {
+    /// Returns for each partition whether it belongs to the ongoing transaction (KIP-890).
+    pub fn verify(
+        &self,
+        id: &str,
+        producer: ProducerIdentity,
+        partitions: Vec<(String, i32)>,
+    ) -> Result<PartitionCodes, ErrorCode> {
+        let found = self.find(id)?;
+        validate_id(id)?;
+        let (_, transaction) = found.ok_or(ErrorCode::InvalidProducerIdMapping)?;
+        transaction.check_producer(producer)?;
+        if transaction.state.is_preparing() {
+            return Err(ErrorCode::ConcurrentTransactions);
+        }
+        let with_code = |name: (String, i32)| {
+            let is_added = transaction.contains(&name.0, name.1);
+            let code = match is_added || sabotage::is_on(Sabotage::ConfirmAnyPartition) {
+                true => ErrorCode::None,
+                false => ErrorCode::TransactionAbortable,
+            };
+            (name, code)
+        };
+        Ok(partitions.into_iter().map(with_code).collect())
+    }
+
+    /// DescribeTransactions.
+    pub fn describe(&self, id: &str) -> Result<TransactionDescription, ErrorCode> {
+        let (id, transaction) = self.find(id)?.ok_or(ErrorCode::TransactionalIdNotFound)?;
+        Ok(TransactionDescription {
+            transactional_id: Arc::clone(id),
+            state: transaction.state,
+            producer: transaction.producer,
+            timeout_ms: transaction.timeout_ms,
+            started_at: transaction.started_at,
+            partitions: transaction.partition_names(),
+        })
+    }
+
+    /// ListTransactions.
+    pub fn list(&self) -> Vec<TransactionListing> {
+        self.entries
+            .iter()
+            .filter_map(present)
+            .map(|(id, transaction)| TransactionListing {
+                transactional_id: Arc::clone(id),
+                state: transaction.state,
+                producer_id: transaction.producer.0,
+                started_at: transaction.started_at,
+            })
+            .collect()
+    }
+
+    /// The transactional IDs that are not in use, with the time of their last use.
+    pub fn unused(&self) -> Vec<(TimestampMs, TransactionalId)> {
+        let unused_since = |(id, entry): (&TransactionalId, &Entry)| {
+            entry.unused_since().map(|since| (since, Arc::clone(id)))
+        };
+        self.entries.iter().filter_map(unused_since).collect()
+    }
+
+    fn find(&self, id: &str) -> Result<Option<(&TransactionalId, &Transaction)>, ErrorCode> {
+        self.phase.require_active()?;
+        Ok(self.entries.get_key_value(id).and_then(present))
+    }
+}
+
+/// The durable state of an entry, unless the entry is being removed.
+fn present<'a>(
+    (id, entry): (&'a TransactionalId, &'a Entry),
+) -> Option<(&'a TransactionalId, &'a Transaction)> {
+    let transaction = entry.transaction.as_ref()?;
+    (entry.state() != TransactionState::Dead).then_some((id, transaction))
+}

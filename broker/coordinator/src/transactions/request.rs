@@ -1,0 +1,54 @@
+//! The requests of transactional producers, and their answers.
+
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::ProducerId;
+
+use super::producer_identity::ProducerIdentity;
+
+/// A request that can change the state of a transactional ID.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Request {
+    Init(Init),
+    AddPartitions(AddPartitions),
+    End(End),
+}
+
+/// InitProducerId.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Init {
+    pub timeout_ms: i32,
+    /// The present identity of a producer that wants to continue after an error (KIP-360). `None`
+    /// for a new producer, which fences the former one.
+    pub expected: Option<ProducerIdentity>,
+    /// A new producer ID. Used if the transactional ID has none, or if its epochs are exhausted.
+    pub fresh: ProducerId,
+}
+
+/// AddPartitionsToTxn and AddOffsetsToTxn.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AddPartitions {
+    pub producer: ProducerIdentity,
+    pub partitions: Vec<(String, i32)>,
+}
+
+/// EndTxn.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct End {
+    pub producer: ProducerIdentity,
+    pub is_commit: bool,
+    /// Whether the producer gets a new epoch for its next transaction (`transaction.version` 2).
+    pub bumps_epoch: bool,
+    /// A new producer ID for the case that the epochs are exhausted.
+    pub fresh: Option<ProducerId>,
+}
+
+/// The answer to a [`Request`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The request has succeeded. The producer has to use this identity from now on.
+    Done(ProducerIdentity),
+    /// The request has failed.
+    Failed(ErrorCode),
+    /// The request has to be repeated with a new producer ID.
+    NeedsProducerId,
+}
