@@ -3,6 +3,7 @@
 #![warn(missing_docs)]
 
 pub mod backoff;
+pub mod codec;
 pub mod error_code;
 pub mod messages;
 pub mod records;

@@ -1,6 +1,7 @@
 //! AddOffsetsToTxn (API key 25). Adds the offsets of a group to a transaction (KIP-98).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Adds the offsets of a group to a transaction (KIP-98).

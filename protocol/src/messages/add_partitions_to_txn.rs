@@ -4,8 +4,9 @@
 //! several transactions and can verify partitions without adding them (KIP-890). The tagged
 //! field `topic_ids` is varve's own: it has the IDs under which the sender knows the topics.
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Adds partitions to transactions (KIP-98).

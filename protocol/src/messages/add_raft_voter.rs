@@ -1,7 +1,8 @@
 //! AddRaftVoter (API key 80). Lets a broker vote in the metadata quorum (KIP-853).
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Lets a broker vote in the metadata quorum (KIP-853).

@@ -3,7 +3,8 @@
 //!
 //! Only brokers send this request.
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Asks for a block of producer ids.

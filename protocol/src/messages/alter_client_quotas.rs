@@ -1,6 +1,7 @@
 //! AlterClientQuotas (API key 49). Changes client quotas (KIP-546).
 
-use crate::wire::{ApiKey, Float64, Request, message};
+use crate::codec::{Float64, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Changes client quotas (KIP-546).

@@ -1,6 +1,7 @@
 //! AlterConfigs (API key 33). Replaces all settings of resources.
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Replaces all settings of resources.

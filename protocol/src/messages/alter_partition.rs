@@ -3,8 +3,9 @@
 //! Only brokers send this request. In varve, replicas also use it to report their logs for an
 //! election, in a tagged field that Kafka does not have.
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Asks the controller to change the ISR of partitions that the sender leads.

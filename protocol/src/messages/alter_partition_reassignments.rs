@@ -1,6 +1,7 @@
 //! AlterPartitionReassignments (API key 45). Starts or cancels the reassignment of replicas (KIP-455).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Starts or cancels the reassignment of replicas (KIP-455).

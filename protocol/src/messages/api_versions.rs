@@ -1,6 +1,7 @@
 //! ApiVersions (API key 18). Returns the APIs and versions that a broker supports (KIP-35, KIP-511).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the APIs and versions that a broker supports (KIP-35, KIP-511).

@@ -2,8 +2,9 @@
 //!
 //! Only brokers send this request.
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Reports that a broker is alive, and whether it wants to be fenced or to shut down.

@@ -3,8 +3,9 @@
 //!
 //! Only brokers send this request.
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Registers one incarnation of a broker.

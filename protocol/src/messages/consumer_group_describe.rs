@@ -1,7 +1,8 @@
 //! ConsumerGroupDescribe (API key 69). Describes consumer groups of the protocol of KIP-848.
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Describes consumer groups of the protocol of KIP-848.

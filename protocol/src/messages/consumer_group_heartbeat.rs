@@ -1,8 +1,9 @@
 //! ConsumerGroupHeartbeat (API key 68). Keeps a member of a consumer group alive, and assigns
 //! partitions to it (KIP-848).
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Keeps a member of a consumer group alive (KIP-848).

@@ -1,6 +1,7 @@
 //! CreateAcls (API key 30). Creates access control lists (ACLs).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Creates access control lists (ACLs).

@@ -1,6 +1,7 @@
 //! CreatePartitions (API key 37). Adds partitions to topics.
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Adds partitions to topics.

@@ -1,7 +1,8 @@
 //! CreateTopics (API key 19). Creates topics.
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Creates topics.

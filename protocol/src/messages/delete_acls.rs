@@ -1,6 +1,7 @@
 //! DeleteAcls (API key 31). Deletes access control lists (ACLs).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Deletes access control lists (ACLs).

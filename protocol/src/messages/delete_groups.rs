@@ -1,6 +1,7 @@
 //! DeleteGroups (API key 42). Deletes groups.
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Deletes groups.

@@ -1,6 +1,7 @@
 //! DeleteRecords (API key 21). Deletes records by advancing the log start offset of partitions.
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Deletes records by advancing the log start offset of partitions.

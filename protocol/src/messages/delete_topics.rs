@@ -1,7 +1,8 @@
 //! DeleteTopics (API key 20). Deletes topics.
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Deletes topics.

@@ -1,6 +1,7 @@
 //! DescribeAcls (API key 29). Returns access control lists (ACLs).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns access control lists (ACLs).

@@ -1,6 +1,7 @@
 //! DescribeClientQuotas (API key 48). Returns client quotas (KIP-546).
 
-use crate::wire::{ApiKey, Float64, Request, message};
+use crate::codec::{Float64, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns client quotas (KIP-546).

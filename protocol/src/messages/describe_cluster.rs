@@ -1,6 +1,7 @@
 //! DescribeCluster (API key 60). Returns the brokers and the controller (KIP-700).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the brokers and the controller (KIP-700).

@@ -1,6 +1,7 @@
 //! DescribeConfigs (API key 32). Returns settings and the sources of their values.
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns settings and the sources of their values.

@@ -1,6 +1,7 @@
 //! DescribeLogDirs (API key 35). Returns the sizes of partitions and log directories on disk.
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the sizes of partitions and log directories on disk.

@@ -1,6 +1,7 @@
 //! DescribeProducers (API key 61). Returns the idempotent producers of partitions (KIP-664).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the idempotent producers of partitions (KIP-664).

@@ -1,7 +1,8 @@
 //! DescribeQuorum (API key 55). Returns the state of the metadata quorum (KIP-595).
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the state of the metadata quorum (KIP-595).

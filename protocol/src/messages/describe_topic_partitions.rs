@@ -1,7 +1,8 @@
 //! DescribeTopicPartitions (API key 75). Describes topics, with paginated partitions (KIP-966).
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Describes topics, with paginated partitions (KIP-966).

@@ -1,6 +1,7 @@
 //! DescribeTransactions (API key 65). Returns the state of transactions by their ids (KIP-664).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the state of transactions by their ids (KIP-664).

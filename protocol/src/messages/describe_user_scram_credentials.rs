@@ -1,6 +1,7 @@
 //! DescribeUserScramCredentials (API key 50). Returns the users with SCRAM credentials (KIP-554).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the users with SCRAM credentials (KIP-554).

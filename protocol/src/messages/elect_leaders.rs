@@ -1,6 +1,7 @@
 //! ElectLeaders (API key 43). Elects leaders of partitions (KIP-460).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Elects leaders of partitions (KIP-460).

@@ -3,7 +3,8 @@
 //! From version 5, each transaction has its own producer epoch, and the response contains the next
 //! one (KIP-890).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Commits or aborts a transaction (KIP-98).

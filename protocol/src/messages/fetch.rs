@@ -1,7 +1,8 @@
 //! Fetch (API key 1). Reads record batches from partitions.
 
+use crate::codec::{RecordSet, message};
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, RecordSet, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Reads record batches from partitions.

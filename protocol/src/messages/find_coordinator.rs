@@ -1,6 +1,7 @@
 //! FindCoordinator (API key 10). Returns the coordinator of a group or transaction.
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the coordinator of a group or transaction.

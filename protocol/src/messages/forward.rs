@@ -3,7 +3,8 @@
 
 use bytes::Bytes;
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Forwards a client's request to the controller.

@@ -1,6 +1,7 @@
 //! Heartbeat (API key 12). Keeps a group member alive.
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Keeps a group member alive.

@@ -1,6 +1,7 @@
 //! IncrementalAlterConfigs (API key 44). Changes individual settings (KIP-339).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Changes individual settings (KIP-339).

@@ -1,6 +1,7 @@
 //! InitProducerId (API key 22). Assigns a producer id and epoch (KIP-98).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Assigns a producer id and epoch (KIP-98).

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Joins a group, and takes part in its rebalance.

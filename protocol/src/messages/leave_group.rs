@@ -1,6 +1,7 @@
 //! LeaveGroup (API key 13). Leaves a group.
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Leaves a group.

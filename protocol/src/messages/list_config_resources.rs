@@ -1,6 +1,7 @@
 //! ListConfigResources (API key 74). Lists the resources that have settings (KIP-1142).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Lists the resources that have settings (KIP-1142).

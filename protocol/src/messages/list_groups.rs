@@ -1,6 +1,7 @@
 //! ListGroups (API key 16). Lists groups.
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Lists groups.

@@ -1,6 +1,7 @@
 //! ListOffsets (API key 2). Returns the offset for a timestamp, or the start or end offset.
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the offset for a timestamp, or the start or end offset.

@@ -1,6 +1,7 @@
 //! ListPartitionReassignments (API key 46). Lists the reassignments in progress (KIP-455).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Lists the reassignments in progress (KIP-455).

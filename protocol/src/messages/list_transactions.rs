@@ -1,6 +1,7 @@
 //! ListTransactions (API key 66). Lists transactions (KIP-664).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Lists transactions (KIP-664).

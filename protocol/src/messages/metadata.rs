@@ -1,7 +1,8 @@
 //! Metadata (API key 3). Returns topics, partitions, leaders and brokers.
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns topics, partitions, leaders and brokers.

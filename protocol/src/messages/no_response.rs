@@ -1,6 +1,6 @@
 //! The response type of requests that have no response.
 
-use crate::wire::message;
+use crate::codec::message;
 
 message! {
     /// The response type of a one-way request. It is never sent.

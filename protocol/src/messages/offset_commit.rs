@@ -1,7 +1,8 @@
 //! OffsetCommit (API key 8). Commits the offsets of a group.
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Commits the offsets of a group.

@@ -1,6 +1,7 @@
 //! OffsetDelete (API key 47). Deletes committed offsets of a group (KIP-496).
 
-use crate::wire::{ApiKey, NEVER, Request, message};
+use crate::codec::{NEVER, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Deletes committed offsets of a group (KIP-496).

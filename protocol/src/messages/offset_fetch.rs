@@ -1,7 +1,8 @@
 //! OffsetFetch (API key 9). Returns the committed offsets of a group.
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the committed offsets of a group.

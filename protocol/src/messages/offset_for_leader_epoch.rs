@@ -1,6 +1,7 @@
 //! OffsetForLeaderEpoch (API key 23). Returns the end offset of a leader epoch (KIP-101, KIP-320).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the end offset of a leader epoch (KIP-101, KIP-320).

@@ -1,8 +1,9 @@
 //! PeerHello (API key 30000, varve's own). The first request of every connection between
 //! brokers. Both sides identify themselves.
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Binds a connection to the broker that opened it.

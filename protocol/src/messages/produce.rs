@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Appends record batches to partitions.

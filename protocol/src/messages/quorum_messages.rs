@@ -4,7 +4,8 @@
 use bytes::Bytes;
 
 use super::NoResponse;
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Sends messages from one broker's quorum to another's. There is no response.

@@ -1,7 +1,8 @@
 //! RemoveRaftVoter (API key 81). Takes a broker's vote in the metadata quorum (KIP-853).
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Takes a broker's vote in the metadata quorum (KIP-853).

@@ -4,8 +4,9 @@
 //! responds once for that partition, with records or with an error, and then waits for the next
 //! position. It can send a new high watermark at any time.
 
+use crate::codec::{RecordSet, message};
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, RecordSet, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Sends new positions in followed partitions, and waits for records.

@@ -1,8 +1,9 @@
 //! ReplicaProgress (API key 30003, varve's own). A follower reports which records are durable.
 
 use super::NoResponse;
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Reports the positions of partitions after a group commit. There is no response.

@@ -1,6 +1,7 @@
 //! SaslHandshake (API key 17). Chooses a SASL mechanism.
 
-use crate::wire::{ApiKey, NEVER, Request, message};
+use crate::codec::{NEVER, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Chooses a SASL mechanism.

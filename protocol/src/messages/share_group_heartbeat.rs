@@ -1,8 +1,9 @@
 //! ShareGroupHeartbeat (API key 76). Keeps a member of a share group alive, and assigns partitions
 //! to it (KIP-932).
 
+use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request, message};
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Keeps a member of a share group alive (KIP-932).

@@ -1,6 +1,7 @@
 //! TxnOffsetCommit (API key 28). Commits the offsets of a group as part of a transaction (KIP-98).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Commits the offsets of a group as part of a transaction (KIP-98).

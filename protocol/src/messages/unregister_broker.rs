@@ -1,6 +1,7 @@
 //! UnregisterBroker (API key 64). Takes out a broker that never comes back (KIP-500).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Takes out a broker that never comes back.

@@ -1,7 +1,8 @@
 //! UpdateFeatures (API key 57). Changes the versions of features that a cluster has agreed on
 //! (KIP-584).
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Changes the versions of features that a cluster has agreed on.

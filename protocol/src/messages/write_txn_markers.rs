@@ -4,7 +4,8 @@
 //! abort a transaction that its coordinator has lost (KIP-664). varve's coordinators also name the
 //! transactional ID, in a tagged field that Kafka does not have.
 
-use crate::wire::{ApiKey, Request, message};
+use crate::codec::message;
+use crate::wire::{ApiKey, Request};
 
 message! {
     /// Writes the markers that end transactions to partitions (KIP-98).

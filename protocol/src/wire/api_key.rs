@@ -1,5 +1,15 @@
 //! The APIs and their keys.
 
+use crate::codec::Message;
+
+/// A request and the type of its response.
+pub trait Request: Message {
+    /// The API of the request.
+    const API: ApiKey;
+    /// The type of the response.
+    type Response: Message;
+}
+
 macro_rules! api_keys {
     (
         clients { $($client:ident = $client_code:literal,)* }

@@ -2,10 +2,8 @@
 
 use bytes::Bytes;
 
-use super::{
-    ApiKey, DecodeError, EncodeError, EncodedFrame, Message, Reader, Request, RequestHeader,
-    ResponseHeader, Writer,
-};
+use super::{ApiKey, Request, RequestHeader, ResponseHeader};
+use crate::codec::{DecodeError, EncodeError, EncodedFrame, Message, Reader, Writer};
 
 /// Encodes a request with its length and header.
 ///

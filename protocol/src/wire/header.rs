@@ -1,6 +1,7 @@
 //! The headers of requests and responses.
 
-use super::{ApiKey, DecodeError, EncodeError, Field, Reader, Writer};
+use super::ApiKey;
+use crate::codec::{DecodeError, EncodeError, Field, Reader, Writer};
 
 /// The header of every request.
 #[derive(Clone, Debug, PartialEq, Eq)]

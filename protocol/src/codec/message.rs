@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use super::field::Nullable;
-use super::{ApiKey, DecodeError, EncodeError, Field, Reader, Writer};
+use super::{DecodeError, EncodeError, Field, Reader, Writer};
 
 /// A struct of the protocol and its versions.
 pub trait Message: Field {
@@ -40,14 +40,6 @@ pub trait Message: Field {
 
 /// [`Message::FLEXIBLE`] of a message without flexible versions.
 pub(crate) const NEVER: i16 = i16::MAX;
-
-/// A request and the type of its response.
-pub trait Request: Message {
-    /// The API of the request.
-    const API: ApiKey;
-    /// The type of the response.
-    type Response: Message;
-}
 
 /// A nullable struct has a byte before it, which is negative for null.
 impl<T: Message> Nullable for T {

@@ -59,7 +59,7 @@ impl Writer {
     }
 
     /// Starts a frame. [`Writer::finish_frame`] writes its length field.
-    pub(super) fn new_frame() -> Writer {
+    pub(crate) fn new_frame() -> Writer {
         let mut tail = BytesMut::with_capacity(FRAME_BYTES);
         tail.extend_from_slice(&[0; SIZE_BYTES]);
         Writer { tail, ..Writer::default() }
@@ -156,7 +156,7 @@ impl Writer {
     }
 
     /// Finishes the frame that [`Writer::new_frame`] started.
-    pub(super) fn finish_frame(mut self) -> Result<EncodedFrame, EncodeError> {
+    pub(crate) fn finish_frame(mut self) -> Result<EncodedFrame, EncodeError> {
         const MAX: usize = i32::MAX as usize;
         let (len, length) = (self.len(), self.len() - SIZE_BYTES);
         let size = i32::try_from(length).map_err(|_| EncodeError::TooLong {

@@ -42,21 +42,21 @@ macro_rules! message {
             }
         }
 
-        impl crate::wire::Field for $name {
+        impl crate::codec::Field for $name {
             #[allow(unused_mut, unused_variables, reason = "some structs are empty in all versions")]
             fn decode(
-                reader: &mut crate::wire::Reader,
+                reader: &mut crate::codec::Reader,
                 version: i16,
                 flexible: bool,
-            ) -> Result<Self, crate::wire::DecodeError> {
+            ) -> Result<Self, crate::codec::DecodeError> {
                 let mut message = Self::default();
                 $(if ($range).contains(&version) {
-                    message.$field = crate::wire::Field::decode(reader, version, flexible)?;
+                    message.$field = crate::codec::Field::decode(reader, version, flexible)?;
                 })*
                 if flexible {
                     reader.tagged_fields(|tag, reader| {
                         $($(if tag == $tag && ($tagged_range).contains(&version) {
-                            message.$tagged = crate::wire::Field::decode(reader, version, flexible)?;
+                            message.$tagged = crate::codec::Field::decode(reader, version, flexible)?;
                             return Ok(true);
                         })*)?
                         Ok(false)
@@ -68,19 +68,19 @@ macro_rules! message {
             #[allow(unused_mut, unused_variables, reason = "some structs have no tagged field")]
             fn encode(
                 &self,
-                writer: &mut crate::wire::Writer,
+                writer: &mut crate::codec::Writer,
                 version: i16,
                 flexible: bool,
-            ) -> Result<(), crate::wire::EncodeError> {
+            ) -> Result<(), crate::codec::EncodeError> {
                 $(if ($range).contains(&version) {
-                    crate::wire::Field::encode(&self.$field, writer, version, flexible)?;
+                    crate::codec::Field::encode(&self.$field, writer, version, flexible)?;
                 })*
                 if flexible {
                     let mut count = 0;
-                    let mut tagged = crate::wire::Writer::new();
+                    let mut tagged = crate::codec::Writer::new();
                     $($(if ($tagged_range).contains(&version) && self.$tagged != $tagged_default {
-                        let mut content = crate::wire::Writer::new();
-                        crate::wire::Field::encode(&self.$tagged, &mut content, version, flexible)?;
+                        let mut content = crate::codec::Writer::new();
+                        crate::codec::Field::encode(&self.$tagged, &mut content, version, flexible)?;
                         tagged.unsigned_varint($tag);
                         tagged.unsigned_varint(content.len() as u32);
                         tagged.append(content);
@@ -93,7 +93,7 @@ macro_rules! message {
             }
         }
 
-        impl crate::wire::Message for $name {
+        impl crate::codec::Message for $name {
             const NAME: &'static str = stringify!($name);
             const VERSIONS: std::ops::RangeInclusive<i16> = $versions;
             const FLEXIBLE: i16 = $flexible;

@@ -116,7 +116,7 @@ impl Reader {
 
     /// Reads the length of a string; `None` for null. Flexible versions encode length + 1 as an
     /// unsigned varint, older versions an `i16`. As in Kafka, every negative length means null.
-    pub(super) fn string_length(&mut self, flexible: bool) -> Result<Option<usize>, DecodeError> {
+    pub(crate) fn string_length(&mut self, flexible: bool) -> Result<Option<usize>, DecodeError> {
         let position = self.position;
         let length = match flexible {
             true => self.compact_length()?,

@@ -1,0 +1,28 @@
+//! Kafka's encoding of structs: primitive types, arrays and tagged fields.
+//!
+//! This module converts between bytes and values. It does not define what the values mean. The
+//! `message!` macro declares a struct once, with the versions of each field. Decoding, encoding and
+//! the size are derived from that.
+//!
+//! Decoding never panics. It does not allocate memory for a size that a peer only claims: it
+//! rejects an array with more elements than remaining bytes. It skips unknown tagged fields at
+//! every level.
+//!
+//! Source: Kafka protocol guide; KIP-482 (flexible versions).
+
+mod declare;
+mod error;
+mod field;
+mod message;
+mod reader;
+mod record_set;
+mod writer;
+
+pub(crate) use declare::message;
+pub use error::{DecodeError, EncodeError};
+pub use field::{Field, Float64};
+pub use message::Message;
+pub(crate) use message::NEVER;
+pub use reader::Reader;
+pub use record_set::{FramePiece, RecordPiece, RecordSet, RecordSource};
+pub use writer::{EncodedFrame, Writer};
