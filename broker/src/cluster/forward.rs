@@ -53,22 +53,20 @@ pub(crate) fn is_for_any_broker(request: &ForwardRequest) -> bool {
     request.frame.starts_with(&ApiKey::DescribeConfigs.code().to_be_bytes())
 }
 
-/// The requests that only the controller can decide.
-pub(crate) fn is_forwarded(api: ApiKey) -> bool {
-    matches!(
-        api,
-        ApiKey::CreateTopics
-            | ApiKey::DeleteTopics
-            | ApiKey::CreatePartitions
-            | ApiKey::AlterConfigs
-            | ApiKey::IncrementalAlterConfigs
-            | ApiKey::DescribeQuorum
-            | ApiKey::ElectLeaders
-            | ApiKey::AlterPartitionReassignments
-            | ApiKey::UnregisterBroker
-            | ApiKey::AddRaftVoter
-            | ApiKey::RemoveRaftVoter
-    )
+/// Wraps the frame of a client's request for [`Forwarder::forward`].
+pub(crate) fn envelope(
+    client_id: Option<String>,
+    client: &Peer,
+    principal: &Principal,
+    frame: Bytes,
+) -> ForwardRequest {
+    ForwardRequest {
+        client_id,
+        listener: KAFKA_LISTENER.to_owned(),
+        principal: principal.to_string(),
+        peer_host: client.remote.ip().to_string(),
+        frame,
+    }
 }
 
 /// Forwards requests to the controller. Cheap to clone.
@@ -107,20 +105,8 @@ impl Forwarder {
     ///
     /// # Errors
     /// [`ForwardError`].
-    pub(crate) async fn forward(
-        &self,
-        client_id: Option<String>,
-        (client, principal): (&Peer, &Principal),
-        frame: Bytes,
-    ) -> Result<Response, ForwardError> {
-        let request = ForwardRequest {
-            client_id,
-            listener: KAFKA_LISTENER.to_owned(),
-            principal: principal.to_string(),
-            peer_host: client.remote.ip().to_string(),
-            frame,
-        };
-        let forwarded = self.forward_to_controller(&request).await?;
+    pub(crate) async fn forward(&self, request: &ForwardRequest) -> Result<Response, ForwardError> {
+        let forwarded = self.forward_to_controller(request).await?;
         // Without a frame, the controller would have closed the client's connection.
         client_response(forwarded).ok_or(ForwardError::NoController)
     }

@@ -1,27 +1,26 @@
 //! From a frame to its response: decodes a request, authorizes it, calls its handler and encodes
 //! the response.
 //!
-//! The table `routes!` lists the requests that are served. What a request means is decided by its handler.
+//! Every API for clients in the table of [`varve_protocol::messages`] must have a [`Handler`].
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use varve_protocol::messages::{ApiVersionsRequest, ProduceRequest};
+use varve_protocol::messages::{self, ApiVersionsRequest, ForwardRequest, ProduceRequest};
 use varve_protocol::wire::{ApiKey, EncodedFrame, Message, Reader, RequestHeader, encode_response};
 
 use super::cluster::api_versions;
 use super::context::RequestContext;
+use super::handler::{HandledBy, Handler};
 use super::records::produce;
-use super::throttled::Throttled;
-use super::{cluster, configs, groups, records, security, topics, transactions};
 use crate::broker::Broker;
 use crate::clock;
 use crate::cluster::forward::{self, ForwardError, Forwarder};
 use crate::memory::MemoryPermit;
 use crate::metadata::KAFKA_LISTENER;
 use crate::metrics::{NamedConnection, Phase};
-use crate::security::{Principal, RequiredAccess, authorize};
+use crate::security::{Access, Principal, authorize};
 use crate::server::{LaterReply, Peer, PeerCertificate, Reply, Response, Service};
 
 /// The limit for the decoded arrays of one request: enough for more than a hundred thousand partitions.
@@ -115,14 +114,12 @@ impl Dispatcher {
             return Reply::Close("the data directory has failed".to_owned());
         }
         self.broker.metrics.requests.observe_size(api_key, size);
-        let forwarder = self.broker.forwarder.as_ref().filter(|_| session.is_some());
-        let forwarder = forwarder
-            .filter(|_| forward::is_forwarded(api) && !self.broker.metadata.is_controller())
-            // A request that only reads does not wait for a controller to be elected.
-            .filter(|_| {
-                api != ApiKey::DescribeQuorum || self.broker.metadata.controller().is_some()
-            });
-        let client = client_id.clone();
+        let Some(route) = route(api) else {
+            return Reply::Close(format!("{} is not supported", api.name()));
+        };
+        let forwarder = self.broker.forwarder.as_ref();
+        let forwarder = forwarder.filter(|_| session.is_some() && self.must_forward(route));
+        let forwarded = forwarder.map(|forwarder| (forwarder, client_id.clone()));
         let context =
             RequestContext::new(api_version, client_id, principal, KAFKA_LISTENER, peer.remote);
         let began = clock::now();
@@ -130,19 +127,30 @@ impl Dispatcher {
         let announced = api.announced();
         let is_announced = (announced.min_version..=announced.max_version).contains(&api_version);
         if api == ApiKey::ApiVersions && !is_announced {
-            return self.answer_now(
-                incoming,
-                0,
-                &api_versions::unsupported_version(SUPPORTED_APIS),
-            );
+            return self.answer_now(incoming, 0, &api_versions::unsupported_version());
         }
         if !is_announced || !api.codec_versions().contains(&api_version) {
             return Reply::Close(format!("{} v{api_version} is not supported", api.name()));
         }
-        match (forwarder, api, session) {
-            (Some(forwarder), _, _) => self.forward(forwarder, (client, *peer, frame), incoming),
-            (None, ApiKey::ApiVersions, session) => self.api_versions(session, incoming),
-            (None, _, _) => self.route(incoming),
+        match forwarded {
+            Some((forwarder, client_id)) => {
+                let request =
+                    forward::envelope(client_id, peer, &incoming.context.principal, frame);
+                self.forward(forwarder, request, route, incoming)
+            }
+            None if api == ApiKey::ApiVersions => self.api_versions(session, incoming),
+            None => (route.serve)(self, incoming),
+        }
+    }
+
+    fn must_forward(&self, route: Route) -> bool {
+        let metadata = &self.broker.metadata;
+        match route.handled_by {
+            HandledBy::AnyBroker => false,
+            HandledBy::Controller => !metadata.is_controller(),
+            HandledBy::ControllerIfKnown => {
+                !metadata.is_controller() && metadata.controller().is_some()
+            }
         }
     }
 
@@ -151,17 +159,17 @@ impl Dispatcher {
     fn forward(
         &self,
         forwarder: &Arc<Forwarder>,
-        (client_id, peer, frame): (Option<String>, Peer, Bytes),
+        request: ForwardRequest,
+        route: Route,
         incoming: IncomingRequest,
     ) -> Reply {
         let forwarder = Arc::clone(forwarder);
         let dispatcher = Dispatcher::new(Arc::clone(&self.broker));
         Reply::Later(Box::pin(async move {
             let queued = incoming.began.elapsed();
-            let forwarded =
-                forwarder.forward(client_id, (&peer, &incoming.context.principal), frame);
+            let forwarded = forwarder.forward(&request);
             let forwarded = async {
-                if incoming.api != ApiKey::DescribeQuorum {
+                if route.handled_by == HandledBy::Controller {
                     return forwarded.await;
                 }
                 // The controller may have died a moment ago.
@@ -183,7 +191,7 @@ impl Dispatcher {
                         api = incoming.api.name(), %error,
                         "failed to forward request to the controller, answering it here"
                     );
-                    match dispatcher.route(incoming) {
+                    match (route.serve)(&dispatcher, incoming) {
                         Reply::Ready(answer) => Some(Response::from(answer)),
                         Reply::Later(answer) | Reply::Blocking(answer) => answer.await,
                         Reply::NoResponse | Reply::Close(_) => None,
@@ -194,114 +202,88 @@ impl Dispatcher {
     }
 }
 
-macro_rules! routes {
-    ($($api:ident => $module:path;)*) => {
-        /// The supported requests. ApiVersions returns this list.
-        const SUPPORTED_APIS: &[ApiKey] =
-            &[ApiKey::Produce, ApiKey::ApiVersions, $(ApiKey::$api,)*];
+/// How the dispatcher treats the requests of one API.
+#[derive(Clone, Copy)]
+struct Route {
+    handled_by: HandledBy,
+    serve: fn(&Dispatcher, IncomingRequest) -> Reply,
+}
 
-        impl Dispatcher {
-            fn route(&self, mut incoming: IncomingRequest) -> Reply {
-                match incoming.api {
-                    ApiKey::Produce => self.produce(incoming),
-                    ApiKey::ApiVersions => self.api_versions(None, incoming),
-                    $(ApiKey::$api => {
-                        let version = incoming.context.api_version;
-                        let request = match Message::decode(&mut incoming.body, version) {
-                            Ok(request) => request,
-                            Err(error) => return malformed(incoming.api, version, &error),
-                        };
-                        if let Err(denied) = self.authorize(&incoming.context, &request) {
-                            return denied;
-                        }
-                        let broker = Arc::clone(&self.broker);
-                        let decoded = self.hold_decoded(&incoming.body);
-                        let IncomingRequest { api, correlation_id, context, began, .. } = incoming;
-                        Reply::Later(Box::pin(async move {
-                            use $module as module;
-                            let _decoded = decoded;
-                            // Requests of a connection are handled in order, so the time until now
-                            // was spent in the queue.
-                            context.note_queued(began.elapsed());
-                            let mut response = module::handle(&broker, &context, request).await;
-                            let request = CompletedRequest { api, correlation_id, context: &context, began };
-                            request.encode(&broker, version, &mut response)
-                        }))
-                    })*
-                    other => Reply::Close(format!("{} is not supported", other.name())),
-                }
+impl Route {
+    fn of<R: Handler<M> + Send + 'static, M: Message + 'static>() -> Self {
+        Self { handled_by: R::HANDLED_BY, serve: Dispatcher::serve::<R, M> }
+    }
+}
+
+/// Two requests have no [`Handler`]. Produce starts before the next request is read, and
+/// ApiVersions changes the state of the connection.
+macro_rules! route_of {
+    (ProduceRequest) => {
+        Route { handled_by: HandledBy::AnyBroker, serve: Dispatcher::produce }
+    };
+    (ApiVersionsRequest) => {
+        Route {
+            handled_by: HandledBy::AnyBroker,
+            serve: |dispatcher, incoming| dispatcher.api_versions(None, incoming),
+        }
+    };
+    ($request:ident) => {
+        Route::of::<messages::$request, _>()
+    };
+}
+
+macro_rules! routes {
+    (clients {
+        $($api:ident = $key:literal, $versions:expr, $module:ident::{$request:ident, $response:ident};)*
+    } $($between_brokers:tt)*) => {
+        /// Returns `None` for an API that only brokers use.
+        fn route(api: ApiKey) -> Option<Route> {
+            match api {
+                $(ApiKey::$api => Some(route_of!($request)),)*
+                _ => None,
             }
         }
     };
 }
 
-// Each handler is `async fn handle(&Arc<Broker>, &RequestContext, XRequest) -> XResponse`.
-routes! {
-    Fetch => records::fetch;
-    ListOffsets => records::list_offsets;
-    Metadata => topics::metadata;
-    CreateTopics => topics::create_topics;
-    DeleteTopics => topics::delete_topics;
-    DeleteRecords => records::delete_records;
-    InitProducerId => records::init_producer_id;
-    OffsetForLeaderEpoch => records::offset_for_leader_epoch;
-    DescribeConfigs => configs::describe_configs;
-    AlterConfigs => configs::alter_configs;
-    DescribeLogDirs => cluster::describe_log_dirs;
-    CreatePartitions => topics::create_partitions;
-    IncrementalAlterConfigs => configs::incremental_alter_configs;
-    DescribeCluster => cluster::describe_cluster;
-    FindCoordinator => groups::find_coordinator;
-    JoinGroup => groups::join_group;
-    SyncGroup => groups::sync_group;
-    Heartbeat => groups::heartbeat;
-    LeaveGroup => groups::leave_group;
-    DescribeGroups => groups::describe_groups;
-    ListGroups => groups::list_groups;
-    DeleteGroups => groups::delete_groups;
-    OffsetCommit => groups::offset_commit;
-    OffsetFetch => groups::offset_fetch;
-    OffsetDelete => groups::offset_delete;
-    SaslHandshake => security::sasl::handshake;
-    SaslAuthenticate => security::sasl::authenticate;
-    DescribeAcls => security::acls::describe;
-    CreateAcls => security::acls::create;
-    DeleteAcls => security::acls::delete;
-    DescribeClientQuotas => security::client_quotas::describe;
-    AlterClientQuotas => security::client_quotas::alter;
-    DescribeUserScramCredentials => security::describe_user_scram_credentials;
-    DescribeProducers => records::describe_producers;
-    AddPartitionsToTxn => transactions::add_partitions_to_txn;
-    AddOffsetsToTxn => transactions::add_offsets_to_txn;
-    EndTxn => transactions::end_txn;
-    WriteTxnMarkers => transactions::write_txn_markers;
-    TxnOffsetCommit => transactions::txn_offset_commit;
-    DescribeTransactions => transactions::describe_transactions;
-    ListTransactions => transactions::list_transactions;
-    ListConfigResources => configs::list_config_resources;
-    DescribeTopicPartitions => topics::describe_topic_partitions;
-    DescribeQuorum => cluster::describe_quorum;
-    ListPartitionReassignments => cluster::list_partition_reassignments;
-    AlterPartitionReassignments => cluster::alter_partition_reassignments;
-    ElectLeaders => cluster::elect_leaders;
-    UnregisterBroker => cluster::unregister_broker;
-    UpdateFeatures => cluster::update_features;
-    ConsumerGroupHeartbeat => groups::group_protocols::consumer_heartbeat;
-    ConsumerGroupDescribe => groups::group_protocols::consumer_describe;
-    ShareGroupHeartbeat => groups::group_protocols::share_heartbeat;
-    AddRaftVoter => cluster::voters::add;
-    RemoveRaftVoter => cluster::voters::remove;
-}
+varve_protocol::with_apis!(routes);
 
 impl Dispatcher {
+    fn serve<R, M>(&self, mut incoming: IncomingRequest) -> Reply
+    where
+        R: Handler<M> + Send + 'static,
+        M: Message + 'static,
+    {
+        let version = incoming.context.api_version;
+        let request: R = match Message::decode(&mut incoming.body, version) {
+            Ok(request) => request,
+            Err(error) => return malformed(incoming.api, version, &error),
+        };
+        if let Err(denied) = self.authorize(&incoming.context, request.accesses()) {
+            return denied;
+        }
+        let broker = Arc::clone(&self.broker);
+        let decoded = self.hold_decoded(&incoming.body);
+        let IncomingRequest { api, correlation_id, context, began, .. } = incoming;
+        Reply::Later(Box::pin(async move {
+            let _decoded = decoded;
+            // Requests of a connection are handled in order, so the time until now was spent in the
+            // queue.
+            context.note_queued(began.elapsed());
+            let mut response = R::handle(&broker, &context, request).await;
+            let request = CompletedRequest { api, correlation_id, context: &context, began };
+            request.encode(&broker, version, &mut response)
+        }))
+    }
+
     /// Checks whether the client may perform the operations of the request. If not, its connection
     /// is closed.
-    fn authorize<R: RequiredAccess>(
+    fn authorize<'a>(
         &self,
         context: &RequestContext,
-        request: &R,
+        accesses: impl Iterator<Item = Access<'a>>,
     ) -> Result<(), Reply> {
-        authorize(&*self.broker.authorizer, &context.principal, request).map_err(Reply::Close)
+        authorize(&*self.broker.authorizer, &context.principal, accesses).map_err(Reply::Close)
     }
 
     /// Counts the memory for the decoded request and for handling it.
@@ -316,7 +298,7 @@ impl Dispatcher {
             Ok(request) => request,
             Err(error) => return malformed(incoming.api, version, &error),
         };
-        let response = api_versions::handle(&incoming.context, &request, SUPPORTED_APIS);
+        let response = api_versions::handle(&incoming.context, &request);
         if let Some(session) = session
             && let Some((name, version)) = api_versions::software(&incoming.context, &request)
         {
@@ -334,7 +316,7 @@ impl Dispatcher {
             Ok(request) => request,
             Err(error) => return malformed(incoming.api, version, &error),
         };
-        if let Err(denied) = self.authorize(&incoming.context, &request) {
+        if let Err(denied) = self.authorize(&incoming.context, produce::accesses(&request)) {
             return denied;
         }
         let is_answered = request.acks != 0;
@@ -396,7 +378,7 @@ impl CompletedRequest<'_> {
     }
 
     /// Encodes the response. None closes the connection.
-    fn encode<M: Message + Throttled>(
+    fn encode<M: Message>(
         &self,
         broker: &Broker,
         version: i16,
@@ -408,7 +390,7 @@ impl CompletedRequest<'_> {
         }
         let mute = self.context.throttle_time();
         if !mute.is_zero() {
-            response.set_throttle_time(mute);
+            response.set_throttle_time_ms(i32::try_from(mute.as_millis()).unwrap_or(i32::MAX));
         }
         let frame = self.encode_frame(version, response)?;
         Some(Response { frame, mute })

@@ -1,20 +1,21 @@
 //! Request handlers, one request per file, in a folder for each subject.
 //!
-//! `dispatcher` decodes a request, calls its handler and encodes the response. Its table `routes!` lists
-//! the requests that are served; ApiVersions announces exactly these.
+//! Each request implements [`Handler`]. `dispatcher` decodes a request, authorizes or forwards it,
+//! calls its handler and encodes the response.
 
 pub(crate) mod cluster;
 pub(crate) mod configs;
 mod context;
 mod dispatcher;
 mod groups;
+mod handler;
 mod leader_wait;
 mod message;
 pub(crate) mod records;
 mod security;
-mod throttled;
 pub(crate) mod topics;
 pub(crate) mod transactions;
 
 pub(crate) use context::RequestContext;
 pub(crate) use dispatcher::Dispatcher;
+pub(crate) use handler::{HandledBy, Handler};

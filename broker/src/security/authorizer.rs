@@ -2,7 +2,7 @@
 //!
 //! There are no ACLs yet, so every broker uses [`AllowAll`].
 
-use super::access::{Access, RequiredAccess};
+use super::access::Access;
 use super::principal::Principal;
 
 /// Decides which operations a principal may perform on which resources.
@@ -34,30 +34,29 @@ impl Authorizer for AllowAll {
 ///
 /// # Errors
 /// The first access that is not allowed, for the log.
-pub(crate) fn authorize(
+pub(crate) fn authorize<'a>(
     authorizer: &dyn Authorizer,
     principal: &Principal,
-    request: &impl RequiredAccess,
+    mut accesses: impl Iterator<Item = Access<'a>>,
 ) -> Result<(), String> {
     if authorizer.allows_everything() {
         return Ok(());
     }
-    let mut denied = None;
-    request.for_each_access(&mut |access| {
-        if denied.is_none() && !authorizer.is_allowed(principal, &access) {
-            denied = Some(format!("{principal} is not authorized for {access}"));
-        }
-    });
-    denied.map_or(Ok(()), Err)
+    match accesses.find(|access| !authorizer.is_allowed(principal, access)) {
+        Some(access) => Err(format!("{principal} is not authorized for {access}")),
+        None => Ok(()),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use varve_protocol::messages::produce::TopicProduceData;
-    use varve_protocol::messages::{ApiVersionsRequest, HeartbeatRequest, ProduceRequest};
+    use varve_protocol::messages::{HeartbeatRequest, ListGroupsRequest, ProduceRequest};
 
     use super::super::access::{Operation, Resource};
     use super::*;
+    use crate::handlers::Handler;
+    use crate::handlers::records::produce;
 
     /// Allows one user to write to one topic.
     #[derive(Debug)]
@@ -87,7 +86,7 @@ mod tests {
     fn every_resource_of_a_request_must_be_allowed() {
         let writer = Principal::parse("User:CN=writer");
         let check = |principal: &Principal, topics: &[&str]| {
-            authorize(&OneWriter, principal, &produce_to(topics))
+            authorize(&OneWriter, principal, produce::accesses(&produce_to(topics)))
         };
         assert_eq!(check(&writer, &["orders"]), Ok(()));
         let denied = check(&writer, &["orders", "payments"]).unwrap_err();
@@ -98,8 +97,9 @@ mod tests {
     #[test]
     fn requests_without_a_resource_need_no_permission() {
         let anonymous = Principal::anonymous();
-        assert_eq!(authorize(&OneWriter, &anonymous, &ApiVersionsRequest::default()), Ok(()));
-        assert!(authorize(&OneWriter, &anonymous, &HeartbeatRequest::default()).is_err());
-        assert_eq!(authorize(&AllowAll, &anonymous, &HeartbeatRequest::default()), Ok(()));
+        let (list, heartbeat) = (ListGroupsRequest::default(), HeartbeatRequest::default());
+        assert_eq!(authorize(&OneWriter, &anonymous, list.accesses()), Ok(()));
+        assert!(authorize(&OneWriter, &anonymous, heartbeat.accesses()).is_err());
+        assert_eq!(authorize(&AllowAll, &anonymous, heartbeat.accesses()), Ok(()));
     }
 }

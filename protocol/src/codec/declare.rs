@@ -18,6 +18,8 @@
 /// differ from their default. A field that a version lacks is left out when written and has its
 /// default when read. Bounds of versions that lie outside the struct's own are never reached.
 macro_rules! message {
+    (@throttle throttle_time_ms, $($assignment:tt)*) => { $($assignment)* };
+    (@throttle $($other_field:tt)*) => {};
     ($(
         $(#[$doc:meta])*
         pub struct $name:ident, versions $versions:expr, flexible $flexible:tt {
@@ -97,6 +99,11 @@ macro_rules! message {
             const NAME: &'static str = stringify!($name);
             const VERSIONS: std::ops::RangeInclusive<i16> = $versions;
             const FLEXIBLE: i16 = $flexible;
+
+            #[allow(unused_variables, reason = "most structs have no throttle time")]
+            fn set_throttle_time_ms(&mut self, time_ms: i32) {
+                $(crate::codec::message!(@throttle $field, self.$field = time_ms);)*
+            }
         }
     )*};
 }

@@ -14,6 +14,9 @@ pub trait Message: Field {
     /// The first flexible version (KIP-482). It is above all versions if there is none.
     const FLEXIBLE: i16;
 
+    /// Sets the field `throttle_time_ms` (KIP-219). Does nothing if the struct has no such field.
+    fn set_throttle_time_ms(&mut self, time_ms: i32);
+
     /// Decodes a message of `version`. Bytes may remain: librdkafka sends extra bytes after the
     /// last field of some requests, and Kafka accepts them.
     ///

@@ -1,7 +1,6 @@
 //! AddOffsetsToTxn (API key 25). Adds the offsets of a group to a transaction (KIP-98).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Adds the offsets of a group to a transaction (KIP-98).
@@ -19,9 +18,4 @@ message! {
         throttle_time_ms: i32 = 0, 0..;
         error_code: i16 = 0, 0..;
     }
-}
-
-impl Request for AddOffsetsToTxnRequest {
-    const API: ApiKey = ApiKey::AddOffsetsToTxn;
-    type Response = AddOffsetsToTxnResponse;
 }

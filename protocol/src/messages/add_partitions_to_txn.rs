@@ -6,7 +6,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Adds partitions to transactions (KIP-98).
@@ -62,9 +61,4 @@ message! {
         partition_index: i32 = 0, 0..;
         partition_error_code: i16 = 0, 0..;
     }
-}
-
-impl Request for AddPartitionsToTxnRequest {
-    const API: ApiKey = ApiKey::AddPartitionsToTxn;
-    type Response = AddPartitionsToTxnResponse;
 }

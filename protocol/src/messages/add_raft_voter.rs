@@ -2,7 +2,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Lets a broker vote in the metadata quorum (KIP-853).
@@ -32,9 +31,4 @@ message! {
         error_code: i16 = 0, 0..;
         error_message: Option<String> = Some(String::new()), 0..;
     }
-}
-
-impl Request for AddRaftVoterRequest {
-    const API: ApiKey = ApiKey::AddRaftVoter;
-    type Response = AddRaftVoterResponse;
 }

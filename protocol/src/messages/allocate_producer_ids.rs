@@ -4,7 +4,6 @@
 //! Only brokers send this request.
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Asks for a block of producer ids.
@@ -22,9 +21,4 @@ message! {
         producer_id_start: i64 = 0, 0..;
         producer_id_len: i32 = 0, 0..;
     }
-}
-
-impl Request for AllocateProducerIdsRequest {
-    const API: ApiKey = ApiKey::AllocateProducerIds;
-    type Response = AllocateProducerIdsResponse;
 }

@@ -1,7 +1,6 @@
 //! AlterClientQuotas (API key 49). Changes client quotas (KIP-546).
 
 use crate::codec::{Float64, message};
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Changes client quotas (KIP-546).
@@ -43,9 +42,4 @@ message! {
         error_message: Option<String> = None, 0..;
         entity: Vec<EntityData> = Vec::new(), 0..;
     }
-}
-
-impl Request for AlterClientQuotasRequest {
-    const API: ApiKey = ApiKey::AlterClientQuotas;
-    type Response = AlterClientQuotasResponse;
 }

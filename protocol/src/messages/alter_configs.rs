@@ -1,7 +1,6 @@
 //! AlterConfigs (API key 33). Replaces all settings of resources.
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Replaces all settings of resources.
@@ -38,9 +37,4 @@ message! {
         resource_type: i8 = 0, 0..;
         resource_name: String = String::new(), 0..;
     }
-}
-
-impl Request for AlterConfigsRequest {
-    const API: ApiKey = ApiKey::AlterConfigs;
-    type Response = AlterConfigsResponse;
 }

@@ -5,7 +5,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Asks the controller to change the ISR of partitions that the sender leads.
@@ -74,9 +73,4 @@ message! {
         leader_recovery_state: i8 = 0, 2..;
         partition_epoch: i32 = 0, 2..;
     }
-}
-
-impl Request for AlterPartitionRequest {
-    const API: ApiKey = ApiKey::AlterPartition;
-    type Response = AlterPartitionResponse;
 }

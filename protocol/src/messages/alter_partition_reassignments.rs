@@ -1,7 +1,6 @@
 //! AlterPartitionReassignments (API key 45). Starts or cancels the reassignment of replicas (KIP-455).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Starts or cancels the reassignment of replicas (KIP-455).
@@ -46,9 +45,4 @@ message! {
         error_code: i16 = 0, 0..;
         error_message: Option<String> = None, 0..;
     }
-}
-
-impl Request for AlterPartitionReassignmentsRequest {
-    const API: ApiKey = ApiKey::AlterPartitionReassignments;
-    type Response = AlterPartitionReassignmentsResponse;
 }

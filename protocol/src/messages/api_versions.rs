@@ -1,7 +1,6 @@
 //! ApiVersions (API key 18). Returns the APIs and versions that a broker supports (KIP-35, KIP-511).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the APIs and versions that a broker supports (KIP-35, KIP-511).
@@ -44,9 +43,4 @@ message! {
         max_version_level: i16 = 0, 3..;
         min_version_level: i16 = 0, 3..;
     }
-}
-
-impl Request for ApiVersionsRequest {
-    const API: ApiKey = ApiKey::ApiVersions;
-    type Response = ApiVersionsResponse;
 }

@@ -4,7 +4,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Reports that a broker is alive, and whether it wants to be fenced or to shut down.
@@ -33,9 +32,4 @@ message! {
         // varve's own: the time on which a majority of the brokers agrees; -1 if there is none.
         10001 => cluster_time_ms: i64 = -1, 0..;
     }
-}
-
-impl Request for BrokerHeartbeatRequest {
-    const API: ApiKey = ApiKey::BrokerHeartbeat;
-    type Response = BrokerHeartbeatResponse;
 }

@@ -5,7 +5,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Registers one incarnation of a broker.
@@ -47,9 +46,4 @@ message! {
     } tagged {
         10000 => error_message: Option<String> = None, 0..;
     }
-}
-
-impl Request for BrokerRegistrationRequest {
-    const API: ApiKey = ApiKey::BrokerRegistration;
-    type Response = BrokerRegistrationResponse;
 }

@@ -2,7 +2,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Describes consumer groups of the protocol of KIP-848.
@@ -58,9 +57,4 @@ message! {
         topic_name: String = String::new(), 0..;
         partitions: Vec<i32> = Vec::new(), 0..;
     }
-}
-
-impl Request for ConsumerGroupDescribeRequest {
-    const API: ApiKey = ApiKey::ConsumerGroupDescribe;
-    type Response = ConsumerGroupDescribeResponse;
 }

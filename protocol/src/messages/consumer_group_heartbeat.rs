@@ -3,7 +3,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Keeps a member of a consumer group alive (KIP-848).
@@ -43,9 +42,4 @@ message! {
     pub struct ConsumerAssignment, versions 0..=1, flexible 0 {
         topic_partitions: Vec<ConsumerTopicPartitions> = Vec::new(), 0..;
     }
-}
-
-impl Request for ConsumerGroupHeartbeatRequest {
-    const API: ApiKey = ApiKey::ConsumerGroupHeartbeat;
-    type Response = ConsumerGroupHeartbeatResponse;
 }

@@ -1,7 +1,6 @@
 //! CreateAcls (API key 30). Creates access control lists (ACLs).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Creates access control lists (ACLs).
@@ -33,9 +32,4 @@ message! {
         error_code: i16 = 0, 1..;
         error_message: Option<String> = None, 1..;
     }
-}
-
-impl Request for CreateAclsRequest {
-    const API: ApiKey = ApiKey::CreateAcls;
-    type Response = CreateAclsResponse;
 }

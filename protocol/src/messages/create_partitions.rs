@@ -1,7 +1,6 @@
 //! CreatePartitions (API key 37). Adds partitions to topics.
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Adds partitions to topics.
@@ -37,9 +36,4 @@ message! {
         error_code: i16 = 0, 0..;
         error_message: Option<String> = None, 0..;
     }
-}
-
-impl Request for CreatePartitionsRequest {
-    const API: ApiKey = ApiKey::CreatePartitions;
-    type Response = CreatePartitionsResponse;
 }

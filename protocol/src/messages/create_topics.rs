@@ -2,7 +2,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Creates topics.
@@ -62,9 +61,4 @@ message! {
         config_source: i8 = -1, 5..;
         is_sensitive: bool = false, 5..;
     }
-}
-
-impl Request for CreateTopicsRequest {
-    const API: ApiKey = ApiKey::CreateTopics;
-    type Response = CreateTopicsResponse;
 }

@@ -1,7 +1,6 @@
 //! DeleteAcls (API key 31). Deletes access control lists (ACLs).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Deletes access control lists (ACLs).
@@ -47,9 +46,4 @@ message! {
         operation: i8 = 0, 1..;
         permission_type: i8 = 0, 1..;
     }
-}
-
-impl Request for DeleteAclsRequest {
-    const API: ApiKey = ApiKey::DeleteAcls;
-    type Response = DeleteAclsResponse;
 }

@@ -1,7 +1,6 @@
 //! DeleteGroups (API key 42). Deletes groups.
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Deletes groups.
@@ -22,9 +21,4 @@ message! {
         group_id: String = String::new(), 0..;
         error_code: i16 = 0, 0..;
     }
-}
-
-impl Request for DeleteGroupsRequest {
-    const API: ApiKey = ApiKey::DeleteGroups;
-    type Response = DeleteGroupsResponse;
 }

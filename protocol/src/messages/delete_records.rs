@@ -1,7 +1,6 @@
 //! DeleteRecords (API key 21). Deletes records by advancing the log start offset of partitions.
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Deletes records by advancing the log start offset of partitions.
@@ -42,9 +41,4 @@ message! {
         low_watermark: i64 = 0, 0..;
         error_code: i16 = 0, 0..;
     }
-}
-
-impl Request for DeleteRecordsRequest {
-    const API: ApiKey = ApiKey::DeleteRecords;
-    type Response = DeleteRecordsResponse;
 }

@@ -2,7 +2,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Deletes topics.
@@ -33,9 +32,4 @@ message! {
         error_code: i16 = 0, 1..;
         error_message: Option<String> = None, 5..;
     }
-}
-
-impl Request for DeleteTopicsRequest {
-    const API: ApiKey = ApiKey::DeleteTopics;
-    type Response = DeleteTopicsResponse;
 }

@@ -1,7 +1,6 @@
 //! DescribeAcls (API key 29). Returns access control lists (ACLs).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns access control lists (ACLs).
@@ -40,9 +39,4 @@ message! {
         operation: i8 = 0, 1..;
         permission_type: i8 = 0, 1..;
     }
-}
-
-impl Request for DescribeAclsRequest {
-    const API: ApiKey = ApiKey::DescribeAcls;
-    type Response = DescribeAclsResponse;
 }

@@ -1,7 +1,6 @@
 //! DescribeClientQuotas (API key 48). Returns client quotas (KIP-546).
 
 use crate::codec::{Float64, message};
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns client quotas (KIP-546).
@@ -44,9 +43,4 @@ message! {
         key: String = String::new(), 0..;
         value: Float64 = Float64::default(), 0..;
     }
-}
-
-impl Request for DescribeClientQuotasRequest {
-    const API: ApiKey = ApiKey::DescribeClientQuotas;
-    type Response = DescribeClientQuotasResponse;
 }

@@ -1,7 +1,6 @@
 //! DescribeCluster (API key 60). Returns the brokers and the controller (KIP-700).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the brokers and the controller (KIP-700).
@@ -33,9 +32,4 @@ message! {
         rack: Option<String> = None, 0..;
         is_fenced: bool = false, 2..;
     }
-}
-
-impl Request for DescribeClusterRequest {
-    const API: ApiKey = ApiKey::DescribeCluster;
-    type Response = DescribeClusterResponse;
 }

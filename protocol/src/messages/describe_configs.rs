@@ -1,7 +1,6 @@
 //! DescribeConfigs (API key 32). Returns settings and the sources of their values.
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns settings and the sources of their values.
@@ -53,9 +52,4 @@ message! {
         value: Option<String> = Some(Default::default()), 1..;
         source: i8 = 0, 1..;
     }
-}
-
-impl Request for DescribeConfigsRequest {
-    const API: ApiKey = ApiKey::DescribeConfigs;
-    type Response = DescribeConfigsResponse;
 }

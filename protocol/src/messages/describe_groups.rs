@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the state and the members of groups.
@@ -41,9 +40,4 @@ message! {
         member_metadata: Bytes = Bytes::new(), 0..;
         member_assignment: Bytes = Bytes::new(), 0..;
     }
-}
-
-impl Request for DescribeGroupsRequest {
-    const API: ApiKey = ApiKey::DescribeGroups;
-    type Response = DescribeGroupsResponse;
 }

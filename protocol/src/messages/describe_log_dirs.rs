@@ -1,7 +1,6 @@
 //! DescribeLogDirs (API key 35). Returns the sizes of partitions and log directories on disk.
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the sizes of partitions and log directories on disk.
@@ -47,9 +46,4 @@ message! {
         offset_lag: i64 = 0, 1..;
         is_future_key: bool = false, 1..;
     }
-}
-
-impl Request for DescribeLogDirsRequest {
-    const API: ApiKey = ApiKey::DescribeLogDirs;
-    type Response = DescribeLogDirsResponse;
 }

@@ -1,7 +1,6 @@
 //! DescribeProducers (API key 61). Returns the idempotent producers of partitions (KIP-664).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the idempotent producers of partitions (KIP-664).
@@ -46,9 +45,4 @@ message! {
         coordinator_epoch: i32 = 0, 0..;
         current_txn_start_offset: i64 = -1, 0..;
     }
-}
-
-impl Request for DescribeProducersRequest {
-    const API: ApiKey = ApiKey::DescribeProducers;
-    type Response = DescribeProducersResponse;
 }

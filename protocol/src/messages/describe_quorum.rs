@@ -2,7 +2,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the state of the metadata quorum (KIP-595).
@@ -70,9 +69,4 @@ message! {
         last_fetch_timestamp: i64 = -1, 1..;
         last_caught_up_timestamp: i64 = -1, 1..;
     }
-}
-
-impl Request for DescribeQuorumRequest {
-    const API: ApiKey = ApiKey::DescribeQuorum;
-    type Response = DescribeQuorumResponse;
 }

@@ -2,7 +2,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Describes topics, with paginated partitions (KIP-966).
@@ -54,9 +53,4 @@ message! {
         last_known_elr: Option<Vec<i32>> = None, 0..;
         offline_replicas: Vec<i32> = Vec::new(), 0..;
     }
-}
-
-impl Request for DescribeTopicPartitionsRequest {
-    const API: ApiKey = ApiKey::DescribeTopicPartitions;
-    type Response = DescribeTopicPartitionsResponse;
 }

@@ -1,7 +1,6 @@
 //! DescribeTransactions (API key 65). Returns the state of transactions by their ids (KIP-664).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the state of transactions by their ids (KIP-664).
@@ -34,9 +33,4 @@ message! {
         topic: String = String::new(), 0..;
         partitions: Vec<i32> = Vec::new(), 0..;
     }
-}
-
-impl Request for DescribeTransactionsRequest {
-    const API: ApiKey = ApiKey::DescribeTransactions;
-    type Response = DescribeTransactionsResponse;
 }

@@ -1,7 +1,6 @@
 //! DescribeUserScramCredentials (API key 50). Returns the users with SCRAM credentials (KIP-554).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the users with SCRAM credentials (KIP-554).
@@ -37,9 +36,4 @@ message! {
         mechanism: i8 = 0, 0..;
         iterations: i32 = 0, 0..;
     }
-}
-
-impl Request for DescribeUserScramCredentialsRequest {
-    const API: ApiKey = ApiKey::DescribeUserScramCredentials;
-    type Response = DescribeUserScramCredentialsResponse;
 }

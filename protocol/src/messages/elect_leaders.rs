@@ -1,7 +1,6 @@
 //! ElectLeaders (API key 43). Elects leaders of partitions (KIP-460).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Elects leaders of partitions (KIP-460).
@@ -38,9 +37,4 @@ message! {
         error_code: i16 = 0, 0..;
         error_message: Option<String> = None, 0..;
     }
-}
-
-impl Request for ElectLeadersRequest {
-    const API: ApiKey = ApiKey::ElectLeaders;
-    type Response = ElectLeadersResponse;
 }

@@ -4,7 +4,6 @@
 //! one (KIP-890).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Commits or aborts a transaction (KIP-98).
@@ -24,9 +23,4 @@ message! {
         producer_id: i64 = -1, 5..;
         producer_epoch: i16 = -1, 5..;
     }
-}
-
-impl Request for EndTxnRequest {
-    const API: ApiKey = ApiKey::EndTxn;
-    type Response = EndTxnResponse;
 }

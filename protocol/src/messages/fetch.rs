@@ -2,7 +2,6 @@
 
 use crate::codec::{RecordSet, message};
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Reads record batches from partitions.
@@ -121,9 +120,4 @@ message! {
         producer_id: i64 = 0, 4..;
         first_offset: i64 = 0, 4..;
     }
-}
-
-impl Request for FetchRequest {
-    const API: ApiKey = ApiKey::Fetch;
-    type Response = FetchResponse;
 }

@@ -1,7 +1,6 @@
 //! FindCoordinator (API key 10). Returns the coordinator of a group or transaction.
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the coordinator of a group or transaction.
@@ -33,9 +32,4 @@ message! {
         error_code: i16 = 0, 4..;
         error_message: Option<String> = Some(Default::default()), 4..;
     }
-}
-
-impl Request for FindCoordinatorRequest {
-    const API: ApiKey = ApiKey::FindCoordinator;
-    type Response = FindCoordinatorResponse;
 }

@@ -4,7 +4,6 @@
 use bytes::Bytes;
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Forwards a client's request to the controller.
@@ -33,9 +32,4 @@ message! {
         // How long the broker mutes the client's connection after the response (KIP-219).
         0 => throttle_time_ms: i32 = 0, 0..;
     }
-}
-
-impl Request for ForwardRequest {
-    const API: ApiKey = ApiKey::Forward;
-    type Response = ForwardResponse;
 }

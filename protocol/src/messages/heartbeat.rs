@@ -1,7 +1,6 @@
 //! Heartbeat (API key 12). Keeps a group member alive.
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Keeps a group member alive.
@@ -19,9 +18,4 @@ message! {
         throttle_time_ms: i32 = 0, 1..;
         error_code: i16 = 0, 0..;
     }
-}
-
-impl Request for HeartbeatRequest {
-    const API: ApiKey = ApiKey::Heartbeat;
-    type Response = HeartbeatResponse;
 }

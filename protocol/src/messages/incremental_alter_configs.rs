@@ -1,7 +1,6 @@
 //! IncrementalAlterConfigs (API key 44). Changes individual settings (KIP-339).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Changes individual settings (KIP-339).
@@ -39,9 +38,4 @@ message! {
         resource_type: i8 = 0, 0..;
         resource_name: String = String::new(), 0..;
     }
-}
-
-impl Request for IncrementalAlterConfigsRequest {
-    const API: ApiKey = ApiKey::IncrementalAlterConfigs;
-    type Response = IncrementalAlterConfigsResponse;
 }

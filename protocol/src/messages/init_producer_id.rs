@@ -1,7 +1,6 @@
 //! InitProducerId (API key 22). Assigns a producer id and epoch (KIP-98).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Assigns a producer id and epoch (KIP-98).
@@ -21,9 +20,4 @@ message! {
         producer_id: i64 = -1, 0..;
         producer_epoch: i16 = 0, 0..;
     }
-}
-
-impl Request for InitProducerIdRequest {
-    const API: ApiKey = ApiKey::InitProducerId;
-    type Response = InitProducerIdResponse;
 }

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Joins a group, and takes part in its rebalance.
@@ -45,9 +44,4 @@ message! {
         group_instance_id: Option<String> = None, 5..;
         metadata: Bytes = Bytes::new(), 0..;
     }
-}
-
-impl Request for JoinGroupRequest {
-    const API: ApiKey = ApiKey::JoinGroup;
-    type Response = JoinGroupResponse;
 }

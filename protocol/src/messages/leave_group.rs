@@ -1,7 +1,6 @@
 //! LeaveGroup (API key 13). Leaves a group.
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Leaves a group.
@@ -33,9 +32,4 @@ message! {
         group_instance_id: Option<String> = Some(Default::default()), 3..;
         error_code: i16 = 0, 3..;
     }
-}
-
-impl Request for LeaveGroupRequest {
-    const API: ApiKey = ApiKey::LeaveGroup;
-    type Response = LeaveGroupResponse;
 }

@@ -1,7 +1,6 @@
 //! ListConfigResources (API key 74). Lists the resources that have settings (KIP-1142).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Lists the resources that have settings (KIP-1142).
@@ -23,9 +22,4 @@ message! {
         resource_name: String = String::new(), 0..;
         resource_type: i8 = 16, 1..;
     }
-}
-
-impl Request for ListConfigResourcesRequest {
-    const API: ApiKey = ApiKey::ListConfigResources;
-    type Response = ListConfigResourcesResponse;
 }

@@ -1,7 +1,6 @@
 //! ListGroups (API key 16). Lists groups.
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Lists groups.
@@ -26,9 +25,4 @@ message! {
         group_state: String = String::new(), 4..;
         group_type: String = String::new(), 5..;
     }
-}
-
-impl Request for ListGroupsRequest {
-    const API: ApiKey = ApiKey::ListGroups;
-    type Response = ListGroupsResponse;
 }

@@ -1,7 +1,6 @@
 //! ListOffsets (API key 2). Returns the offset for a timestamp, or the start or end offset.
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the offset for a timestamp, or the start or end offset.
@@ -47,9 +46,4 @@ message! {
         offset: i64 = -1, 1..;
         leader_epoch: i32 = -1, 4..;
     }
-}
-
-impl Request for ListOffsetsRequest {
-    const API: ApiKey = ApiKey::ListOffsets;
-    type Response = ListOffsetsResponse;
 }

@@ -1,7 +1,6 @@
 //! ListPartitionReassignments (API key 46). Lists the reassignments in progress (KIP-455).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Lists the reassignments in progress (KIP-455).
@@ -39,9 +38,4 @@ message! {
         adding_replicas: Vec<i32> = Vec::new(), 0..;
         removing_replicas: Vec<i32> = Vec::new(), 0..;
     }
-}
-
-impl Request for ListPartitionReassignmentsRequest {
-    const API: ApiKey = ApiKey::ListPartitionReassignments;
-    type Response = ListPartitionReassignmentsResponse;
 }

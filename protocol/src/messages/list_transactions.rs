@@ -1,7 +1,6 @@
 //! ListTransactions (API key 66). Lists transactions (KIP-664).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Lists transactions (KIP-664).
@@ -28,9 +27,4 @@ message! {
         producer_id: i64 = 0, 0..;
         transaction_state: String = String::new(), 0..;
     }
-}
-
-impl Request for ListTransactionsRequest {
-    const API: ApiKey = ApiKey::ListTransactions;
-    type Response = ListTransactionsResponse;
 }

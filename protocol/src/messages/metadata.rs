@@ -2,7 +2,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns topics, partitions, leaders and brokers.
@@ -60,9 +59,4 @@ message! {
         isr_nodes: Vec<i32> = Vec::new(), 0..;
         offline_replicas: Vec<i32> = Vec::new(), 5..;
     }
-}
-
-impl Request for MetadataRequest {
-    const API: ApiKey = ApiKey::Metadata;
-    type Response = MetadataResponse;
 }

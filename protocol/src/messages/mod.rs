@@ -1,4 +1,5 @@
-//! The requests and responses of every API that varve serves or uses. Each API has its own module.
+//! The requests and responses of every API that varve serves or uses.
+//! Each API has its own module, and one line in the table in this file.
 //!
 //! Structs and fields have the names of Kafka's message schemas, in snake case. The schemas document
 //! the meaning of the fields, and so does the code that handles them. Messages with API keys from
@@ -6,146 +7,100 @@
 //! handlers convert them to newtypes.
 #![expect(missing_docs, reason = "fields are Kafka's own and documented by its protocol guide")]
 
-pub mod add_offsets_to_txn;
-pub mod add_partitions_to_txn;
-pub mod add_raft_voter;
-pub mod allocate_producer_ids;
-pub mod alter_client_quotas;
-pub mod alter_configs;
-pub mod alter_partition;
-pub mod alter_partition_reassignments;
-pub mod api_versions;
-pub mod broker_heartbeat;
-pub mod broker_registration;
-pub mod consumer_group_describe;
-pub mod consumer_group_heartbeat;
-pub mod create_acls;
-pub mod create_partitions;
-pub mod create_topics;
-pub mod delete_acls;
-pub mod delete_groups;
-pub mod delete_records;
-pub mod delete_topics;
-pub mod describe_acls;
-pub mod describe_client_quotas;
-pub mod describe_cluster;
-pub mod describe_configs;
-pub mod describe_groups;
-pub mod describe_log_dirs;
-pub mod describe_producers;
-pub mod describe_quorum;
-pub mod describe_topic_partitions;
-pub mod describe_transactions;
-pub mod describe_user_scram_credentials;
-pub mod elect_leaders;
-pub mod end_txn;
-pub mod fetch;
-pub mod find_coordinator;
-pub mod forward;
-pub mod heartbeat;
-pub mod incremental_alter_configs;
-pub mod init_producer_id;
-pub mod join_group;
-pub mod leave_group;
-pub mod list_config_resources;
-pub mod list_groups;
-pub mod list_offsets;
-pub mod list_partition_reassignments;
-pub mod list_transactions;
-pub mod metadata;
-mod no_response;
-pub mod offset_commit;
-pub mod offset_delete;
-pub mod offset_fetch;
-pub mod offset_for_leader_epoch;
-pub mod peer_hello;
-pub mod produce;
-pub mod quorum_messages;
-pub mod remove_raft_voter;
-pub mod replica_fetch;
-pub mod replica_progress;
-pub mod sasl_authenticate;
-pub mod sasl_handshake;
-pub mod share_group_heartbeat;
-pub mod sync_group;
-pub mod txn_offset_commit;
-pub mod unregister_broker;
-pub mod update_features;
-pub mod write_txn_markers;
+/// The table of all APIs. Calls the macro `$callback` with it.
+///
+/// A line has the name, the API key, the announced versions, and the module with the two messages.
+/// The modules, [`ApiKey`](crate::ApiKey), the broker's dispatcher, the tests of the codec and the
+/// fuzz targets are all generated from this table.
+///
+/// - `clients`: the APIs that a broker serves to clients.
+/// - `brokers`: Kafka's APIs that only brokers use.
+/// - `extensions`: varve's own APIs, which only brokers use.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! with_apis {
+    ($callback:ident) => { $callback! {
+    clients {
+        Produce = 0, 0..=13, produce::{ProduceRequest, ProduceResponse};
+        Fetch = 1, 4..=17, fetch::{FetchRequest, FetchResponse};
+        ListOffsets = 2, 1..=10, list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
+        Metadata = 3, 0..=13, metadata::{MetadataRequest, MetadataResponse};
+        OffsetCommit = 8, 2..=9, offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
+        OffsetFetch = 9, 1..=9, offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
+        FindCoordinator = 10, 0..=5, find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
+        JoinGroup = 11, 0..=9, join_group::{JoinGroupRequest, JoinGroupResponse};
+        Heartbeat = 12, 0..=4, heartbeat::{HeartbeatRequest, HeartbeatResponse};
+        LeaveGroup = 13, 0..=5, leave_group::{LeaveGroupRequest, LeaveGroupResponse};
+        SyncGroup = 14, 0..=5, sync_group::{SyncGroupRequest, SyncGroupResponse};
+        DescribeGroups = 15, 0..=6, describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
+        ListGroups = 16, 0..=5, list_groups::{ListGroupsRequest, ListGroupsResponse};
+        SaslHandshake = 17, 0..=1, sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
+        ApiVersions = 18, 0..=4, api_versions::{ApiVersionsRequest, ApiVersionsResponse};
+        CreateTopics = 19, 2..=7, create_topics::{CreateTopicsRequest, CreateTopicsResponse};
+        DeleteTopics = 20, 1..=6, delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
+        DeleteRecords = 21, 0..=2, delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
+        InitProducerId = 22, 0..=5, init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
+        OffsetForLeaderEpoch = 23, 2..=4, offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
+        AddPartitionsToTxn = 24, 0..=3, add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
+        AddOffsetsToTxn = 25, 0..=4, add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+        EndTxn = 26, 0..=5, end_txn::{EndTxnRequest, EndTxnResponse};
+        WriteTxnMarkers = 27, 1..=1, write_txn_markers::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
+        TxnOffsetCommit = 28, 0..=5, txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+        DescribeAcls = 29, 1..=3, describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
+        CreateAcls = 30, 1..=3, create_acls::{CreateAclsRequest, CreateAclsResponse};
+        DeleteAcls = 31, 1..=3, delete_acls::{DeleteAclsRequest, DeleteAclsResponse};
+        DescribeConfigs = 32, 1..=4, describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
+        AlterConfigs = 33, 0..=2, alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
+        DescribeLogDirs = 35, 1..=4, describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+        SaslAuthenticate = 36, 0..=2, sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
+        CreatePartitions = 37, 0..=3, create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
+        DeleteGroups = 42, 0..=2, delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
+        ElectLeaders = 43, 0..=2, elect_leaders::{ElectLeadersRequest, ElectLeadersResponse};
+        IncrementalAlterConfigs = 44, 0..=1, incremental_alter_configs::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
+        AlterPartitionReassignments = 45, 0..=1, alter_partition_reassignments::{AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse};
+        ListPartitionReassignments = 46, 0..=0, list_partition_reassignments::{ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse};
+        OffsetDelete = 47, 0..=0, offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
+        DescribeClientQuotas = 48, 0..=1, describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
+        AlterClientQuotas = 49, 0..=1, alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
+        DescribeUserScramCredentials = 50, 0..=0, describe_user_scram_credentials::{DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse};
+        DescribeQuorum = 55, 0..=2, describe_quorum::{DescribeQuorumRequest, DescribeQuorumResponse};
+        UpdateFeatures = 57, 0..=2, update_features::{UpdateFeaturesRequest, UpdateFeaturesResponse};
+        DescribeCluster = 60, 0..=2, describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
+        DescribeProducers = 61, 0..=0, describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
+        UnregisterBroker = 64, 0..=0, unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
+        DescribeTransactions = 65, 0..=0, describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
+        ListTransactions = 66, 0..=2, list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
+        ConsumerGroupHeartbeat = 68, 0..=1, consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+        ConsumerGroupDescribe = 69, 0..=1, consumer_group_describe::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
+        ListConfigResources = 74, 0..=1, list_config_resources::{ListConfigResourcesRequest, ListConfigResourcesResponse};
+        DescribeTopicPartitions = 75, 0..=0, describe_topic_partitions::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
+        ShareGroupHeartbeat = 76, 1..=1, share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+        AddRaftVoter = 80, 0..=0, add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
+        RemoveRaftVoter = 81, 0..=0, remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
+    }
+    brokers {
+        AlterPartition = 56, 3..=3, alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
+        BrokerRegistration = 62, 4..=4, broker_registration::{BrokerRegistrationRequest, BrokerRegistrationResponse};
+        BrokerHeartbeat = 63, 1..=1, broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
+        AllocateProducerIds = 67, 0..=0, allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
+    }
+    extensions {
+        PeerHello = 30000, 0..=0, peer_hello::{PeerHelloRequest, PeerHelloResponse};
+        QuorumMessages = 30001, 0..=0, quorum_messages::{QuorumMessagesRequest, QuorumMessagesResponse};
+        ReplicaFetch = 30002, 0..=0, replica_fetch::{ReplicaFetchRequest, ReplicaFetchResponse};
+        ReplicaProgress = 30003, 0..=0, replica_progress::{ReplicaProgressRequest, ReplicaProgressResponse};
+        Forward = 30004, 0..=0, forward::{ForwardRequest, ForwardResponse};
+    }
+    }};
+}
 
-pub use add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
-pub use add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
-pub use add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
-pub use allocate_producer_ids::{AllocateProducerIdsRequest, AllocateProducerIdsResponse};
-pub use alter_client_quotas::{AlterClientQuotasRequest, AlterClientQuotasResponse};
-pub use alter_configs::{AlterConfigsRequest, AlterConfigsResponse};
-pub use alter_partition::{AlterPartitionRequest, AlterPartitionResponse};
-pub use alter_partition_reassignments::{
-    AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
-};
-pub use api_versions::{ApiVersionsRequest, ApiVersionsResponse};
-pub use broker_heartbeat::{BrokerHeartbeatRequest, BrokerHeartbeatResponse};
-pub use broker_registration::{BrokerRegistrationRequest, BrokerRegistrationResponse};
-pub use consumer_group_describe::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
-pub use consumer_group_heartbeat::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
-pub use create_acls::{CreateAclsRequest, CreateAclsResponse};
-pub use create_partitions::{CreatePartitionsRequest, CreatePartitionsResponse};
-pub use create_topics::{CreateTopicsRequest, CreateTopicsResponse};
-pub use delete_acls::{DeleteAclsRequest, DeleteAclsResponse};
-pub use delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
-pub use delete_records::{DeleteRecordsRequest, DeleteRecordsResponse};
-pub use delete_topics::{DeleteTopicsRequest, DeleteTopicsResponse};
-pub use describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
-pub use describe_client_quotas::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
-pub use describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
-pub use describe_configs::{DescribeConfigsRequest, DescribeConfigsResponse};
-pub use describe_groups::{DescribeGroupsRequest, DescribeGroupsResponse};
-pub use describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
-pub use describe_producers::{DescribeProducersRequest, DescribeProducersResponse};
-pub use describe_quorum::{DescribeQuorumRequest, DescribeQuorumResponse};
-pub use describe_topic_partitions::{
-    DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse,
-};
-pub use describe_transactions::{DescribeTransactionsRequest, DescribeTransactionsResponse};
-pub use describe_user_scram_credentials::{
-    DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
-};
-pub use elect_leaders::{ElectLeadersRequest, ElectLeadersResponse};
-pub use end_txn::{EndTxnRequest, EndTxnResponse};
-pub use fetch::{FetchRequest, FetchResponse};
-pub use find_coordinator::{FindCoordinatorRequest, FindCoordinatorResponse};
-pub use forward::{ForwardRequest, ForwardResponse};
-pub use heartbeat::{HeartbeatRequest, HeartbeatResponse};
-pub use incremental_alter_configs::{
-    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
-};
-pub use init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
-pub use join_group::{JoinGroupRequest, JoinGroupResponse};
-pub use leave_group::{LeaveGroupRequest, LeaveGroupResponse};
-pub use list_config_resources::{ListConfigResourcesRequest, ListConfigResourcesResponse};
-pub use list_groups::{ListGroupsRequest, ListGroupsResponse};
-pub use list_offsets::{ListOffsetsRequest, ListOffsetsResponse};
-pub use list_partition_reassignments::{
-    ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
-};
-pub use list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
-pub use metadata::{MetadataRequest, MetadataResponse};
-pub use no_response::NoResponse;
-pub use offset_commit::{OffsetCommitRequest, OffsetCommitResponse};
-pub use offset_delete::{OffsetDeleteRequest, OffsetDeleteResponse};
-pub use offset_fetch::{OffsetFetchRequest, OffsetFetchResponse};
-pub use offset_for_leader_epoch::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
-pub use peer_hello::{PeerHelloRequest, PeerHelloResponse};
-pub use produce::{ProduceRequest, ProduceResponse};
-pub use quorum_messages::QuorumMessagesRequest;
-pub use remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
-pub use replica_fetch::{ReplicaFetchRequest, ReplicaFetchResponse};
-pub use replica_progress::ReplicaProgressRequest;
-pub use sasl_authenticate::{SaslAuthenticateRequest, SaslAuthenticateResponse};
-pub use sasl_handshake::{SaslHandshakeRequest, SaslHandshakeResponse};
-pub use share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
-pub use sync_group::{SyncGroupRequest, SyncGroupResponse};
-pub use txn_offset_commit::{TxnOffsetCommitRequest, TxnOffsetCommitResponse};
-pub use unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
-pub use update_features::{UpdateFeaturesRequest, UpdateFeaturesResponse};
-pub use write_txn_markers::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
+macro_rules! modules {
+    ($($section:ident {
+        $($api:ident = $key:literal, $versions:expr, $module:ident::$messages:tt;)*
+    })*) => {$($(
+        pub mod $module;
+        pub use $module::$messages;
+    )*)*};
+}
+
+with_apis!(modules);

@@ -2,7 +2,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Commits the offsets of a group.
@@ -50,9 +49,4 @@ message! {
         partition_index: i32 = 0, 2..;
         error_code: i16 = 0, 2..;
     }
-}
-
-impl Request for OffsetCommitRequest {
-    const API: ApiKey = ApiKey::OffsetCommit;
-    type Response = OffsetCommitResponse;
 }

@@ -1,7 +1,6 @@
 //! OffsetDelete (API key 47). Deletes committed offsets of a group (KIP-496).
 
 use crate::codec::{NEVER, message};
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Deletes committed offsets of a group (KIP-496).
@@ -41,9 +40,4 @@ message! {
         partition_index: i32 = 0, 0..;
         error_code: i16 = 0, 0..;
     }
-}
-
-impl Request for OffsetDeleteRequest {
-    const API: ApiKey = ApiKey::OffsetDelete;
-    type Response = OffsetDeleteResponse;
 }

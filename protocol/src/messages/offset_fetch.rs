@@ -2,7 +2,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the committed offsets of a group.
@@ -81,9 +80,4 @@ message! {
         metadata: Option<String> = Some(Default::default()), 8..;
         error_code: i16 = 0, 8..;
     }
-}
-
-impl Request for OffsetFetchRequest {
-    const API: ApiKey = ApiKey::OffsetFetch;
-    type Response = OffsetFetchResponse;
 }

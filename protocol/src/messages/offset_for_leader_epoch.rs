@@ -1,7 +1,6 @@
 //! OffsetForLeaderEpoch (API key 23). Returns the end offset of a leader epoch (KIP-101, KIP-320).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Returns the end offset of a leader epoch (KIP-101, KIP-320).
@@ -44,9 +43,4 @@ message! {
         leader_epoch: i32 = -1, 2..;
         end_offset: i64 = -1, 2..;
     }
-}
-
-impl Request for OffsetForLeaderEpochRequest {
-    const API: ApiKey = ApiKey::OffsetForLeaderEpoch;
-    type Response = OffsetForLeaderEpochResponse;
 }

@@ -3,7 +3,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Binds a connection to the broker that opened it.
@@ -52,9 +51,4 @@ message! {
         broker_id: i32 = -1, 0..;
         address: String = String::new(), 0..;
     }
-}
-
-impl Request for PeerHelloRequest {
-    const API: ApiKey = ApiKey::PeerHello;
-    type Response = PeerHelloResponse;
 }

@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Appends record batches to partitions.
@@ -77,9 +76,4 @@ message! {
         leader_id: i32 = -1, 10..;
         leader_epoch: i32 = -1, 10..;
     }
-}
-
-impl Request for ProduceRequest {
-    const API: ApiKey = ApiKey::Produce;
-    type Response = ProduceResponse;
 }

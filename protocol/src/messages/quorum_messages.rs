@@ -3,9 +3,7 @@
 
 use bytes::Bytes;
 
-use super::NoResponse;
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Sends messages from one broker's quorum to another's. There is no response.
@@ -15,7 +13,7 @@ message! {
     }
 }
 
-impl Request for QuorumMessagesRequest {
-    const API: ApiKey = ApiKey::QuorumMessages;
-    type Response = NoResponse;
+message! {
+    /// Never sent: [`QuorumMessagesRequest`] has no response.
+    pub struct QuorumMessagesResponse, versions 0..=0, flexible 0 {}
 }

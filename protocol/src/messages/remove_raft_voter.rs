@@ -2,7 +2,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Takes a broker's vote in the metadata quorum (KIP-853).
@@ -23,9 +22,4 @@ message! {
         error_code: i16 = 0, 0..;
         error_message: Option<String> = Some(String::new()), 0..;
     }
-}
-
-impl Request for RemoveRaftVoterRequest {
-    const API: ApiKey = ApiKey::RemoveRaftVoter;
-    type Response = RemoveRaftVoterResponse;
 }

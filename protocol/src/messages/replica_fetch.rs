@@ -6,7 +6,6 @@
 
 use crate::codec::{RecordSet, message};
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Sends new positions in followed partitions, and waits for records.
@@ -70,9 +69,4 @@ message! {
         epoch: i32 = -1, 0..;
         end_offset: i64 = -1, 0..;
     }
-}
-
-impl Request for ReplicaFetchRequest {
-    const API: ApiKey = ApiKey::ReplicaFetch;
-    type Response = ReplicaFetchResponse;
 }

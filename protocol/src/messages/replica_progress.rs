@@ -1,9 +1,7 @@
 //! ReplicaProgress (API key 30003, varve's own). A follower reports which records are durable.
 
-use super::NoResponse;
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Reports the positions of partitions after a group commit. There is no response.
@@ -26,7 +24,7 @@ message! {
     }
 }
 
-impl Request for ReplicaProgressRequest {
-    const API: ApiKey = ApiKey::ReplicaProgress;
-    type Response = NoResponse;
+message! {
+    /// Never sent: [`ReplicaProgressRequest`] has no response.
+    pub struct ReplicaProgressResponse, versions 0..=0, flexible 0 {}
 }

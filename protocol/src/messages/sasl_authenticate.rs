@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Carries SASL tokens.
@@ -20,9 +19,4 @@ message! {
         auth_bytes: Bytes = Bytes::new(), 0..;
         session_lifetime_ms: i64 = 0, 1..;
     }
-}
-
-impl Request for SaslAuthenticateRequest {
-    const API: ApiKey = ApiKey::SaslAuthenticate;
-    type Response = SaslAuthenticateResponse;
 }

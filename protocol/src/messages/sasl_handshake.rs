@@ -1,7 +1,6 @@
 //! SaslHandshake (API key 17). Chooses a SASL mechanism.
 
 use crate::codec::{NEVER, message};
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Chooses a SASL mechanism.
@@ -16,9 +15,4 @@ message! {
         error_code: i16 = 0, 0..;
         mechanisms: Vec<String> = Vec::new(), 0..;
     }
-}
-
-impl Request for SaslHandshakeRequest {
-    const API: ApiKey = ApiKey::SaslHandshake;
-    type Response = SaslHandshakeResponse;
 }

@@ -3,7 +3,6 @@
 
 use crate::codec::message;
 use crate::vocabulary::TopicId;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Keeps a member of a share group alive (KIP-932).
@@ -38,9 +37,4 @@ message! {
         topic_id: TopicId = TopicId::ZERO, 0..;
         partitions: Vec<i32> = Vec::new(), 0..;
     }
-}
-
-impl Request for ShareGroupHeartbeatRequest {
-    const API: ApiKey = ApiKey::ShareGroupHeartbeat;
-    type Response = ShareGroupHeartbeatResponse;
 }

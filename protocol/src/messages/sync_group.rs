@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Hands out the assignment of a generation.
@@ -33,9 +32,4 @@ message! {
         protocol_name: Option<String> = None, 5..;
         assignment: Bytes = Bytes::new(), 0..;
     }
-}
-
-impl Request for SyncGroupRequest {
-    const API: ApiKey = ApiKey::SyncGroup;
-    type Response = SyncGroupResponse;
 }

@@ -1,7 +1,6 @@
 //! TxnOffsetCommit (API key 28). Commits the offsets of a group as part of a transaction (KIP-98).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Commits the offsets of a group as part of a transaction (KIP-98).
@@ -49,9 +48,4 @@ message! {
         partition_index: i32 = 0, 0..;
         error_code: i16 = 0, 0..;
     }
-}
-
-impl Request for TxnOffsetCommitRequest {
-    const API: ApiKey = ApiKey::TxnOffsetCommit;
-    type Response = TxnOffsetCommitResponse;
 }

@@ -1,7 +1,6 @@
 //! UnregisterBroker (API key 64). Takes out a broker that never comes back (KIP-500).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Takes out a broker that never comes back.
@@ -17,9 +16,4 @@ message! {
         error_code: i16 = 0, 0..;
         error_message: Option<String> = None, 0..;
     }
-}
-
-impl Request for UnregisterBrokerRequest {
-    const API: ApiKey = ApiKey::UnregisterBroker;
-    type Response = UnregisterBrokerResponse;
 }

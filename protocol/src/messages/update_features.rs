@@ -2,7 +2,6 @@
 //! (KIP-584).
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Changes the versions of features that a cluster has agreed on.
@@ -36,9 +35,4 @@ message! {
         error_code: i16 = 0, 0..;
         error_message: Option<String> = None, 0..;
     }
-}
-
-impl Request for UpdateFeaturesRequest {
-    const API: ApiKey = ApiKey::UpdateFeatures;
-    type Response = UpdateFeaturesResponse;
 }

@@ -5,7 +5,6 @@
 //! transactional ID, in a tagged field that Kafka does not have.
 
 use crate::codec::message;
-use crate::wire::{ApiKey, Request};
 
 message! {
     /// Writes the markers that end transactions to partitions (KIP-98).
@@ -55,9 +54,4 @@ message! {
         partition_index: i32 = 0, 1..;
         error_code: i16 = 0, 1..;
     }
-}
-
-impl Request for WriteTxnMarkersRequest {
-    const API: ApiKey = ApiKey::WriteTxnMarkers;
-    type Response = WriteTxnMarkersResponse;
 }

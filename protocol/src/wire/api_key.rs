@@ -1,6 +1,9 @@
-//! The APIs and their keys.
+//! The APIs, their keys and their versions, generated from the table in [`crate::messages`].
+
+use std::ops::RangeInclusive;
 
 use crate::codec::Message;
+use crate::messages;
 
 /// A request and the type of its response.
 pub trait Request: Message {
@@ -10,33 +13,39 @@ pub trait Request: Message {
     type Response: Message;
 }
 
+/// The versions of an API that varve announces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ApiRange {
+    /// The API.
+    pub api: ApiKey,
+    /// The lowest announced version.
+    pub min_version: i16,
+    /// The highest version that is announced and served.
+    pub max_version: i16,
+}
+
 macro_rules! api_keys {
-    (
-        clients { $($client:ident = $client_code:literal,)* }
-        brokers { $($broker:ident = $broker_code:literal,)* }
-    ) => {
+    ($($section:ident {
+        $($api:ident = $key:literal, $versions:expr, $module:ident::{$request:ident, $response:ident};)*
+    })*) => {
         /// An API that the codec supports.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(i16)]
         pub enum ApiKey {
-            $(#[doc = concat!("API key ", stringify!($client_code), ".")] $client = $client_code,)*
-            $(#[doc = concat!("API key ", stringify!($broker_code), ".")] $broker = $broker_code,)*
+            $($(#[doc = concat!("API key ", stringify!($key), ".")] $api = $key,)*)*
         }
 
+        $($(impl Request for messages::$request {
+            const API: ApiKey = ApiKey::$api;
+            type Response = messages::$response;
+        })*)*
+
         impl ApiKey {
-            /// The APIs for clients, in the order of their codes.
-            pub const ALL: &[ApiKey] = &[$(ApiKey::$client,)*];
-
-            /// The APIs that only brokers use, in the order of their codes. Listeners for clients
-            /// never serve or announce them.
-            pub const INTERNAL: &[ApiKey] = &[$(ApiKey::$broker,)*];
-
             /// Returns the API with this code on the wire.
             #[must_use]
             pub fn from_code(code: i16) -> Option<ApiKey> {
                 match code {
-                    $($client_code => Some(ApiKey::$client),)*
-                    $($broker_code => Some(ApiKey::$broker),)*
+                    $($($key => Some(ApiKey::$api),)*)*
                     _ => None,
                 }
             }
@@ -45,85 +54,60 @@ macro_rules! api_keys {
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
-                    $(ApiKey::$client => stringify!($client),)*
-                    $(ApiKey::$broker => stringify!($broker),)*
+                    $($(ApiKey::$api => stringify!($api),)*)*
+                }
+            }
+
+            /// The versions that varve announces to clients, or that brokers use. Produce starts at
+            /// 0 although varve rejects the versions 0 to 2, because librdkafka concludes from
+            /// version 0 that the broker supports compression.
+            #[must_use]
+            pub fn announced(self) -> ApiRange {
+                let versions: RangeInclusive<i16> = match self {
+                    $($(ApiKey::$api => $versions,)*)*
+                };
+                ApiRange { api: self, min_version: *versions.start(), max_version: *versions.end() }
+            }
+
+            /// The versions that the codec supports.
+            #[must_use]
+            pub fn codec_versions(self) -> RangeInclusive<i16> {
+                match self {
+                    $($(ApiKey::$api => messages::$request::VERSIONS,)*)*
+                }
+            }
+
+            /// Whether `version` is flexible (KIP-482).
+            #[must_use]
+            pub fn is_flexible(self, version: i16) -> bool {
+                version >= match self {
+                    $($(ApiKey::$api => messages::$request::FLEXIBLE,)*)*
                 }
             }
         }
     };
 }
 
-api_keys! {
-    clients {
-        Produce = 0,
-        Fetch = 1,
-        ListOffsets = 2,
-        Metadata = 3,
-        OffsetCommit = 8,
-        OffsetFetch = 9,
-        FindCoordinator = 10,
-        JoinGroup = 11,
-        Heartbeat = 12,
-        LeaveGroup = 13,
-        SyncGroup = 14,
-        DescribeGroups = 15,
-        ListGroups = 16,
-        SaslHandshake = 17,
-        ApiVersions = 18,
-        CreateTopics = 19,
-        DeleteTopics = 20,
-        DeleteRecords = 21,
-        InitProducerId = 22,
-        OffsetForLeaderEpoch = 23,
-        AddPartitionsToTxn = 24,
-        AddOffsetsToTxn = 25,
-        EndTxn = 26,
-        WriteTxnMarkers = 27,
-        TxnOffsetCommit = 28,
-        DescribeAcls = 29,
-        CreateAcls = 30,
-        DeleteAcls = 31,
-        DescribeConfigs = 32,
-        AlterConfigs = 33,
-        DescribeLogDirs = 35,
-        SaslAuthenticate = 36,
-        CreatePartitions = 37,
-        DeleteGroups = 42,
-        ElectLeaders = 43,
-        IncrementalAlterConfigs = 44,
-        AlterPartitionReassignments = 45,
-        ListPartitionReassignments = 46,
-        OffsetDelete = 47,
-        DescribeClientQuotas = 48,
-        AlterClientQuotas = 49,
-        DescribeUserScramCredentials = 50,
-        DescribeQuorum = 55,
-        UpdateFeatures = 57,
-        DescribeCluster = 60,
-        DescribeProducers = 61,
-        UnregisterBroker = 64,
-        DescribeTransactions = 65,
-        ListTransactions = 66,
-        ConsumerGroupHeartbeat = 68,
-        ConsumerGroupDescribe = 69,
-        ListConfigResources = 74,
-        DescribeTopicPartitions = 75,
-        ShareGroupHeartbeat = 76,
-        AddRaftVoter = 80,
-        RemoveRaftVoter = 81,
-    }
-    brokers {
-        AlterPartition = 56,
-        BrokerRegistration = 62,
-        BrokerHeartbeat = 63,
-        AllocateProducerIds = 67,
-        PeerHello = 30000,
-        QuorumMessages = 30001,
-        ReplicaFetch = 30002,
-        ReplicaProgress = 30003,
-        Forward = 30004,
-    }
+macro_rules! api_lists {
+    (
+        clients { $($client:ident = $_key:literal, $_versions:expr, $_module:ident::$_names:tt;)* }
+        $($section:ident {
+            $($api:ident = $key:literal, $versions:expr, $module:ident::$messages:tt;)*
+        })*
+    ) => {
+        impl ApiKey {
+            /// The APIs for clients, in the order of their codes.
+            pub const ALL: &[ApiKey] = &[$(ApiKey::$client,)*];
+
+            /// The APIs that only brokers use, in the order of their codes. Listeners for clients
+            /// never serve or announce them.
+            pub const INTERNAL: &[ApiKey] = &[$($(ApiKey::$api,)*)*];
+        }
+    };
 }
+
+crate::with_apis!(api_keys);
+crate::with_apis!(api_lists);
 
 impl ApiKey {
     /// Whether only brokers may send requests of this API.
@@ -143,5 +127,29 @@ impl ApiKey {
     #[must_use]
     pub fn code(self) -> i16 {
         self as i16
+    }
+
+    /// The version in requests between brokers. If clients use the API too, it is above the
+    /// announced versions, so brokers can reject requests of clients.
+    #[must_use]
+    pub fn broker_version(self) -> i16 {
+        match self {
+            ApiKey::AddPartitionsToTxn => 5,
+            ApiKey::WriteTxnMarkers => 2,
+            _ => self.announced().max_version,
+        }
+    }
+
+    /// The version of the request header: 2 with tagged fields, else 1.
+    #[must_use]
+    pub fn request_header_version(self, version: i16) -> i16 {
+        if self.is_flexible(version) { 2 } else { 1 }
+    }
+
+    /// The version of the response header: 1 with tagged fields, else 0. ApiVersions always has 0,
+    /// because a client must be able to read the response to a version that is too new (KIP-511).
+    #[must_use]
+    pub fn response_header_version(self, version: i16) -> i16 {
+        i16::from(self != ApiKey::ApiVersions && self.is_flexible(version))
     }
 }

@@ -5,15 +5,13 @@
 //! Source: Kafka protocol guide; KIP-511 (ApiVersions).
 
 mod api_key;
-mod api_versions;
 mod frame;
 mod header;
 
 #[cfg(test)]
 mod tests;
 
-pub use api_key::{ApiKey, Request};
-pub use api_versions::ApiRange;
+pub use api_key::{ApiKey, ApiRange, Request};
 pub use frame::{decode_body, encode_request, encode_response, encoded_size};
 pub use header::{RequestHeader, ResponseHeader};
 

@@ -8,7 +8,7 @@ use kafka_protocol::messages as oracle;
 use kafka_protocol::protocol::{Decodable, Encodable};
 use varve_protocol::messages as ours;
 use varve_protocol::wire::{
-    ApiKey, DecodeError, Message, Reader, Request, Writer, decode_body, encoded_size,
+    ApiKey, DecodeError, Message, Reader, Writer, decode_body, encoded_size,
 };
 
 /// Which of the two messages of an API.
@@ -88,104 +88,38 @@ fn no_oracle(body: Bytes, _: i16) -> Result<Bytes, String> {
     Ok(body)
 }
 
-macro_rules! codecs {
-    (own $($own:ident)*; kafka $($request:ident $response:ident,)*) => {
-        /// Both messages of every API.
-        pub(crate) const ALL: &[Codec] = &[$(
-            Codec {
-                api: <ours::$request as Request>::API,
-                side: Side::Request,
-                recode: recode::<ours::$request>,
-                recode_by_oracle: recode_by_oracle::<oracle::$request>,
-            },
-            Codec {
-                api: <ours::$request as Request>::API,
-                side: Side::Response,
-                recode: recode::<<ours::$request as Request>::Response>,
-                recode_by_oracle: recode_by_oracle::<oracle::$response>,
-            },
-        )* $(
-            Codec {
-                api: <ours::$own as Request>::API,
-                side: Side::Request,
-                recode: recode::<ours::$own>,
-                recode_by_oracle: no_oracle,
-            },
-            Codec {
-                api: <ours::$own as Request>::API,
-                side: Side::Response,
-                recode: recode::<<ours::$own as Request>::Response>,
-                recode_by_oracle: no_oracle,
-            },
-        )*];
+macro_rules! oracle {
+    (extensions, $message:ident) => {
+        no_oracle
+    };
+    ($section:ident, $message:ident) => {
+        recode_by_oracle::<oracle::$message>
     };
 }
 
-codecs! {
-    own PeerHelloRequest QuorumMessagesRequest ReplicaFetchRequest ReplicaProgressRequest
-        ForwardRequest;
-    kafka
-    ProduceRequest ProduceResponse,
-    FetchRequest FetchResponse,
-    ListOffsetsRequest ListOffsetsResponse,
-    MetadataRequest MetadataResponse,
-    OffsetCommitRequest OffsetCommitResponse,
-    OffsetFetchRequest OffsetFetchResponse,
-    FindCoordinatorRequest FindCoordinatorResponse,
-    JoinGroupRequest JoinGroupResponse,
-    HeartbeatRequest HeartbeatResponse,
-    LeaveGroupRequest LeaveGroupResponse,
-    SyncGroupRequest SyncGroupResponse,
-    DescribeGroupsRequest DescribeGroupsResponse,
-    ListGroupsRequest ListGroupsResponse,
-    SaslHandshakeRequest SaslHandshakeResponse,
-    ApiVersionsRequest ApiVersionsResponse,
-    CreateTopicsRequest CreateTopicsResponse,
-    DeleteTopicsRequest DeleteTopicsResponse,
-    DeleteRecordsRequest DeleteRecordsResponse,
-    InitProducerIdRequest InitProducerIdResponse,
-    OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse,
-    AddPartitionsToTxnRequest AddPartitionsToTxnResponse,
-    AddOffsetsToTxnRequest AddOffsetsToTxnResponse,
-    EndTxnRequest EndTxnResponse,
-    WriteTxnMarkersRequest WriteTxnMarkersResponse,
-    TxnOffsetCommitRequest TxnOffsetCommitResponse,
-    DescribeConfigsRequest DescribeConfigsResponse,
-    AlterConfigsRequest AlterConfigsResponse,
-    DescribeLogDirsRequest DescribeLogDirsResponse,
-    SaslAuthenticateRequest SaslAuthenticateResponse,
-    CreatePartitionsRequest CreatePartitionsResponse,
-    DeleteGroupsRequest DeleteGroupsResponse,
-    IncrementalAlterConfigsRequest IncrementalAlterConfigsResponse,
-    OffsetDeleteRequest OffsetDeleteResponse,
-    DescribeClusterRequest DescribeClusterResponse,
-    DescribeAclsRequest DescribeAclsResponse,
-    CreateAclsRequest CreateAclsResponse,
-    DeleteAclsRequest DeleteAclsResponse,
-    DescribeClientQuotasRequest DescribeClientQuotasResponse,
-    AlterClientQuotasRequest AlterClientQuotasResponse,
-    DescribeUserScramCredentialsRequest DescribeUserScramCredentialsResponse,
-    DescribeProducersRequest DescribeProducersResponse,
-    DescribeTransactionsRequest DescribeTransactionsResponse,
-    ListTransactionsRequest ListTransactionsResponse,
-    ListConfigResourcesRequest ListConfigResourcesResponse,
-    DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse,
-    ElectLeadersRequest ElectLeadersResponse,
-    AlterPartitionReassignmentsRequest AlterPartitionReassignmentsResponse,
-    ListPartitionReassignmentsRequest ListPartitionReassignmentsResponse,
-    DescribeQuorumRequest DescribeQuorumResponse,
-    UnregisterBrokerRequest UnregisterBrokerResponse,
-    AddRaftVoterRequest AddRaftVoterResponse,
-    UpdateFeaturesRequest UpdateFeaturesResponse,
-    ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse,
-    ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse,
-    ShareGroupHeartbeatRequest ShareGroupHeartbeatResponse,
-    RemoveRaftVoterRequest RemoveRaftVoterResponse,
-    AlterPartitionRequest AlterPartitionResponse,
-    BrokerRegistrationRequest BrokerRegistrationResponse,
-    BrokerHeartbeatRequest BrokerHeartbeatResponse,
-    AllocateProducerIdsRequest AllocateProducerIdsResponse,
+macro_rules! codecs {
+    ($($section:ident {
+        $($api:ident = $key:literal, $versions:expr, $module:ident::{$request:ident, $response:ident};)*
+    })*) => {
+        /// Both messages of every API.
+        pub(crate) const ALL: &[Codec] = &[$($(
+            Codec {
+                api: ApiKey::$api,
+                side: Side::Request,
+                recode: recode::<ours::$request>,
+                recode_by_oracle: oracle!($section, $request),
+            },
+            Codec {
+                api: ApiKey::$api,
+                side: Side::Response,
+                recode: recode::<ours::$response>,
+                recode_by_oracle: oracle!($section, $response),
+            },
+        )*)*];
+    };
 }
+
+varve_protocol::with_apis!(codecs);
 
 #[test]
 fn every_api_has_both_messages_here() {

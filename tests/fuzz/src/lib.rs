@@ -8,7 +8,7 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use varve_protocol::messages::*;
-use varve_protocol::wire::{ApiKey, Message, Reader, Request, Writer, decode_body};
+use varve_protocol::wire::{ApiKey, Message, Reader, Writer, decode_body};
 
 /// The direction of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,44 +20,23 @@ pub enum Side {
 }
 
 macro_rules! check_any {
-    ($($request:ident)*) => {
+    ($($section:ident {
+        $($api:ident = $key:literal, $versions:expr, $module:ident::{$request:ident, $response:ident};)*
+    })*) => {
         /// Decodes a message of `api`. If that succeeds, encoding and decoding it again must return
         /// the same message.
         pub fn check(api: ApiKey, side: Side, version: i16, reader: &mut Reader) {
             match (api, side) {
-                $(
-                    (<$request as Request>::API, Side::Request) => {
-                        check_message::<$request>(version, reader);
-                    }
-                    (<$request as Request>::API, Side::Response) => {
-                        check_message::<<$request as Request>::Response>(version, reader);
-                    }
-                )*
+                $($(
+                    (ApiKey::$api, Side::Request) => check_message::<$request>(version, reader),
+                    (ApiKey::$api, Side::Response) => check_message::<$response>(version, reader),
+                )*)*
             }
         }
     };
 }
 
-check_any! {
-    ProduceRequest FetchRequest ListOffsetsRequest MetadataRequest OffsetCommitRequest
-    OffsetFetchRequest FindCoordinatorRequest JoinGroupRequest HeartbeatRequest LeaveGroupRequest
-    SyncGroupRequest DescribeGroupsRequest ListGroupsRequest SaslHandshakeRequest ApiVersionsRequest
-    CreateTopicsRequest DeleteTopicsRequest DeleteRecordsRequest InitProducerIdRequest
-    OffsetForLeaderEpochRequest DescribeConfigsRequest AlterConfigsRequest DescribeLogDirsRequest
-    SaslAuthenticateRequest CreatePartitionsRequest DeleteGroupsRequest
-    IncrementalAlterConfigsRequest OffsetDeleteRequest DescribeClusterRequest DescribeAclsRequest
-    CreateAclsRequest DeleteAclsRequest DescribeClientQuotasRequest AlterClientQuotasRequest
-    DescribeUserScramCredentialsRequest DescribeProducersRequest DescribeTransactionsRequest
-    ListTransactionsRequest ListConfigResourcesRequest DescribeTopicPartitionsRequest
-    AlterPartitionRequest BrokerRegistrationRequest BrokerHeartbeatRequest
-    AllocateProducerIdsRequest PeerHelloRequest QuorumMessagesRequest ReplicaFetchRequest
-    ReplicaProgressRequest ForwardRequest AddRaftVoterRequest RemoveRaftVoterRequest
-    DescribeQuorumRequest UnregisterBrokerRequest ElectLeadersRequest
-    AlterPartitionReassignmentsRequest ListPartitionReassignmentsRequest
-    UpdateFeaturesRequest ConsumerGroupHeartbeatRequest ConsumerGroupDescribeRequest
-    ShareGroupHeartbeatRequest AddPartitionsToTxnRequest AddOffsetsToTxnRequest EndTxnRequest
-    WriteTxnMarkersRequest TxnOffsetCommitRequest
-}
+varve_protocol::with_apis!(check_any);
 
 fn check_message<M: Message + Debug + PartialEq>(version: i16, reader: &mut Reader) {
     let Ok(message) = <M as Message>::decode(reader, version) else { return };

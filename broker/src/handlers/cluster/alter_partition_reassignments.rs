@@ -9,20 +9,29 @@ use varve_protocol::messages::alter_partition_reassignments::{
 };
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
 use crate::handlers::message::message;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::MetadataHandle;
+use crate::security::{Access, Operation, Resource};
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: AlterPartitionReassignmentsRequest,
-) -> AlterPartitionReassignmentsResponse {
-    let response = context.remotely(answer(&broker.metadata, request)).await;
-    let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-    let codes = partitions.map(|partition| partition.error_code);
-    context.note_codes(std::iter::once(response.error_code).chain(codes));
-    response
+impl Handler for AlterPartitionReassignmentsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Alter.on([Resource::Cluster])
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> AlterPartitionReassignmentsResponse {
+        let response = context.remotely(answer(&broker.metadata, request)).await;
+        let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        let codes = partitions.map(|partition| partition.error_code);
+        context.note_codes(std::iter::once(response.error_code).chain(codes));
+        response
+    }
 }
 
 pub(crate) async fn answer(

@@ -29,7 +29,6 @@ const FEATURES_EPOCH: i64 = 0;
 pub(crate) fn handle(
     context: &RequestContext,
     request: &ApiVersionsRequest,
-    served: &[ApiKey],
 ) -> ApiVersionsResponse {
     let is_named = context.api_version >= SOFTWARE_VERSION_MIN;
     let is_valid = is_software_word(&request.client_software_name)
@@ -53,7 +52,7 @@ pub(crate) fn handle(
     };
     let knows_level_zero = context.api_version >= LEVEL_ZERO_VERSION_MIN;
     ApiVersionsResponse {
-        api_keys: api_keys(served),
+        api_keys: api_keys(),
         supported_features: if knows_level_zero { vec![supported] } else { Vec::new() },
         finalized_features_epoch: FEATURES_EPOCH,
         finalized_features: vec![finalized],
@@ -71,16 +70,16 @@ pub(crate) fn software<'a>(
     (context.api_version >= SOFTWARE_VERSION_MIN && is_valid).then_some((name, version))
 }
 
-pub(crate) fn unsupported_version(served: &[ApiKey]) -> ApiVersionsResponse {
+pub(crate) fn unsupported_version() -> ApiVersionsResponse {
     ApiVersionsResponse {
         error_code: ErrorCode::UnsupportedVersion.code(),
-        api_keys: api_keys(served),
+        api_keys: api_keys(),
         ..ApiVersionsResponse::default()
     }
 }
 
-fn api_keys(served: &[ApiKey]) -> Vec<ApiVersion> {
-    let mut keys: Vec<_> = served
+fn api_keys() -> Vec<ApiVersion> {
+    let mut keys: Vec<_> = ApiKey::ALL
         .iter()
         .map(|api| {
             let announced = api.announced();

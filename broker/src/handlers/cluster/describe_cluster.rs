@@ -8,22 +8,31 @@ use varve_protocol::messages::describe_cluster::{
 };
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
 use crate::handlers::security::authorized_operations::CLUSTER_OPERATIONS;
 use crate::handlers::topics::metadata::controller_id;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::{BrokerImage, MetadataHandle};
+use crate::security::Access;
 
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: DescribeClusterRequest,
-) -> DescribeClusterResponse {
-    let response = answer(&broker.metadata, context.listener, &request);
-    context.note_codes([response.error_code]);
-    response
+impl Handler for DescribeClusterRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        std::iter::empty()
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> DescribeClusterResponse {
+        let response = answer(&broker.metadata, context.listener, &request);
+        context.note_codes([response.error_code]);
+        response
+    }
 }
 
 pub(crate) fn answer(

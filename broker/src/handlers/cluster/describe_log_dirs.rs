@@ -13,37 +13,46 @@ use varve_protocol::messages::describe_log_dirs::{
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::MetadataImage;
+use crate::security::{Access, Operation, Resource};
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    _context: &RequestContext,
-    request: DescribeLogDirsRequest,
-) -> DescribeLogDirsResponse {
-    let size = |partition: &TopicIdPartition| {
-        let handle = broker.partitions.get(partition)?;
-        Some(handle.reader().size_bytes())
-    };
-    let topics = describe_topics(&broker.metadata.load(), request.topics.as_deref(), size);
-    let directory = &broker.config.data_dir;
-    let log_dir = std::path::absolute(directory).unwrap_or_else(|_| directory.clone());
-    let (error_code, total_bytes, usable_bytes) = match volume(directory) {
-        Ok((total, usable)) => (ErrorCode::None.code(), total, usable),
-        Err(error) => {
-            tracing::warn!(%error, "failed to read free disk space");
-            (ErrorCode::None.code(), -1, -1)
-        }
-    };
-    let result = DescribeLogDirsResult {
-        error_code,
-        log_dir: log_dir.display().to_string(),
-        topics,
-        total_bytes,
-        usable_bytes,
-        ..DescribeLogDirsResult::default()
-    };
-    DescribeLogDirsResponse { results: vec![result], ..DescribeLogDirsResponse::default() }
+impl Handler for DescribeLogDirsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Describe.on([Resource::Cluster])
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        _context: &RequestContext,
+        request: Self,
+    ) -> DescribeLogDirsResponse {
+        let size = |partition: &TopicIdPartition| {
+            let handle = broker.partitions.get(partition)?;
+            Some(handle.reader().size_bytes())
+        };
+        let topics = describe_topics(&broker.metadata.load(), request.topics.as_deref(), size);
+        let directory = &broker.config.data_dir;
+        let log_dir = std::path::absolute(directory).unwrap_or_else(|_| directory.clone());
+        let (error_code, total_bytes, usable_bytes) = match volume(directory) {
+            Ok((total, usable)) => (ErrorCode::None.code(), total, usable),
+            Err(error) => {
+                tracing::warn!(%error, "failed to read free disk space");
+                (ErrorCode::None.code(), -1, -1)
+            }
+        };
+        let result = DescribeLogDirsResult {
+            error_code,
+            log_dir: log_dir.display().to_string(),
+            topics,
+            total_bytes,
+            usable_bytes,
+            ..DescribeLogDirsResult::default()
+        };
+        DescribeLogDirsResponse { results: vec![result], ..DescribeLogDirsResponse::default() }
+    }
 }
 
 /// Describes the requested partitions that have a log on this broker. `None` requests all.

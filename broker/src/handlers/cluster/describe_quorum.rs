@@ -17,20 +17,28 @@ use varve_replication::quorum::QuorumStatus;
 
 use crate::broker::Broker;
 use crate::clock;
-use crate::handlers::RequestContext;
-use crate::metadata::CLUSTER_METADATA;
-use crate::metadata::{MetadataHandle, MetadataImage};
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::metadata::{CLUSTER_METADATA, MetadataHandle, MetadataImage};
 use crate::peers::INTERNAL_LISTENER;
+use crate::security::{Access, Operation, Resource};
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: DescribeQuorumRequest,
-) -> DescribeQuorumResponse {
-    let response = answer(&broker.metadata, clock::wall().0, &request);
-    let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-    context.note_codes(partitions.map(|partition| partition.error_code));
-    response
+impl Handler for DescribeQuorumRequest {
+    const HANDLED_BY: HandledBy = HandledBy::ControllerIfKnown;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Describe.on([Resource::Cluster])
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> DescribeQuorumResponse {
+        let response = answer(&broker.metadata, clock::wall().0, &request);
+        let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        context.note_codes(partitions.map(|partition| partition.error_code));
+        response
+    }
 }
 
 pub(crate) fn answer(

@@ -11,20 +11,29 @@ use varve_protocol::messages::elect_leaders::{
 use varve_protocol::vocabulary::{PartitionIndex, TopicIdPartition};
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
 use crate::handlers::message::message;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::{MetadataHandle, MetadataImage, TopicImage};
+use crate::security::{Access, Operation, Resource};
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: ElectLeadersRequest,
-) -> ElectLeadersResponse {
-    let response = context.remotely(answer(&broker.metadata, request)).await;
-    let results = response.replica_election_results.iter();
-    let codes = results.flat_map(|topic| &topic.partition_result).map(|one| one.error_code);
-    context.note_codes(std::iter::once(response.error_code).chain(codes));
-    response
+impl Handler for ElectLeadersRequest {
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Alter.on([Resource::Cluster])
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> ElectLeadersResponse {
+        let response = context.remotely(answer(&broker.metadata, request)).await;
+        let results = response.replica_election_results.iter();
+        let codes = results.flat_map(|topic| &topic.partition_result).map(|one| one.error_code);
+        context.note_codes(std::iter::once(response.error_code).chain(codes));
+        response
+    }
 }
 
 pub(crate) async fn answer(

@@ -9,15 +9,24 @@ use varve_protocol::messages::list_partition_reassignments::{
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex};
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::{MetadataImage, PartitionImage, TopicImage};
+use crate::security::{Access, Operation, Resource};
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    _context: &RequestContext,
-    request: ListPartitionReassignmentsRequest,
-) -> ListPartitionReassignmentsResponse {
-    answer(&broker.metadata.load(), &request)
+impl Handler for ListPartitionReassignmentsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Describe.on([Resource::Cluster])
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        _context: &RequestContext,
+        request: Self,
+    ) -> ListPartitionReassignmentsResponse {
+        answer(&broker.metadata.load(), &request)
+    }
 }
 
 /// Omits partitions that are not being reassigned or do not exist.

@@ -12,18 +12,27 @@ use varve_protocol::messages::unregister_broker::{
 use varve_protocol::vocabulary::BrokerId;
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
 use crate::handlers::message::message;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::MetadataHandle;
+use crate::security::{Access, Operation, Resource};
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: UnregisterBrokerRequest,
-) -> UnregisterBrokerResponse {
-    let response = context.remotely(answer(&broker.metadata, &request)).await;
-    context.note_codes([response.error_code]);
-    response
+impl Handler for UnregisterBrokerRequest {
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Alter.on([Resource::Cluster])
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> UnregisterBrokerResponse {
+        let response = context.remotely(answer(&broker.metadata, &request)).await;
+        context.note_codes([response.error_code]);
+        response
+    }
 }
 
 pub(crate) async fn answer(

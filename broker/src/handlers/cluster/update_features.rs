@@ -7,25 +7,34 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 
-pub(crate) async fn handle(
-    _broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: UpdateFeaturesRequest,
-) -> UpdateFeaturesResponse {
-    let Some(update) = request.feature_updates.first() else {
-        return UpdateFeaturesResponse::default();
-    };
-    context.note_error(ErrorCode::InvalidUpdateVersion);
-    let message = format!(
-        "failed to set feature {} to version {}: varve does not support this feature; no feature \
-         was changed",
-        update.feature, update.max_version_level
-    );
-    UpdateFeaturesResponse {
-        error_code: ErrorCode::InvalidUpdateVersion.code(),
-        error_message: Some(message),
-        ..UpdateFeaturesResponse::default()
+impl Handler for UpdateFeaturesRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Alter.on([Resource::Cluster])
+    }
+
+    async fn handle(
+        _broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> UpdateFeaturesResponse {
+        let Some(update) = request.feature_updates.first() else {
+            return UpdateFeaturesResponse::default();
+        };
+        context.note_error(ErrorCode::InvalidUpdateVersion);
+        let message = format!(
+            "failed to set feature {} to version {}: varve does not support this feature; no feature \
+             was changed",
+            update.feature, update.max_version_level
+        );
+        UpdateFeaturesResponse {
+            error_code: ErrorCode::InvalidUpdateVersion.code(),
+            error_message: Some(message),
+            ..UpdateFeaturesResponse::default()
+        }
     }
 }

@@ -11,17 +11,22 @@ use varve_protocol::messages::{
 use varve_protocol::vocabulary::BrokerId;
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::MetadataHandle;
+use crate::security::{Access, Operation, Resource};
 
-/// AddRaftVoter.
-pub(crate) mod add {
-    use super::*;
+impl Handler for AddRaftVoterRequest {
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
 
-    pub(crate) async fn handle(
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Alter.on([Resource::Cluster])
+    }
+
+    /// AddRaftVoter.
+    async fn handle(
         broker: &Arc<Broker>,
         context: &RequestContext,
-        request: AddRaftVoterRequest,
+        request: Self,
     ) -> AddRaftVoterResponse {
         let voter_change = VoterChange {
             broker: BrokerId(request.voter_id),
@@ -37,14 +42,18 @@ pub(crate) mod add {
     }
 }
 
-/// RemoveRaftVoter.
-pub(crate) mod remove {
-    use super::*;
+impl Handler for RemoveRaftVoterRequest {
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
 
-    pub(crate) async fn handle(
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Alter.on([Resource::Cluster])
+    }
+
+    /// RemoveRaftVoter.
+    async fn handle(
         broker: &Arc<Broker>,
         context: &RequestContext,
-        request: RemoveRaftVoterRequest,
+        request: Self,
     ) -> RemoveRaftVoterResponse {
         let voter_change = VoterChange {
             broker: BrokerId(request.voter_id),

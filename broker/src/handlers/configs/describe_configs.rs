@@ -12,32 +12,45 @@ use varve_protocol::messages::describe_configs::{
 
 use super::config_resource::{BROKER, ResourceError, is_without_keys, parse_own_resource};
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
 use crate::handlers::message::message;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::{MetadataHandle, check_topic_name};
 use crate::overview::WARNINGS;
+use crate::security::{Access, Operation, Resource};
 use crate::topic_config::{ConfigEntry, ConfigKind, ConfigSource, ConfigSynonym};
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: DescribeConfigsRequest,
-) -> DescribeConfigsResponse {
-    let wants_warnings = |resource: &DescribeConfigsResource| {
-        let keys = resource.configuration_keys.as_deref().unwrap_or_default();
-        resource.resource_type == BROKER
-            && !resource.resource_name.is_empty()
-            && (keys.is_empty() || keys.iter().any(|key| key == WARNINGS))
-    };
-    let wanted: Vec<bool> = request.resources.iter().map(wants_warnings).collect();
-    let mut response = answer(&broker.metadata, request);
-    for (result, is_wanted) in response.results.iter_mut().zip(wanted) {
-        if is_wanted && result.error_code == 0 {
-            result.configs.extend(warnings(broker));
-        }
+impl Handler for DescribeConfigsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let resources = self
+            .resources
+            .iter()
+            .map(|resource| Resource::of_config(resource.resource_type, &resource.resource_name));
+        Operation::DescribeConfigs.on(resources)
     }
-    context.note_codes(response.results.iter().map(|resource| resource.error_code));
-    response
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> DescribeConfigsResponse {
+        let wants_warnings = |resource: &DescribeConfigsResource| {
+            let keys = resource.configuration_keys.as_deref().unwrap_or_default();
+            resource.resource_type == BROKER
+                && !resource.resource_name.is_empty()
+                && (keys.is_empty() || keys.iter().any(|key| key == WARNINGS))
+        };
+        let wanted: Vec<bool> = request.resources.iter().map(wants_warnings).collect();
+        let mut response = answer(&broker.metadata, request);
+        for (result, is_wanted) in response.results.iter_mut().zip(wanted) {
+            if is_wanted && result.error_code == 0 {
+                result.configs.extend(warnings(broker));
+            }
+        }
+        context.note_codes(response.results.iter().map(|resource| resource.error_code));
+        response
+    }
 }
 
 pub(crate) fn answer(

@@ -11,18 +11,31 @@ use varve_protocol::messages::incremental_alter_configs::{
 use super::config_changes::{ResourceChange, apply_changes};
 use super::config_resource::ResourceError;
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::MetadataHandle;
+use crate::security::{Access, Operation, Resource};
 use crate::topic_config::{AlterOperation, ConfigEdit};
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: IncrementalAlterConfigsRequest,
-) -> IncrementalAlterConfigsResponse {
-    let response = context.remotely(answer(&broker.metadata, request)).await;
-    context.note_codes(response.responses.iter().map(|resource| resource.error_code));
-    response
+impl Handler for IncrementalAlterConfigsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let resources = self
+            .resources
+            .iter()
+            .map(|resource| Resource::of_config(resource.resource_type, &resource.resource_name));
+        Operation::AlterConfigs.on(resources)
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> IncrementalAlterConfigsResponse {
+        let response = context.remotely(answer(&broker.metadata, request)).await;
+        context.note_codes(response.responses.iter().map(|resource| resource.error_code));
+        response
+    }
 }
 
 pub(crate) async fn answer(

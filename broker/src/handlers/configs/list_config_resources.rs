@@ -9,20 +9,29 @@ use varve_protocol::messages::list_config_resources::{
 
 use super::config_resource::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::MetadataHandle;
+use crate::security::{Access, Operation, Resource};
 
 /// Earlier versions list only client metrics.
 const TYPES_VERSION_MIN: i16 = 1;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: ListConfigResourcesRequest,
-) -> ListConfigResourcesResponse {
-    let response = answer(&broker.metadata, context.api_version, &request);
-    context.note_codes([response.error_code]);
-    response
+impl Handler for ListConfigResourcesRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::DescribeConfigs.on([Resource::Cluster])
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> ListConfigResourcesResponse {
+        let response = answer(&broker.metadata, context.api_version, &request);
+        context.note_codes([response.error_code]);
+        response
+    }
 }
 
 pub(crate) fn answer(

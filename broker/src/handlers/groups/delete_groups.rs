@@ -8,23 +8,32 @@ use varve_protocol::messages::delete_groups::{
 };
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: DeleteGroupsRequest,
-) -> DeleteGroupsResponse {
-    let mut results = Vec::with_capacity(request.groups_names.len());
-    for group_id in request.groups_names {
-        let error = match context.remotely(broker.groups.delete_group(&group_id)).await {
-            Ok(error) => error,
-            Err(error) if super::no_group_exists(broker, error) => ErrorCode::GroupIdNotFound,
-            Err(error) => error,
-        };
-        let error_code = error.code();
-        results.push(DeletableGroupResult { group_id, error_code });
+impl Handler for DeleteGroupsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Delete.on(self.groups_names.iter().map(|name| Resource::Group(name)))
     }
-    context.note_codes(results.iter().map(|result| result.error_code));
-    DeleteGroupsResponse { results, ..Default::default() }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> DeleteGroupsResponse {
+        let mut results = Vec::with_capacity(request.groups_names.len());
+        for group_id in request.groups_names {
+            let error = match context.remotely(broker.groups.delete_group(&group_id)).await {
+                Ok(error) => error,
+                Err(error) if super::no_group_exists(broker, error) => ErrorCode::GroupIdNotFound,
+                Err(error) => error,
+            };
+            let error_code = error.code();
+            results.push(DeletableGroupResult { group_id, error_code });
+        }
+        context.note_codes(results.iter().map(|result| result.error_code));
+        DeleteGroupsResponse { results, ..Default::default() }
+    }
 }

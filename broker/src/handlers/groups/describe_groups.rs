@@ -9,41 +9,50 @@ use varve_protocol::messages::describe_groups::{
 };
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
 use crate::handlers::security::authorized_operations::GROUP_OPERATIONS;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 
 /// The first version with an error code for groups that do not exist (KIP-1043).
 const NOT_FOUND_VERSION_MIN: i16 = 6;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: DescribeGroupsRequest,
-) -> DescribeGroupsResponse {
-    let operations =
-        if request.include_authorized_operations { GROUP_OPERATIONS } else { i32::MIN };
-    let mut groups = Vec::with_capacity(request.groups.len());
-    for group_id in request.groups {
-        let found = broker.groups.step(&group_id, |core, _| {
-            let group = core.group(&group_id)?;
-            Ok(group.filter(|group| group.state() != StateName::Dead).map(describe_group))
-        });
-        let found = found.await.and_then(|found| found);
-        groups.push(match found {
-            Ok(Some(group)) => {
-                DescribedGroup { group_id, authorized_operations: operations, ..group }
-            }
-            Ok(None) => not_found(context.api_version, group_id, operations),
-            Err(error) if super::no_group_exists(broker, error) => {
-                not_found(context.api_version, group_id, operations)
-            }
-            Err(error) => {
-                DescribedGroup { error_code: error.code(), group_id, ..Default::default() }
-            }
-        });
+impl Handler for DescribeGroupsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Describe.on(self.groups.iter().map(|name| Resource::Group(name)))
     }
-    context.note_codes(groups.iter().map(|group| group.error_code));
-    DescribeGroupsResponse { groups, ..Default::default() }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> DescribeGroupsResponse {
+        let operations =
+            if request.include_authorized_operations { GROUP_OPERATIONS } else { i32::MIN };
+        let mut groups = Vec::with_capacity(request.groups.len());
+        for group_id in request.groups {
+            let found = broker.groups.step(&group_id, |core, _| {
+                let group = core.group(&group_id)?;
+                Ok(group.filter(|group| group.state() != StateName::Dead).map(describe_group))
+            });
+            let found = found.await.and_then(|found| found);
+            groups.push(match found {
+                Ok(Some(group)) => {
+                    DescribedGroup { group_id, authorized_operations: operations, ..group }
+                }
+                Ok(None) => not_found(context.api_version, group_id, operations),
+                Err(error) if super::no_group_exists(broker, error) => {
+                    not_found(context.api_version, group_id, operations)
+                }
+                Err(error) => {
+                    DescribedGroup { error_code: error.code(), group_id, ..Default::default() }
+                }
+            });
+        }
+        context.note_codes(groups.iter().map(|group| group.error_code));
+        DescribeGroupsResponse { groups, ..Default::default() }
+    }
 }
 
 fn describe_group(group: &Group) -> DescribedGroup {

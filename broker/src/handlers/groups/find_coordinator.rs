@@ -11,8 +11,9 @@ use varve_protocol::messages::find_coordinator::{
 use varve_protocol::vocabulary::BrokerId;
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::{CONSUMER_OFFSETS, Endpoint, MetadataImage, TRANSACTION_STATE};
+use crate::security::{Access, Operation, Resource};
 
 /// How long a request waits until the internal topic exists and its partition has a leader.
 const LEADER_WAIT: Duration = Duration::from_secs(2);
@@ -30,28 +31,44 @@ const BATCH_VERSION_MIN: i16 = 4;
 const MALFORMED: &str = "This most likely occurs because of a request being malformed by the client \
     library or the message was sent to an incompatible broker. See the broker logs for more details.";
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: FindCoordinatorRequest,
-) -> FindCoordinatorResponse {
-    let topic = if request.key_type == TRANSACTION { TRANSACTION_STATE } else { CONSUMER_OFFSETS };
-    // A client that lost its coordinator sends this request before the cluster can have elected a
-    // new one.
-    let settled = crate::handlers::leader_wait::wait_for_new_leader(
-        broker,
-        |image, recently_disconnected| {
-            let partitions = image.topic(topic).into_iter().flat_map(|it| &it.partitions);
-            partitions
-                .filter_map(|found| found.leader)
-                .any(|leader| recently_disconnected.contains(&leader))
-        },
-    );
-    context.remotely(settled).await;
-    let found = answer(broker, context.listener, context.api_version, request).await;
-    let several = found.coordinators.iter().map(|coordinator| coordinator.error_code);
-    context.note_codes(std::iter::once(found.error_code).chain(several));
-    found
+impl Handler for FindCoordinatorRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let keys = std::iter::once(&self.key)
+            .chain(&self.coordinator_keys)
+            .filter(|key| !key.is_empty())
+            .map(|key| match self.key_type {
+                1 => Resource::TransactionalId(key),
+                _ => Resource::Group(key),
+            });
+        Operation::Describe.on(keys)
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> FindCoordinatorResponse {
+        let topic =
+            if request.key_type == TRANSACTION { TRANSACTION_STATE } else { CONSUMER_OFFSETS };
+        // A client that lost its coordinator sends this request before the cluster can have elected a
+        // new one.
+        let settled = crate::handlers::leader_wait::wait_for_new_leader(
+            broker,
+            |image, recently_disconnected| {
+                let partitions = image.topic(topic).into_iter().flat_map(|it| &it.partitions);
+                partitions
+                    .filter_map(|found| found.leader)
+                    .any(|leader| recently_disconnected.contains(&leader))
+            },
+        );
+        context.remotely(settled).await;
+        let found = answer(broker, context.listener, context.api_version, request).await;
+        let several = found.coordinators.iter().map(|coordinator| coordinator.error_code);
+        context.note_codes(std::iter::once(found.error_code).chain(several));
+        found
+    }
 }
 
 async fn answer(

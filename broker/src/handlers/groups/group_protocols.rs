@@ -17,21 +17,26 @@ use varve_protocol::messages::{
 };
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 
 fn refuse(context: &RequestContext) -> i16 {
     context.note_error(ErrorCode::UnsupportedVersion);
     ErrorCode::UnsupportedVersion.code()
 }
 
-/// ConsumerGroupHeartbeat.
-pub(crate) mod consumer_heartbeat {
-    use super::*;
+impl Handler for ConsumerGroupHeartbeatRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    pub(crate) async fn handle(
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Read.on([Resource::Group(&self.group_id)])
+    }
+
+    /// ConsumerGroupHeartbeat.
+    async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,
-        _request: ConsumerGroupHeartbeatRequest,
+        _request: Self,
     ) -> ConsumerGroupHeartbeatResponse {
         let message = "the consumer group protocol of KIP-848 is not supported yet: set \
                        group.protocol=classic";
@@ -43,14 +48,18 @@ pub(crate) mod consumer_heartbeat {
     }
 }
 
-/// ConsumerGroupDescribe. Clients send DescribeGroups after this response.
-pub(crate) mod consumer_describe {
-    use super::*;
+impl Handler for ConsumerGroupDescribeRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    pub(crate) async fn handle(
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Describe.on(self.group_ids.iter().map(|name| Resource::Group(name)))
+    }
+
+    /// ConsumerGroupDescribe. Clients send DescribeGroups after this response.
+    async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,
-        request: ConsumerGroupDescribeRequest,
+        request: Self,
     ) -> ConsumerGroupDescribeResponse {
         let refused = |group_id| DescribedConsumerGroup {
             error_code: refuse(context),
@@ -64,14 +73,18 @@ pub(crate) mod consumer_describe {
     }
 }
 
-/// ShareGroupHeartbeat.
-pub(crate) mod share_heartbeat {
-    use super::*;
+impl Handler for ShareGroupHeartbeatRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    pub(crate) async fn handle(
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Read.on([Resource::Group(&self.group_id)])
+    }
+
+    /// ShareGroupHeartbeat.
+    async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,
-        _request: ShareGroupHeartbeatRequest,
+        _request: Self,
     ) -> ShareGroupHeartbeatResponse {
         let message = "share groups are not supported yet: use a consumer group";
         ShareGroupHeartbeatResponse {

@@ -7,25 +7,34 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: HeartbeatRequest,
-) -> HeartbeatResponse {
-    let beat = Heartbeat {
-        group_id: &request.group_id,
-        member_id: &request.member_id,
-        instance_id: request.group_instance_id.as_deref(),
-        generation: request.generation_id,
-    };
-    let error = if beat.group_id.is_empty() {
-        ErrorCode::InvalidGroupId
-    } else {
-        let step = broker.groups.step(beat.group_id, |core, now| core.on_heartbeat(now, &beat));
-        step.await.unwrap_or_else(|error| error)
-    };
-    context.note_error_or_none(error);
-    HeartbeatResponse { error_code: error.code(), ..Default::default() }
+impl Handler for HeartbeatRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Read.on([Resource::Group(&self.group_id)])
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> HeartbeatResponse {
+        let beat = Heartbeat {
+            group_id: &request.group_id,
+            member_id: &request.member_id,
+            instance_id: request.group_instance_id.as_deref(),
+            generation: request.generation_id,
+        };
+        let error = if beat.group_id.is_empty() {
+            ErrorCode::InvalidGroupId
+        } else {
+            let step = broker.groups.step(beat.group_id, |core, now| core.on_heartbeat(now, &beat));
+            step.await.unwrap_or_else(|error| error)
+        };
+        context.note_error_or_none(error);
+        HeartbeatResponse { error_code: error.code(), ..Default::default() }
+    }
 }

@@ -10,7 +10,8 @@ use varve_protocol::messages::join_group::{
 };
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 
 /// The first version in which a new member gets its ID first, and then joins again with it
 /// (KIP-394).
@@ -20,24 +21,32 @@ const NULL_PROTOCOL_VERSION_MIN: i16 = 7;
 /// The first version with `skip_assignment` (KIP-814).
 const SKIP_ASSIGNMENT_VERSION_MIN: i16 = 9;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: JoinGroupRequest,
-) -> JoinGroupResponse {
-    let version = context.api_version;
-    let join = join(context, request);
-    let member_id = join.member_id.clone();
-    // A client may send this request without FindCoordinator.
-    let ready = if join.group_id.is_empty() { Ok(0) } else { broker.groups.ensure().await };
-    let joined = match ready {
-        Ok(_) => context.remotely(broker.groups.join(join)).await,
-        Err(error) => Err(error),
-    };
-    let answer = joined.unwrap_or_else(|error| JoinAnswer::error(error, &member_id));
-    // MEMBER_ID_REQUIRED is a normal step of joining, but it is counted as an error too.
-    context.note_error_or_none(answer.error);
-    respond(version, answer)
+impl Handler for JoinGroupRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Read.on([Resource::Group(&self.group_id)])
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> JoinGroupResponse {
+        let version = context.api_version;
+        let join = join(context, request);
+        let member_id = join.member_id.clone();
+        // A client may send this request without FindCoordinator.
+        let ready = if join.group_id.is_empty() { Ok(0) } else { broker.groups.ensure().await };
+        let joined = match ready {
+            Ok(_) => context.remotely(broker.groups.join(join)).await,
+            Err(error) => Err(error),
+        };
+        let answer = joined.unwrap_or_else(|error| JoinAnswer::error(error, &member_id));
+        // MEMBER_ID_REQUIRED is a normal step of joining, but it is counted as an error too.
+        context.note_error_or_none(answer.error);
+        respond(version, answer)
+    }
 }
 
 fn join(context: &RequestContext, request: JoinGroupRequest) -> Join {

@@ -9,53 +9,63 @@ use varve_protocol::messages::leave_group::{
 };
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 
 /// The first version with several members per request (KIP-345).
 const BATCH_VERSION_MIN: i16 = 3;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: LeaveGroupRequest,
-) -> LeaveGroupResponse {
-    let is_batch = context.api_version >= BATCH_VERSION_MIN;
-    let leaving: Vec<LeavingMember> = if is_batch {
-        let members = request.members.into_iter();
-        members
-            .map(|member| LeavingMember {
-                member_id: member.member_id,
-                instance_id: member.group_instance_id,
-                reason: member.reason,
-            })
-            .collect()
-    } else {
-        vec![LeavingMember { member_id: request.member_id, instance_id: None, reason: None }]
-    };
-    let group = request.group_id.as_str();
-    let results = if group.is_empty() {
-        Err(ErrorCode::InvalidGroupId)
-    } else {
-        let step = broker.groups.step(group, |core, now| core.on_leave(now, group, &leaving));
-        step.await.and_then(|results| results)
-    };
-    match &results {
-        Err(error) => context.note_error(*error),
-        Ok(results) => context.note_codes(results.iter().map(|error| error.code())),
+impl Handler for LeaveGroupRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Read.on([Resource::Group(&self.group_id)])
     }
-    match results {
-        Err(error) => LeaveGroupResponse { error_code: error.code(), ..Default::default() },
-        Ok(results) if is_batch => {
-            let members = leaving.into_iter().zip(results).map(|(member, error)| MemberResponse {
-                member_id: member.member_id,
-                group_instance_id: member.instance_id,
-                error_code: error.code(),
-            });
-            LeaveGroupResponse { members: members.collect(), ..Default::default() }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> LeaveGroupResponse {
+        let is_batch = context.api_version >= BATCH_VERSION_MIN;
+        let leaving: Vec<LeavingMember> = if is_batch {
+            let members = request.members.into_iter();
+            members
+                .map(|member| LeavingMember {
+                    member_id: member.member_id,
+                    instance_id: member.group_instance_id,
+                    reason: member.reason,
+                })
+                .collect()
+        } else {
+            vec![LeavingMember { member_id: request.member_id, instance_id: None, reason: None }]
+        };
+        let group = request.group_id.as_str();
+        let results = if group.is_empty() {
+            Err(ErrorCode::InvalidGroupId)
+        } else {
+            let step = broker.groups.step(group, |core, now| core.on_leave(now, group, &leaving));
+            step.await.and_then(|results| results)
+        };
+        match &results {
+            Err(error) => context.note_error(*error),
+            Ok(results) => context.note_codes(results.iter().map(|error| error.code())),
         }
-        Ok(results) => {
-            let error = results.first().copied().unwrap_or(ErrorCode::None);
-            LeaveGroupResponse { error_code: error.code(), ..Default::default() }
+        match results {
+            Err(error) => LeaveGroupResponse { error_code: error.code(), ..Default::default() },
+            Ok(results) if is_batch => {
+                let members =
+                    leaving.into_iter().zip(results).map(|(member, error)| MemberResponse {
+                        member_id: member.member_id,
+                        group_instance_id: member.instance_id,
+                        error_code: error.code(),
+                    });
+                LeaveGroupResponse { members: members.collect(), ..Default::default() }
+            }
+            Ok(results) => {
+                let error = results.first().copied().unwrap_or(ErrorCode::None);
+                LeaveGroupResponse { error_code: error.code(), ..Default::default() }
+            }
         }
     }
 }

@@ -11,43 +11,54 @@ use varve_protocol::messages::offset_commit::{
 use varve_protocol::vocabulary::PartitionIndex;
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::{MetadataImage, TopicImage};
+use crate::security::{Access, Operation, Resource};
 
 /// The first version with a separate error code for groups that do not exist.
 const NOT_FOUND_VERSION_MIN: i16 = 9;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: OffsetCommitRequest,
-) -> OffsetCommitResponse {
-    let image = broker.metadata.committed();
-    let metadata_bytes_max = broker.groups.offset_metadata_bytes_max();
-    let (offsets, refusals) = split_rejected(&image, metadata_bytes_max, &request);
-    let error = if offsets.is_empty() {
-        ErrorCode::None
-    } else {
-        context.remotely(commit(broker, context.api_version, &request, offsets)).await
-    };
-    context.note_error_or_none(error);
-    context.note_codes(refusals.iter().flatten().map(|error| error.code()));
-    // All offsets that were not rejected share the result of the commit.
-    let mut refusals = refusals.into_iter();
-    let mut answer = |partition: OffsetCommitRequestPartition| OffsetCommitResponsePartition {
-        partition_index: partition.partition_index,
-        error_code: refusals.next().flatten().unwrap_or(error).code(),
-    };
-    let mut topics = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
-        let partitions = topic.partitions.into_iter().map(&mut answer).collect();
-        topics.push(OffsetCommitResponseTopic {
-            name: topic.name,
-            partitions,
-            ..Default::default()
-        });
+impl Handler for OffsetCommitRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let group = [Resource::Group(&self.group_id)];
+        let topics = self.topics.iter().map(|topic| Resource::topic(&topic.name, topic.topic_id));
+        Operation::Read.on(group).chain(Operation::Read.on(topics))
     }
-    OffsetCommitResponse { topics, ..Default::default() }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> OffsetCommitResponse {
+        let image = broker.metadata.committed();
+        let metadata_bytes_max = broker.groups.offset_metadata_bytes_max();
+        let (offsets, refusals) = split_rejected(&image, metadata_bytes_max, &request);
+        let error = if offsets.is_empty() {
+            ErrorCode::None
+        } else {
+            context.remotely(commit(broker, context.api_version, &request, offsets)).await
+        };
+        context.note_error_or_none(error);
+        context.note_codes(refusals.iter().flatten().map(|error| error.code()));
+        // All offsets that were not rejected share the result of the commit.
+        let mut refusals = refusals.into_iter();
+        let mut answer = |partition: OffsetCommitRequestPartition| OffsetCommitResponsePartition {
+            partition_index: partition.partition_index,
+            error_code: refusals.next().flatten().unwrap_or(error).code(),
+        };
+        let mut topics = Vec::with_capacity(request.topics.len());
+        for topic in request.topics {
+            let partitions = topic.partitions.into_iter().map(&mut answer).collect();
+            topics.push(OffsetCommitResponseTopic {
+                name: topic.name,
+                partitions,
+                ..Default::default()
+            });
+        }
+        OffsetCommitResponse { topics, ..Default::default() }
+    }
 }
 
 /// Separates the offsets for the coordinator from those that are rejected. The errors have the

@@ -9,17 +9,28 @@ use varve_protocol::messages::offset_delete::{
 };
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: OffsetDeleteRequest,
-) -> OffsetDeleteResponse {
-    let deleted = broker.with_lease(delete(broker, &request.group_id, request.topics));
-    match context.remotely(deleted).await {
-        Ok(topics) => OffsetDeleteResponse { topics, ..Default::default() },
-        Err(error) => OffsetDeleteResponse { error_code: error.code(), ..Default::default() },
+impl Handler for OffsetDeleteRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let group = [Resource::Group(&self.group_id)];
+        let topics = self.topics.iter().map(|topic| Resource::Topic(&topic.name));
+        Operation::Delete.on(group).chain(Operation::Read.on(topics))
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> OffsetDeleteResponse {
+        let deleted = broker.with_lease(delete(broker, &request.group_id, request.topics));
+        match context.remotely(deleted).await {
+            Ok(topics) => OffsetDeleteResponse { topics, ..Default::default() },
+            Err(error) => OffsetDeleteResponse { error_code: error.code(), ..Default::default() },
+        }
     }
 }
 

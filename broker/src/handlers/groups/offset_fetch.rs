@@ -14,7 +14,8 @@ use varve_protocol::messages::offset_fetch::{
 };
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 
 /// The first version with several groups per request (KIP-709).
 const BATCH_VERSION_MIN: i16 = 8;
@@ -55,25 +56,43 @@ impl Position {
     }
 }
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: OffsetFetchRequest,
-) -> OffsetFetchResponse {
-    context.remotely(broker.until_up_to_date()).await;
-    let response = answer(broker, context.api_version, request).await;
-    let of_groups = response.groups.iter().map(|group| group.error_code);
-    let codes = of_groups.chain(response.groups.is_empty().then_some(response.error_code));
-    // A partitioned coordinator does not know the offsets that its successor committed. No error
-    // code makes every client look for the new coordinator: librdkafka never sends the request
-    // again (its issue 5586). Closing the connection does.
-    let mut reported = codes.clone().filter(|code| *code == ErrorCode::None.code());
-    if !broker.is_up_to_date() && reported.next().is_some() {
-        context.note_error(ErrorCode::NotCoordinator);
-        context.close_connection();
+impl Handler for OffsetFetchRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let groups = std::iter::once(&self.group_id)
+            .chain(self.groups.iter().map(|group| &group.group_id))
+            .filter(|group| !group.is_empty())
+            .map(|group| Resource::Group(group));
+        let topics = self.topics.iter().flatten().map(|topic| Resource::Topic(&topic.name));
+        let group_topics = self
+            .groups
+            .iter()
+            .flat_map(|group| group.topics.iter().flatten())
+            .map(|topic| Resource::topic(&topic.name, topic.topic_id));
+        Operation::Describe.on(groups.chain(topics).chain(group_topics))
     }
-    context.note_codes(codes);
-    response
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> OffsetFetchResponse {
+        context.remotely(broker.until_up_to_date()).await;
+        let response = answer(broker, context.api_version, request).await;
+        let of_groups = response.groups.iter().map(|group| group.error_code);
+        let codes = of_groups.chain(response.groups.is_empty().then_some(response.error_code));
+        // A partitioned coordinator does not know the offsets that its successor committed. No error
+        // code makes every client look for the new coordinator: librdkafka never sends the request
+        // again (its issue 5586). Closing the connection does.
+        let mut reported = codes.clone().filter(|code| *code == ErrorCode::None.code());
+        if !broker.is_up_to_date() && reported.next().is_some() {
+            context.note_error(ErrorCode::NotCoordinator);
+            context.close_connection();
+        }
+        context.note_codes(codes);
+        response
+    }
 }
 
 async fn answer(

@@ -7,19 +7,28 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 
 /// The first version in which the request must contain the protocol (KIP-559).
 const PROTOCOL_VERSION_MIN: i16 = 5;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: SyncGroupRequest,
-) -> SyncGroupResponse {
-    let answer = sync(broker, context, request).await;
-    context.note_error_or_none(answer.error);
-    respond(answer)
+impl Handler for SyncGroupRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Read.on([Resource::Group(&self.group_id)])
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> SyncGroupResponse {
+        let answer = sync(broker, context, request).await;
+        context.note_error_or_none(answer.error);
+        respond(answer)
+    }
 }
 
 async fn sync(

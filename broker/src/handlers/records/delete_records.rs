@@ -14,56 +14,65 @@ use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicIdPartition};
 
 use super::leadership::leader_partition;
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 use crate::shard::StartedDeletion;
 use crate::shard::error_codes::delete_records_error;
 
 /// Stands for the high watermark.
 const HIGH_WATERMARK: i64 = -1;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: DeleteRecordsRequest,
-) -> DeleteRecordsResponse {
-    // Start all deletions before waiting for the first one, so that the followers process them in
-    // parallel.
-    let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
-    let mut begun = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
-        let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for partition in topic.partitions {
-            let started = begin(broker, &topic.name, &partition, timeout).await;
-            partitions.push((partition.partition_index, started));
-        }
-        begun.push((topic.name, partitions));
+impl Handler for DeleteRecordsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Delete.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
     }
-    let mut topics = Vec::with_capacity(begun.len());
-    for (name, begun) in begun {
-        let mut partitions = Vec::with_capacity(begun.len());
-        for (partition_index, started) in begun {
-            let result = match started {
-                Ok(started) => started.wait().await.map_err(|error| {
-                    tracing::info!(
-                        topic = name, partition = partition_index, %error,
-                        "failed to delete records"
-                    );
-                    delete_records_error(&error)
-                }),
-                Err(code) => Err(code),
-            };
-            if let Err(code) = result {
-                context.note_error(code);
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> DeleteRecordsResponse {
+        // Start all deletions before waiting for the first one, so that the followers process them in
+        // parallel.
+        let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
+        let mut begun = Vec::with_capacity(request.topics.len());
+        for topic in request.topics {
+            let mut partitions = Vec::with_capacity(topic.partitions.len());
+            for partition in topic.partitions {
+                let started = begin(broker, &topic.name, &partition, timeout).await;
+                partitions.push((partition.partition_index, started));
             }
-            partitions.push(DeleteRecordsPartitionResult {
-                partition_index,
-                low_watermark: result.map_or(-1, |low_watermark| low_watermark.0),
-                error_code: result.err().unwrap_or(ErrorCode::None).code(),
-            });
+            begun.push((topic.name, partitions));
         }
-        topics.push(DeleteRecordsTopicResult { name, partitions });
+        let mut topics = Vec::with_capacity(begun.len());
+        for (name, begun) in begun {
+            let mut partitions = Vec::with_capacity(begun.len());
+            for (partition_index, started) in begun {
+                let result = match started {
+                    Ok(started) => started.wait().await.map_err(|error| {
+                        tracing::info!(
+                            topic = name, partition = partition_index, %error,
+                            "failed to delete records"
+                        );
+                        delete_records_error(&error)
+                    }),
+                    Err(code) => Err(code),
+                };
+                if let Err(code) = result {
+                    context.note_error(code);
+                }
+                partitions.push(DeleteRecordsPartitionResult {
+                    partition_index,
+                    low_watermark: result.map_or(-1, |low_watermark| low_watermark.0),
+                    error_code: result.err().unwrap_or(ErrorCode::None).code(),
+                });
+            }
+            topics.push(DeleteRecordsTopicResult { name, partitions });
+        }
+        DeleteRecordsResponse { topics, ..DeleteRecordsResponse::default() }
     }
-    DeleteRecordsResponse { topics, ..DeleteRecordsResponse::default() }
 }
 
 async fn begin(

@@ -14,44 +14,53 @@ use varve_storage::ProducerSummary;
 
 use super::leadership::hosted_partition;
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::check_topic_name;
+use crate::security::{Access, Operation, Resource};
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: DescribeProducersRequest,
-) -> DescribeProducersResponse {
-    let mut topics = Vec::with_capacity(request.topics.len());
-    // Describe each partition only once, because its producers are about a thousand times larger
-    // than its number.
-    let mut seen = HashSet::new();
-    for topic in request.topics {
-        let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
-        for partition_index in topic.partition_indexes {
-            if !seen.insert((topic.name.clone(), partition_index)) {
-                continue;
-            }
-            let response = match find(broker, &topic.name, partition_index).await {
-                Ok(producers) => PartitionResponse {
-                    partition_index,
-                    active_producers: producers.iter().map(state).collect(),
-                    ..PartitionResponse::default()
-                },
-                Err(code) => {
-                    context.note_error(code);
-                    PartitionResponse {
-                        partition_index,
-                        error_code: code.code(),
-                        ..PartitionResponse::default()
-                    }
-                }
-            };
-            partitions.push(response);
-        }
-        topics.push(TopicResponse { name: topic.name, partitions });
+impl Handler for DescribeProducersRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Read.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
     }
-    DescribeProducersResponse { topics, ..DescribeProducersResponse::default() }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> DescribeProducersResponse {
+        let mut topics = Vec::with_capacity(request.topics.len());
+        // Describe each partition only once, because its producers are about a thousand times larger
+        // than its number.
+        let mut seen = HashSet::new();
+        for topic in request.topics {
+            let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
+            for partition_index in topic.partition_indexes {
+                if !seen.insert((topic.name.clone(), partition_index)) {
+                    continue;
+                }
+                let response = match find(broker, &topic.name, partition_index).await {
+                    Ok(producers) => PartitionResponse {
+                        partition_index,
+                        active_producers: producers.iter().map(state).collect(),
+                        ..PartitionResponse::default()
+                    },
+                    Err(code) => {
+                        context.note_error(code);
+                        PartitionResponse {
+                            partition_index,
+                            error_code: code.code(),
+                            ..PartitionResponse::default()
+                        }
+                    }
+                };
+                partitions.push(response);
+            }
+            topics.push(TopicResponse { name: topic.name, partitions });
+        }
+        DescribeProducersResponse { topics, ..DescribeProducersResponse::default() }
+    }
 }
 
 async fn find(

@@ -25,8 +25,9 @@ use crate::fetch::session::{
     MarkedPartition, PartitionKey, ReadConditions, RequestSession, RequestedPartition,
     SessionRequest, TopicKey,
 };
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::MetadataImage;
+use crate::security::{Access, Operation, Resource};
 use crate::shard::{PartitionHandle, ReplicaRole};
 
 /// Memory per partition until the response is written, without its records.
@@ -38,89 +39,98 @@ const ZSTD_VERSION_MIN: i16 = 10;
 /// The first version with topic IDs.
 const TOPIC_ID_VERSION_MIN: i16 = 13;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    mut request: FetchRequest,
-) -> FetchResponse {
-    let is_replica = request.replica_id >= 0 || request.replica_state.replica_id >= 0;
-    let version = context.api_version;
-    let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
-    let bytes_min = usize::try_from(request.min_bytes).unwrap_or(0);
-    let Some(isolation) = IsolationLevel::from_wire(request.isolation_level) else {
-        return refuse(context, version, request);
-    };
-    let limit = usize::try_from(broker.config.limits.fetch_bytes_max.0).unwrap_or(usize::MAX);
-    let bounds = Bounds {
-        bytes_max: usize::try_from(request.max_bytes).unwrap_or(0).min(limit),
-        is_read_committed: isolation == IsolationLevel::ReadCommitted,
-        allows_follower: !request.rack_id.is_empty(),
-    };
-    let rack = std::mem::take(&mut request.rack_id);
-    let conditions = ReadConditions {
-        is_read_committed: bounds.is_read_committed,
-        rack: rack.clone(),
-        // Read this before the image. If the metadata changes in between, the next fetch reads all
-        // partitions again.
-        metadata_index: broker.metadata.applied_index(),
-    };
-    let session = session_request(version, request, conditions);
-    let resolved = broker.fetch_sessions.resolve(session, clock::monotonic_ms());
-    let (session, partitions) = match resolved {
-        Ok(resolved) => resolved,
-        Err(code) => {
-            context.note_error(code);
-            return FetchResponse { error_code: code.code(), ..FetchResponse::default() };
-        }
-    };
-    // A small request can read many partitions through its session.
-    let hold = |count: usize| {
-        (count > 16).then(|| broker.memory.requests.hold(count as u64 * PARTITION_BYTES))
-    };
-    let count = partitions.len();
-    let _held = hold(count);
-    let find = |partitions| find_targets(broker, &session, partitions, is_replica, &rack);
-    let limits = (bytes_min, wait);
-    let outcomes = read_until(context, &session, partitions, find, bounds, limits).await;
-    let _held_for_changed = hold(outcomes.len().saturating_sub(count));
-    let mut results = Vec::with_capacity(outcomes.len());
-    let mut hints = LeaderHints::default();
-    for (target, mut data) in outcomes {
-        // Do not return OFFSET_OUT_OF_RANGE if this broker may lack records: a partitioned leader
-        // does not know what its successor has appended, and a follower may lag. The client would
-        // reset its position.
-        if is_past_end(&data, &target) && !(leads(&target) && broker.is_up_to_date()) {
-            data = read::refused(ErrorCode::NotLeaderOrFollower);
-        }
-        if version < ZSTD_VERSION_MIN {
-            refuse_zstd(&mut data);
-        }
-        let key = &target.marked.key;
-        data.partition_index = key.partition;
-        if LeaderHints::is_due(data.error_code) {
-            add_current_leader(broker, key, &mut data, &mut hints);
-        }
-        if data.error_code != 0 {
-            context.note_error(ErrorCode::from_code(data.error_code));
-        } else {
-            count_bytes_out(broker, key, &target, data.records.len());
-        }
-        results.push((target.marked, data));
+impl Handler for FetchRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let topics = self.topics.iter().map(|topic| Resource::topic(&topic.topic, topic.topic_id));
+        Operation::Read.on(topics)
     }
-    let draw = || rand::rng().next_u32().cast_signed();
-    let now_ms = clock::monotonic_ms();
-    let (session_id, changed) = broker.fetch_sessions.finish(session, results, now_ms, draw);
-    let image = broker.metadata.load();
-    let endpoints = hints.endpoints(&image, context.listener);
-    let node_endpoints = endpoints.map(|(id, endpoint, rack)| NodeEndpoint {
-        node_id: id.0,
-        host: endpoint.host.clone(),
-        port: i32::from(endpoint.port),
-        rack,
-    });
-    let node_endpoints = node_endpoints.collect();
-    let responses = by_topic(changed);
-    FetchResponse { session_id, responses, node_endpoints, ..FetchResponse::default() }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        mut request: Self,
+    ) -> FetchResponse {
+        let is_replica = request.replica_id >= 0 || request.replica_state.replica_id >= 0;
+        let version = context.api_version;
+        let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
+        let bytes_min = usize::try_from(request.min_bytes).unwrap_or(0);
+        let Some(isolation) = IsolationLevel::from_wire(request.isolation_level) else {
+            return refuse(context, version, request);
+        };
+        let limit = usize::try_from(broker.config.limits.fetch_bytes_max.0).unwrap_or(usize::MAX);
+        let bounds = Bounds {
+            bytes_max: usize::try_from(request.max_bytes).unwrap_or(0).min(limit),
+            is_read_committed: isolation == IsolationLevel::ReadCommitted,
+            allows_follower: !request.rack_id.is_empty(),
+        };
+        let rack = std::mem::take(&mut request.rack_id);
+        let conditions = ReadConditions {
+            is_read_committed: bounds.is_read_committed,
+            rack: rack.clone(),
+            // Read this before the image. If the metadata changes in between, the next fetch reads all
+            // partitions again.
+            metadata_index: broker.metadata.applied_index(),
+        };
+        let session = session_request(version, request, conditions);
+        let resolved = broker.fetch_sessions.resolve(session, clock::monotonic_ms());
+        let (session, partitions) = match resolved {
+            Ok(resolved) => resolved,
+            Err(code) => {
+                context.note_error(code);
+                return FetchResponse { error_code: code.code(), ..FetchResponse::default() };
+            }
+        };
+        // A small request can read many partitions through its session.
+        let hold = |count: usize| {
+            (count > 16).then(|| broker.memory.requests.hold(count as u64 * PARTITION_BYTES))
+        };
+        let count = partitions.len();
+        let _held = hold(count);
+        let find = |partitions| find_targets(broker, &session, partitions, is_replica, &rack);
+        let limits = (bytes_min, wait);
+        let outcomes = read_until(context, &session, partitions, find, bounds, limits).await;
+        let _held_for_changed = hold(outcomes.len().saturating_sub(count));
+        let mut results = Vec::with_capacity(outcomes.len());
+        let mut hints = LeaderHints::default();
+        for (target, mut data) in outcomes {
+            // Do not return OFFSET_OUT_OF_RANGE if this broker may lack records: a partitioned leader
+            // does not know what its successor has appended, and a follower may lag. The client would
+            // reset its position.
+            if is_past_end(&data, &target) && !(leads(&target) && broker.is_up_to_date()) {
+                data = read::refused(ErrorCode::NotLeaderOrFollower);
+            }
+            if version < ZSTD_VERSION_MIN {
+                refuse_zstd(&mut data);
+            }
+            let key = &target.marked.key;
+            data.partition_index = key.partition;
+            if LeaderHints::is_due(data.error_code) {
+                add_current_leader(broker, key, &mut data, &mut hints);
+            }
+            if data.error_code != 0 {
+                context.note_error(ErrorCode::from_code(data.error_code));
+            } else {
+                count_bytes_out(broker, key, &target, data.records.len());
+            }
+            results.push((target.marked, data));
+        }
+        let draw = || rand::rng().next_u32().cast_signed();
+        let now_ms = clock::monotonic_ms();
+        let (session_id, changed) = broker.fetch_sessions.finish(session, results, now_ms, draw);
+        let image = broker.metadata.load();
+        let endpoints = hints.endpoints(&image, context.listener);
+        let node_endpoints = endpoints.map(|(id, endpoint, rack)| NodeEndpoint {
+            node_id: id.0,
+            host: endpoint.host.clone(),
+            port: i32::from(endpoint.port),
+            rack,
+        });
+        let node_endpoints = node_endpoints.collect();
+        let responses = by_topic(changed);
+        FetchResponse { session_id, responses, node_endpoints, ..FetchResponse::default() }
+    }
 }
 
 /// Finds partitions on this broker, and watches them.

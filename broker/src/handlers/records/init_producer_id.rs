@@ -10,32 +10,43 @@ use varve_protocol::messages::init_producer_id::{InitProducerIdRequest, InitProd
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
 use crate::handlers::transactions::fencing_error;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 
 /// The first version with PRODUCER_FENCED.
 const FENCED_VERSION_MIN: i16 = 4;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: InitProducerIdRequest,
-) -> InitProducerIdResponse {
-    let result = context.remotely(init(broker, &request)).await;
-    match result {
-        Ok((id, epoch)) => InitProducerIdResponse {
-            producer_id: id.0,
-            producer_epoch: epoch.0,
-            ..InitProducerIdResponse::default()
-        },
-        Err(code) => {
-            let code = fencing_error(code, context.api_version, FENCED_VERSION_MIN);
-            context.note_error(code);
-            InitProducerIdResponse {
-                error_code: code.code(),
-                producer_id: -1,
-                producer_epoch: -1,
+impl Handler for InitProducerIdRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let id = self.transactional_id.iter().map(|id| Resource::TransactionalId(id));
+        let cluster = self.transactional_id.is_none().then_some(Resource::Cluster);
+        Operation::Write.on(id).chain(Operation::IdempotentWrite.on(cluster))
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> InitProducerIdResponse {
+        let result = context.remotely(init(broker, &request)).await;
+        match result {
+            Ok((id, epoch)) => InitProducerIdResponse {
+                producer_id: id.0,
+                producer_epoch: epoch.0,
                 ..InitProducerIdResponse::default()
+            },
+            Err(code) => {
+                let code = fencing_error(code, context.api_version, FENCED_VERSION_MIN);
+                context.note_error(code);
+                InitProducerIdResponse {
+                    error_code: code.code(),
+                    producer_id: -1,
+                    producer_epoch: -1,
+                    ..InitProducerIdResponse::default()
+                }
             }
         }
     }

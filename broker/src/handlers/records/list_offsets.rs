@@ -15,7 +15,8 @@ use varve_storage::{ReadError, TimestampOffset};
 
 use super::leadership::leader_partition;
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 use crate::shard::PartitionHandle;
 use crate::shard::error_codes::read_error;
 use crate::spawn;
@@ -36,52 +37,63 @@ const EARLIEST_PENDING_UPLOAD: i64 = -6;
 /// The first version whose clients support OFFSET_NOT_AVAILABLE.
 const OFFSET_NOT_AVAILABLE_VERSION_MIN: i16 = 5;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: ListOffsetsRequest,
-) -> ListOffsetsResponse {
-    // Followers use a separate listener, so a replica ID on this listener is not trusted. As in
-    // Kafka, an invalid isolation level fails all partitions.
-    let isolation = if request.replica_id >= 0 {
-        Err(ErrorCode::ClusterAuthorizationFailed)
-    } else {
-        IsolationLevel::from_wire(request.isolation_level).ok_or(ErrorCode::UnknownServerError)
-    };
-    let mut counts: HashMap<(&str, i32), usize> = HashMap::new();
-    for topic in &request.topics {
-        for partition in &topic.partitions {
-            *counts.entry((&topic.name, partition.partition_index)).or_default() += 1;
-        }
+impl Handler for ListOffsetsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Describe.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
     }
-    let mut asked = request.topics.iter().flat_map(|topic| &topic.partitions);
-    if asked.any(|partition| partition.timestamp == LATEST) {
-        context.remotely(broker.until_up_to_date()).await;
-    }
-    let mut topics = Vec::with_capacity(request.topics.len());
-    for topic in &request.topics {
-        let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for partition in &topic.partitions {
-            let found = match counts.get_mut(&(topic.name.as_str(), partition.partition_index)) {
-                // The response already contains an error for this partition.
-                Some(0) => continue,
-                // A partition that occurs several times gets a single error.
-                Some(count) if *count > 1 => {
-                    *count = 0;
-                    Err(ErrorCode::InvalidRequest)
-                }
-                _ => match isolation {
-                    Ok(isolation) => find(broker, context, &topic.name, partition, isolation).await,
-                    Err(code) => Err(code),
-                },
-            };
-            partitions.push(respond(context, partition.partition_index, found));
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> ListOffsetsResponse {
+        // Followers use a separate listener, so a replica ID on this listener is not trusted. As in
+        // Kafka, an invalid isolation level fails all partitions.
+        let isolation = if request.replica_id >= 0 {
+            Err(ErrorCode::ClusterAuthorizationFailed)
+        } else {
+            IsolationLevel::from_wire(request.isolation_level).ok_or(ErrorCode::UnknownServerError)
+        };
+        let mut counts: HashMap<(&str, i32), usize> = HashMap::new();
+        for topic in &request.topics {
+            for partition in &topic.partitions {
+                *counts.entry((&topic.name, partition.partition_index)).or_default() += 1;
+            }
         }
-        if !partitions.is_empty() || topic.partitions.is_empty() {
-            topics.push(ListOffsetsTopicResponse { name: topic.name.clone(), partitions });
+        let mut asked = request.topics.iter().flat_map(|topic| &topic.partitions);
+        if asked.any(|partition| partition.timestamp == LATEST) {
+            context.remotely(broker.until_up_to_date()).await;
         }
+        let mut topics = Vec::with_capacity(request.topics.len());
+        for topic in &request.topics {
+            let mut partitions = Vec::with_capacity(topic.partitions.len());
+            for partition in &topic.partitions {
+                let found = match counts.get_mut(&(topic.name.as_str(), partition.partition_index))
+                {
+                    // The response already contains an error for this partition.
+                    Some(0) => continue,
+                    // A partition that occurs several times gets a single error.
+                    Some(count) if *count > 1 => {
+                        *count = 0;
+                        Err(ErrorCode::InvalidRequest)
+                    }
+                    _ => match isolation {
+                        Ok(isolation) => {
+                            find(broker, context, &topic.name, partition, isolation).await
+                        }
+                        Err(code) => Err(code),
+                    },
+                };
+                partitions.push(respond(context, partition.partition_index, found));
+            }
+            if !partitions.is_empty() || topic.partitions.is_empty() {
+                topics.push(ListOffsetsTopicResponse { name: topic.name.clone(), partitions });
+            }
+        }
+        ListOffsetsResponse { topics, ..ListOffsetsResponse::default() }
     }
-    ListOffsetsResponse { topics, ..ListOffsetsResponse::default() }
 }
 
 fn respond(

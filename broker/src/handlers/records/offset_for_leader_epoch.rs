@@ -12,41 +12,50 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TopicIdPar
 
 use super::leadership::leader_partition;
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: OffsetForLeaderEpochRequest,
-) -> OffsetForLeaderEpochResponse {
-    // Followers use a separate listener, so a replica ID on this listener is not trusted.
-    let is_replica = request.replica_id >= 0;
-    let mut topics = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
-        let partitions = topic.partitions.iter().map(|wanted| {
-            let found = match is_replica {
-                true => Err(ErrorCode::ClusterAuthorizationFailed),
-                false => find(broker, &topic.topic, wanted),
-            };
-            let partition = wanted.partition;
-            match found {
-                Ok((epoch, end)) => EpochEndOffset {
-                    partition,
-                    leader_epoch: epoch.0,
-                    end_offset: end.0,
-                    ..EpochEndOffset::default()
-                },
-                Err(code) => {
-                    context.note_error(code);
-                    let error_code = code.code();
-                    EpochEndOffset { partition, error_code, ..EpochEndOffset::default() }
-                }
-            }
-        });
-        let partitions = partitions.collect();
-        topics.push(OffsetForLeaderTopicResult { topic: topic.topic, partitions });
+impl Handler for OffsetForLeaderEpochRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Describe.on(self.topics.iter().map(|topic| Resource::Topic(&topic.topic)))
     }
-    OffsetForLeaderEpochResponse { topics, ..OffsetForLeaderEpochResponse::default() }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> OffsetForLeaderEpochResponse {
+        // Followers use a separate listener, so a replica ID on this listener is not trusted.
+        let is_replica = request.replica_id >= 0;
+        let mut topics = Vec::with_capacity(request.topics.len());
+        for topic in request.topics {
+            let partitions = topic.partitions.iter().map(|wanted| {
+                let found = match is_replica {
+                    true => Err(ErrorCode::ClusterAuthorizationFailed),
+                    false => find(broker, &topic.topic, wanted),
+                };
+                let partition = wanted.partition;
+                match found {
+                    Ok((epoch, end)) => EpochEndOffset {
+                        partition,
+                        leader_epoch: epoch.0,
+                        end_offset: end.0,
+                        ..EpochEndOffset::default()
+                    },
+                    Err(code) => {
+                        context.note_error(code);
+                        let error_code = code.code();
+                        EpochEndOffset { partition, error_code, ..EpochEndOffset::default() }
+                    }
+                }
+            });
+            let partitions = partitions.collect();
+            topics.push(OffsetForLeaderTopicResult { topic: topic.topic, partitions });
+        }
+        OffsetForLeaderEpochResponse { topics, ..OffsetForLeaderEpochResponse::default() }
+    }
 }
 
 fn find(

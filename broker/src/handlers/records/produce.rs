@@ -29,14 +29,14 @@ use varve_storage::config::LogConfig;
 
 use super::leadership::{LeaderHints, leader_partition};
 use crate::broker::Broker;
-use crate::clock;
 use crate::handlers::RequestContext;
 use crate::handlers::transactions::{NotAppended, ProducedBatches, StartedBatches};
 use crate::metadata::TopicImage;
 use crate::metrics::CrcSource;
+use crate::security::{Access, Operation, Resource};
 use crate::shard::error_codes::batch_error;
 use crate::shard::{AppendResponse, PartitionHandle, ProduceError};
-use crate::spawn;
+use crate::{clock, spawn};
 
 /// The first version whose clients support zstd.
 const ZSTD_VERSION_MIN: i16 = 7;
@@ -91,6 +91,14 @@ pub(crate) struct StartedProduce {
     topics: Vec<(String, TopicId)>,
     targets: Vec<Target>,
     batches: StartedBatches,
+}
+
+/// The operations and resources that the client must be allowed.
+pub(crate) fn accesses(request: &ProduceRequest) -> impl Iterator<Item = Access<'_>> {
+    let topics =
+        request.topic_data.iter().map(|topic| Resource::topic(&topic.name, topic.topic_id));
+    let id = request.transactional_id.iter().map(|id| Resource::TransactionalId(id));
+    Operation::Write.on(topics.chain(id))
 }
 
 /// Validates the batches and queues the valid ones.

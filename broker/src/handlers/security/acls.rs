@@ -13,19 +13,24 @@ use varve_protocol::messages::delete_acls::{
 use varve_protocol::messages::describe_acls::{DescribeAclsRequest, DescribeAclsResponse};
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 
 const CODE: ErrorCode = ErrorCode::SecurityDisabled;
 const CHANGE_MESSAGE: &str = "No Authorizer is configured.";
 
-/// DescribeAcls.
-pub(crate) mod describe {
-    use super::*;
+impl Handler for DescribeAclsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    pub(crate) async fn handle(
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Describe.on([Resource::Cluster])
+    }
+
+    /// DescribeAcls.
+    async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,
-        _request: DescribeAclsRequest,
+        _request: Self,
     ) -> DescribeAclsResponse {
         context.note_error(CODE);
         DescribeAclsResponse {
@@ -36,14 +41,18 @@ pub(crate) mod describe {
     }
 }
 
-/// CreateAcls.
-pub(crate) mod create {
-    use super::*;
+impl Handler for CreateAclsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    pub(crate) async fn handle(
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Alter.on([Resource::Cluster])
+    }
+
+    /// CreateAcls.
+    async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,
-        request: CreateAclsRequest,
+        request: Self,
     ) -> CreateAclsResponse {
         context.note_error(CODE);
         let refused = |_| AclCreationResult {
@@ -57,14 +66,18 @@ pub(crate) mod create {
     }
 }
 
-/// DeleteAcls.
-pub(crate) mod delete {
-    use super::*;
+impl Handler for DeleteAclsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    pub(crate) async fn handle(
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Alter.on([Resource::Cluster])
+    }
+
+    /// DeleteAcls.
+    async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,
-        request: DeleteAclsRequest,
+        request: Self,
     ) -> DeleteAclsResponse {
         context.note_error(CODE);
         let refused = |_| DeleteAclsFilterResult {

@@ -14,8 +14,9 @@ use varve_protocol::messages::describe_client_quotas::{
 };
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
 use crate::handlers::message::message;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 
 /// Why a quota filter is invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,14 +44,18 @@ impl QuotaFilterError {
     }
 }
 
-/// DescribeClientQuotas.
-pub(crate) mod describe {
-    use super::*;
+impl Handler for DescribeClientQuotasRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    pub(crate) async fn handle(
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::DescribeConfigs.on([Resource::Cluster])
+    }
+
+    /// DescribeClientQuotas.
+    async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,
-        request: DescribeClientQuotasRequest,
+        request: Self,
     ) -> DescribeClientQuotasResponse {
         match check(&request) {
             Ok(()) => DescribeClientQuotasResponse::default(),
@@ -65,39 +70,43 @@ pub(crate) mod describe {
             }
         }
     }
-
-    fn check(request: &DescribeClientQuotasRequest) -> Result<(), QuotaFilterError> {
-        const MATCH_TYPES: std::ops::RangeInclusive<i8> = 0..=2;
-        let mut types = HashSet::new();
-        let components = &request.components;
-        if let Some(unknown) = components.iter().find(|c| !MATCH_TYPES.contains(&c.match_type)) {
-            return Err(QuotaFilterError::MatchType(unknown.match_type));
-        }
-        for component in components {
-            match component.entity_type.as_str() {
-                "" => return Err(QuotaFilterError::EmptyType),
-                "user" | "client-id" | "ip" => {}
-                _ => return Err(QuotaFilterError::CustomType),
-            }
-            if !types.insert(component.entity_type.as_str()) {
-                return Err(QuotaFilterError::Repeated(component.entity_type.clone()));
-            }
-        }
-        if types.contains("ip") && types.len() > 1 {
-            return Err(QuotaFilterError::Combination);
-        }
-        Ok(())
-    }
 }
 
-/// AlterClientQuotas.
-pub(crate) mod alter {
-    use super::*;
+fn check(request: &DescribeClientQuotasRequest) -> Result<(), QuotaFilterError> {
+    const MATCH_TYPES: std::ops::RangeInclusive<i8> = 0..=2;
+    let mut types = HashSet::new();
+    let components = &request.components;
+    if let Some(unknown) = components.iter().find(|c| !MATCH_TYPES.contains(&c.match_type)) {
+        return Err(QuotaFilterError::MatchType(unknown.match_type));
+    }
+    for component in components {
+        match component.entity_type.as_str() {
+            "" => return Err(QuotaFilterError::EmptyType),
+            "user" | "client-id" | "ip" => {}
+            _ => return Err(QuotaFilterError::CustomType),
+        }
+        if !types.insert(component.entity_type.as_str()) {
+            return Err(QuotaFilterError::Repeated(component.entity_type.clone()));
+        }
+    }
+    if types.contains("ip") && types.len() > 1 {
+        return Err(QuotaFilterError::Combination);
+    }
+    Ok(())
+}
 
-    pub(crate) async fn handle(
+impl Handler for AlterClientQuotasRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::AlterConfigs.on([Resource::Cluster])
+    }
+
+    /// AlterClientQuotas.
+    async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,
-        request: AlterClientQuotasRequest,
+        request: Self,
     ) -> AlterClientQuotasResponse {
         let code = ErrorCode::UnsupportedVersion;
         let refused =

@@ -9,32 +9,41 @@ use varve_protocol::messages::{
 };
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::Access;
 
 const CODE: ErrorCode = ErrorCode::IllegalSaslState;
 
-/// SaslHandshake.
-pub(crate) mod handshake {
-    use super::*;
+impl Handler for SaslHandshakeRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    pub(crate) async fn handle(
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        std::iter::empty()
+    }
+
+    /// SaslHandshake.
+    async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,
-        _request: SaslHandshakeRequest,
+        _request: Self,
     ) -> SaslHandshakeResponse {
         context.note_error(CODE);
         SaslHandshakeResponse { error_code: CODE.code(), ..SaslHandshakeResponse::default() }
     }
 }
 
-/// SaslAuthenticate.
-pub(crate) mod authenticate {
-    use super::*;
+impl Handler for SaslAuthenticateRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
 
-    pub(crate) async fn handle(
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        std::iter::empty()
+    }
+
+    /// SaslAuthenticate.
+    async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,
-        _request: SaslAuthenticateRequest,
+        _request: Self,
     ) -> SaslAuthenticateResponse {
         context.note_error(CODE);
         let message = "SaslAuthenticate request received on a listener without SASL";

@@ -9,18 +9,27 @@ use varve_protocol::messages::create_partitions::{
 };
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
 use crate::handlers::message::message;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::MetadataHandle;
+use crate::security::{Access, Operation, Resource};
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: CreatePartitionsRequest,
-) -> CreatePartitionsResponse {
-    let response = context.remotely(answer(&broker.metadata, request)).await;
-    context.note_codes(response.results.iter().map(|topic| topic.error_code));
-    response
+impl Handler for CreatePartitionsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Alter.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> CreatePartitionsResponse {
+        let response = context.remotely(answer(&broker.metadata, request)).await;
+        context.note_codes(response.results.iter().map(|topic| topic.error_code));
+        response
+    }
 }
 
 pub(crate) async fn answer(

@@ -10,19 +10,28 @@ use varve_protocol::messages::create_topics::{
 };
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
 use crate::handlers::message::message;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::MetadataHandle;
+use crate::security::{Access, Operation, Resource};
 use crate::topic_config::ConfigEntry;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: CreateTopicsRequest,
-) -> CreateTopicsResponse {
-    let response = context.remotely(answer(&broker.metadata, request)).await;
-    context.note_codes(response.topics.iter().map(|topic| topic.error_code));
-    response
+impl Handler for CreateTopicsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Create.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> CreateTopicsResponse {
+        let response = context.remotely(answer(&broker.metadata, request)).await;
+        context.note_codes(response.topics.iter().map(|topic| topic.error_code));
+        response
+    }
 }
 
 pub(crate) async fn answer(

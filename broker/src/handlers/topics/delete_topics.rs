@@ -11,24 +11,37 @@ use varve_protocol::messages::delete_topics::{
 use varve_protocol::vocabulary::TopicId;
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
 use crate::handlers::message::message;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::MetadataHandle;
+use crate::security::{Access, Operation, Resource};
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: DeleteTopicsRequest,
-) -> DeleteTopicsResponse {
-    let metadata = &broker.metadata;
-    let is_enabled = metadata.layers(&metadata.load()).broker_boolean("delete.topic.enable");
-    let response = if is_enabled {
-        context.remotely(answer(metadata, request)).await
-    } else {
-        refuse(context.api_version, request)
-    };
-    context.note_codes(response.responses.iter().map(|topic| topic.error_code));
-    response
+impl Handler for DeleteTopicsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let topics = self.topics.iter().map(|topic| {
+            Resource::topic(topic.name.as_deref().unwrap_or_default(), topic.topic_id)
+        });
+        let names = self.topic_names.iter().map(|name| Resource::Topic(name));
+        Operation::Delete.on(topics.chain(names))
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> DeleteTopicsResponse {
+        let metadata = &broker.metadata;
+        let is_enabled = metadata.layers(&metadata.load()).broker_boolean("delete.topic.enable");
+        let response = if is_enabled {
+            context.remotely(answer(metadata, request)).await
+        } else {
+            refuse(context.api_version, request)
+        };
+        context.note_codes(response.responses.iter().map(|topic| topic.error_code));
+        response
+    }
 }
 
 /// Rejects each topic, like Kafka with `delete.topic.enable=false`.

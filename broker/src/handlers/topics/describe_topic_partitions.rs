@@ -14,22 +14,31 @@ use varve_protocol::vocabulary::{PartitionIndex, TopicId};
 
 use super::metadata::describe_partition;
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
 use crate::handlers::security::authorized_operations::TOPIC_OPERATIONS;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::{MetadataHandle, MetadataImage, TopicImage, check_topic_name};
+use crate::security::{Access, Operation, Resource};
 
 /// The maximum number of partitions per response. Same as Kafka's default of
 /// `max.request.partition.size.limit`.
 const PARTITIONS_MAX: i32 = 2_000;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: DescribeTopicPartitionsRequest,
-) -> DescribeTopicPartitionsResponse {
-    let response = answer(&broker.metadata, request);
-    context.note_codes(response.topics.iter().map(|topic| topic.error_code));
-    response
+impl Handler for DescribeTopicPartitionsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Describe.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> DescribeTopicPartitionsResponse {
+        let response = answer(&broker.metadata, request);
+        context.note_codes(response.topics.iter().map(|topic| topic.error_code));
+        response
+    }
 }
 
 pub(crate) fn answer(

@@ -15,27 +15,39 @@ use varve_protocol::wire::decode_body;
 
 use super::response_cache::{EncodedResponse, ResponseCache, encode};
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
 use crate::handlers::security::authorized_operations::{CLUSTER_OPERATIONS, TOPIC_OPERATIONS};
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::{
     CONSUMER_OFFSETS, EnsureTopicError, InternalTopic, MetadataHandle, MetadataImage,
     PartitionImage, TRANSACTION_STATE, TopicImage, check_topic_name,
 };
+use crate::security::{Access, Operation, Resource};
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: MetadataRequest,
-) -> EncodedResponse {
-    let settled = crate::handlers::leader_wait::wait_for_new_leader(
-        broker,
-        |image, recently_disconnected| is_led_by(image, &request, recently_disconnected),
-    );
-    context.remotely(settled).await;
-    let (cache, version) = (&broker.metadata_responses, context.api_version);
-    let response = respond(&broker.metadata, cache, context.listener, version, request).await;
-    context.note_codes([response.error_code]);
-    response
+impl Handler<EncodedResponse> for MetadataRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let topics = self.topics.iter().flatten().map(|topic| {
+            Resource::topic(topic.name.as_deref().unwrap_or_default(), topic.topic_id)
+        });
+        Operation::Describe.on(topics)
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> EncodedResponse {
+        let settled = crate::handlers::leader_wait::wait_for_new_leader(
+            broker,
+            |image, recently_disconnected| is_led_by(image, &request, recently_disconnected),
+        );
+        context.remotely(settled).await;
+        let (cache, version) = (&broker.metadata_responses, context.api_version);
+        let response = respond(&broker.metadata, cache, context.listener, version, request).await;
+        context.note_codes([response.error_code]);
+        response
+    }
 }
 
 /// Whether one of these brokers leads a partition of the requested topics.

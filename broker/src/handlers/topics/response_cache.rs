@@ -6,7 +6,6 @@
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -15,7 +14,6 @@ use varve_protocol::wire::{
     DecodeError, EncodeError, EncodedFrame, Field, Message, Reader, Writer,
 };
 
-use crate::handlers::throttled::Throttled;
 use crate::metadata::MetadataImage;
 
 /// The maximum size of the cache. A single response can be larger.
@@ -65,11 +63,9 @@ impl Message for EncodedResponse {
     const NAME: &'static str = MetadataResponse::NAME;
     const VERSIONS: RangeInclusive<i16> = MetadataResponse::VERSIONS;
     const FLEXIBLE: i16 = MetadataResponse::FLEXIBLE;
-}
 
-impl Throttled for EncodedResponse {
-    fn set_throttle_time(&mut self, time: Duration) {
-        self.throttle_time_ms = i32::try_from(time.as_millis()).unwrap_or(i32::MAX);
+    fn set_throttle_time_ms(&mut self, time_ms: i32) {
+        self.throttle_time_ms = time_ms;
     }
 }
 
@@ -161,7 +157,7 @@ mod tests {
                 decode_body(encode(&response, version), version).unwrap();
             assert_eq!(encoded.error_code, 5);
             assert_eq!(encode(&encoded, version), encode(&response, version));
-            encoded.set_throttle_time(Duration::from_millis(70));
+            encoded.set_throttle_time_ms(70);
             response.throttle_time_ms = 70;
             assert_eq!(encode(&encoded, version), encode(&response, version));
         }

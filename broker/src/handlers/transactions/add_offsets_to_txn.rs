@@ -9,21 +9,32 @@ use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 
 use super::{FENCED_VERSION_MIN, fencing_error};
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::CONSUMER_OFFSETS;
+use crate::security::{Access, Operation, Resource};
 
 /// The first version with TRANSACTION_ABORTABLE.
 const ABORTABLE_VERSION_MIN: i16 = 4;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: AddOffsetsToTxnRequest,
-) -> AddOffsetsToTxnResponse {
-    let added = context.remotely(add(broker, &request)).await;
-    let error = client_error(added.err().unwrap_or(ErrorCode::None), context.api_version);
-    context.note_error_or_none(error);
-    AddOffsetsToTxnResponse { error_code: error.code(), ..AddOffsetsToTxnResponse::default() }
+impl Handler for AddOffsetsToTxnRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let id = [Resource::TransactionalId(&self.transactional_id)];
+        let group = [Resource::Group(&self.group_id)];
+        Operation::Write.on(id).chain(Operation::Read.on(group))
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> AddOffsetsToTxnResponse {
+        let added = context.remotely(add(broker, &request)).await;
+        let error = client_error(added.err().unwrap_or(ErrorCode::None), context.api_version);
+        context.note_error_or_none(error);
+        AddOffsetsToTxnResponse { error_code: error.code(), ..AddOffsetsToTxnResponse::default() }
+    }
 }
 
 async fn add(broker: &Broker, request: &AddOffsetsToTxnRequest) -> Result<(), ErrorCode> {

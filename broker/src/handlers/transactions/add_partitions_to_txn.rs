@@ -13,37 +13,48 @@ use varve_protocol::vocabulary::{PartitionIndex, ProducerEpoch, ProducerId};
 use super::partition_check::{check_locally, names, results_by_topic, with_code};
 use super::{FENCED_VERSION_MIN, fencing_error};
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::{MetadataImage, is_internal_topic};
+use crate::security::{Access, Operation, Resource};
 use crate::transaction_markers::PartitionName;
 
-/// Handles a client's request, which has one transaction.
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: AddPartitionsToTxnRequest,
-) -> AddPartitionsToTxnResponse {
-    let empty = empty_topics(&request.v3_and_below_topics);
-    let partitions = names(request.v3_and_below_topics);
-    let results = match refuse(&broker.metadata.image(), &partitions) {
-        Some(refused) => refused,
-        None => {
-            let id = &request.v3_and_below_transactional_id;
-            let producer = (
-                ProducerId(request.v3_and_below_producer_id),
-                ProducerEpoch(request.v3_and_below_producer_epoch),
-            );
-            let added = broker.transactions.add_partitions(id, producer, partitions.clone());
-            let error = context.remotely(added).await.err().unwrap_or(ErrorCode::None);
-            with_code(partitions, client_error(error, context.api_version))
+impl Handler for AddPartitionsToTxnRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let id = [Resource::TransactionalId(&self.v3_and_below_transactional_id)];
+        let topics = self.v3_and_below_topics.iter().map(|topic| Resource::Topic(&topic.name));
+        Operation::Write.on(id).chain(Operation::Write.on(topics))
+    }
+
+    /// Handles a client's request, which has one transaction.
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> AddPartitionsToTxnResponse {
+        let empty = empty_topics(&request.v3_and_below_topics);
+        let partitions = names(request.v3_and_below_topics);
+        let results = match refuse(&broker.metadata.image(), &partitions) {
+            Some(refused) => refused,
+            None => {
+                let id = &request.v3_and_below_transactional_id;
+                let producer = (
+                    ProducerId(request.v3_and_below_producer_id),
+                    ProducerEpoch(request.v3_and_below_producer_epoch),
+                );
+                let added = broker.transactions.add_partitions(id, producer, partitions.clone());
+                let error = context.remotely(added).await.err().unwrap_or(ErrorCode::None);
+                with_code(partitions, client_error(error, context.api_version))
+            }
+        };
+        context.note_codes(results.iter().map(|(_, error)| error.code()));
+        let mut topics = results_by_topic(results);
+        topics.extend(empty);
+        AddPartitionsToTxnResponse {
+            results_by_topic_v3_and_below: topics,
+            ..AddPartitionsToTxnResponse::default()
         }
-    };
-    context.note_codes(results.iter().map(|(_, error)| error.code()));
-    let mut topics = results_by_topic(results);
-    topics.extend(empty);
-    AddPartitionsToTxnResponse {
-        results_by_topic_v3_and_below: topics,
-        ..AddPartitionsToTxnResponse::default()
     }
 }
 

@@ -10,30 +10,43 @@ use varve_protocol::messages::describe_transactions::{
 };
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 use crate::transaction_markers::group_by_topic;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: DescribeTransactionsRequest,
-) -> DescribeTransactionsResponse {
-    let mut transaction_states = Vec::with_capacity(request.transactional_ids.len());
-    for transactional_id in request.transactional_ids {
-        let described = match transactional_id.as_str() {
-            "" => Err(ErrorCode::InvalidRequest),
-            id => context.remotely(broker.transactions.describe(id)).await,
-        };
-        transaction_states.push(described.map_or_else(
-            |error| {
-                context.note_error(error);
-                let error_code = error.code();
-                TransactionState { error_code, transactional_id, ..TransactionState::default() }
-            },
-            |transaction| state(&transaction),
-        ));
+impl Handler for DescribeTransactionsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let ids = self.transactional_ids.iter().map(|id| Resource::TransactionalId(id));
+        Operation::Describe.on(ids)
     }
-    DescribeTransactionsResponse { transaction_states, ..DescribeTransactionsResponse::default() }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> DescribeTransactionsResponse {
+        let mut transaction_states = Vec::with_capacity(request.transactional_ids.len());
+        for transactional_id in request.transactional_ids {
+            let described = match transactional_id.as_str() {
+                "" => Err(ErrorCode::InvalidRequest),
+                id => context.remotely(broker.transactions.describe(id)).await,
+            };
+            transaction_states.push(described.map_or_else(
+                |error| {
+                    context.note_error(error);
+                    let error_code = error.code();
+                    TransactionState { error_code, transactional_id, ..TransactionState::default() }
+                },
+                |transaction| state(&transaction),
+            ));
+        }
+        DescribeTransactionsResponse {
+            transaction_states,
+            ..DescribeTransactionsResponse::default()
+        }
+    }
 }
 
 fn state(transaction: &TransactionDescription) -> TransactionState {

@@ -8,30 +8,39 @@ use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 
 use super::{FENCED_VERSION_MIN, fencing_error};
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 
 /// From this version, each transaction has its own producer epoch (`transaction.version` 2).
 const EPOCH_VERSION_MIN: i16 = 5;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: EndTxnRequest,
-) -> EndTxnResponse {
-    let EndTxnRequest { transactional_id, producer_id, producer_epoch, committed } = request;
-    let producer = (ProducerId(producer_id), ProducerEpoch(producer_epoch));
-    let bumps_epoch = context.api_version >= EPOCH_VERSION_MIN;
-    let ended = broker.transactions.end(&transactional_id, producer, committed, bumps_epoch);
-    match context.remotely(ended).await {
-        Ok((producer_id, producer_epoch)) => EndTxnResponse {
-            producer_id: producer_id.0,
-            producer_epoch: producer_epoch.0,
-            ..EndTxnResponse::default()
-        },
-        Err(error) => {
-            let error = fencing_error(error, context.api_version, FENCED_VERSION_MIN);
-            context.note_error(error);
-            EndTxnResponse { error_code: error.code(), ..EndTxnResponse::default() }
+impl Handler for EndTxnRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Write.on([Resource::TransactionalId(&self.transactional_id)])
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> EndTxnResponse {
+        let EndTxnRequest { transactional_id, producer_id, producer_epoch, committed } = request;
+        let producer = (ProducerId(producer_id), ProducerEpoch(producer_epoch));
+        let bumps_epoch = context.api_version >= EPOCH_VERSION_MIN;
+        let ended = broker.transactions.end(&transactional_id, producer, committed, bumps_epoch);
+        match context.remotely(ended).await {
+            Ok((producer_id, producer_epoch)) => EndTxnResponse {
+                producer_id: producer_id.0,
+                producer_epoch: producer_epoch.0,
+                ..EndTxnResponse::default()
+            },
+            Err(error) => {
+                let error = fencing_error(error, context.api_version, FENCED_VERSION_MIN);
+                context.note_error(error);
+                EndTxnResponse { error_code: error.code(), ..EndTxnResponse::default() }
+            }
         }
     }
 }

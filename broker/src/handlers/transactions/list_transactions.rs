@@ -12,7 +12,8 @@ use varve_protocol::vocabulary::TimestampMs;
 
 use crate::broker::Broker;
 use crate::coordinator::transactions::{self, TransactionCoordinator};
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::Access;
 use crate::{clock, spawn};
 
 /// A state of Kafka that varve does not use. Clients can filter by it.
@@ -22,18 +23,29 @@ const PATTERN_BYTES_MAX: usize = 1 << 10;
 /// The maximum size of a compiled pattern. It also limits the time of a comparison.
 const COMPILED_PATTERN_BYTES_MAX: usize = 256 << 10;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: ListTransactionsRequest,
-) -> ListTransactionsResponse {
-    let coordinator = broker.transactions.clone();
-    // Comparing a pattern with all transactional IDs can take long.
-    let listed = spawn::blocking(move || list(&coordinator, request)).await;
-    listed.unwrap_or_else(|error| {
-        context.note_error(error);
-        ListTransactionsResponse { error_code: error.code(), ..ListTransactionsResponse::default() }
-    })
+impl Handler for ListTransactionsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        std::iter::empty()
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> ListTransactionsResponse {
+        let coordinator = broker.transactions.clone();
+        // Comparing a pattern with all transactional IDs can take long.
+        let listed = spawn::blocking(move || list(&coordinator, request)).await;
+        listed.unwrap_or_else(|error| {
+            context.note_error(error);
+            ListTransactionsResponse {
+                error_code: error.code(),
+                ..ListTransactionsResponse::default()
+            }
+        })
+    }
 }
 
 fn list(

@@ -16,8 +16,9 @@ use varve_storage::TransactionCheck;
 
 use super::partition_check::{CheckRetries, PartitionCheck, TransactionalProducer, is_not_ready};
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::{CONSUMER_OFFSETS, TopicImage};
+use crate::security::{Access, Operation, Resource};
 use crate::transaction_markers::coordinator_epoch;
 
 /// The first version whose clients retry after COORDINATOR_LOAD_IN_PROGRESS. Some older ones fail.
@@ -27,46 +28,57 @@ const ABORTABLE_VERSION_MIN: i16 = 4;
 /// From this version, the offsets are added to the transaction implicitly.
 const ADDING_VERSION_MIN: i16 = 5;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    mut request: TxnOffsetCommitRequest,
-) -> TxnOffsetCommitResponse {
-    let image = broker.metadata.committed();
-    let metadata_bytes_max = broker.groups.offset_metadata_bytes_max();
-    let mut offsets = Vec::new();
-    let mut topics = Vec::with_capacity(request.topics.len());
-    for topic in std::mem::take(&mut request.topics) {
-        let known = image.topic(&topic.name).map(|known| &**known);
-        let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for partition in topic.partitions {
-            let partition_index = partition.partition_index;
-            let accepted = accept(known, partition, metadata_bytes_max);
-            let error = accepted.map(|offset| offsets.push(offset)).err();
-            partitions.push((partition_index, error));
-        }
-        if !partitions.is_empty() {
-            topics.push((topic.name, partitions));
-        }
+impl Handler for TxnOffsetCommitRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let id = [Resource::TransactionalId(&self.transactional_id)];
+        let group = [Resource::Group(&self.group_id)];
+        let topics = self.topics.iter().map(|topic| Resource::Topic(&topic.name));
+        Operation::Write.on(id).chain(Operation::Read.on(group)).chain(Operation::Read.on(topics))
     }
-    let committed = if offsets.is_empty() {
-        ErrorCode::None
-    } else {
-        let committed = context.remotely(commit(broker, context.api_version, request, offsets));
-        client_error(committed.await.err().unwrap_or(ErrorCode::None), context.api_version)
-    };
-    // All offsets that were accepted share the result of the commit.
-    let topic = |(name, partitions): (String, Vec<(i32, Option<ErrorCode>)>)| {
-        let partitions = partitions.into_iter().map(|(partition_index, error)| {
-            let error_code = error.unwrap_or(committed).code();
-            TxnOffsetCommitResponsePartition { partition_index, error_code }
-        });
-        TxnOffsetCommitResponseTopic { name, partitions: partitions.collect() }
-    };
-    let topics: Vec<_> = topics.into_iter().map(topic).collect();
-    let partitions = topics.iter().flat_map(|topic| &topic.partitions);
-    context.note_codes(partitions.map(|partition| partition.error_code));
-    TxnOffsetCommitResponse { topics, ..TxnOffsetCommitResponse::default() }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        mut request: Self,
+    ) -> TxnOffsetCommitResponse {
+        let image = broker.metadata.committed();
+        let metadata_bytes_max = broker.groups.offset_metadata_bytes_max();
+        let mut offsets = Vec::new();
+        let mut topics = Vec::with_capacity(request.topics.len());
+        for topic in std::mem::take(&mut request.topics) {
+            let known = image.topic(&topic.name).map(|known| &**known);
+            let mut partitions = Vec::with_capacity(topic.partitions.len());
+            for partition in topic.partitions {
+                let partition_index = partition.partition_index;
+                let accepted = accept(known, partition, metadata_bytes_max);
+                let error = accepted.map(|offset| offsets.push(offset)).err();
+                partitions.push((partition_index, error));
+            }
+            if !partitions.is_empty() {
+                topics.push((topic.name, partitions));
+            }
+        }
+        let committed = if offsets.is_empty() {
+            ErrorCode::None
+        } else {
+            let committed = context.remotely(commit(broker, context.api_version, request, offsets));
+            client_error(committed.await.err().unwrap_or(ErrorCode::None), context.api_version)
+        };
+        // All offsets that were accepted share the result of the commit.
+        let topic = |(name, partitions): (String, Vec<(i32, Option<ErrorCode>)>)| {
+            let partitions = partitions.into_iter().map(|(partition_index, error)| {
+                let error_code = error.unwrap_or(committed).code();
+                TxnOffsetCommitResponsePartition { partition_index, error_code }
+            });
+            TxnOffsetCommitResponseTopic { name, partitions: partitions.collect() }
+        };
+        let topics: Vec<_> = topics.into_iter().map(topic).collect();
+        let partitions = topics.iter().flat_map(|topic| &topic.partitions);
+        context.note_codes(partitions.map(|partition| partition.error_code));
+        TxnOffsetCommitResponse { topics, ..TxnOffsetCommitResponse::default() }
+    }
 }
 
 fn accept(

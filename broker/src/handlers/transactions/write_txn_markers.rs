@@ -14,23 +14,32 @@ use varve_protocol::messages::write_txn_markers::{
 use varve_protocol::messages::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
 
 use crate::broker::Broker;
-use crate::handlers::RequestContext;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
 use crate::spawn;
 use crate::transaction_markers::{MarkerWriter, PartitionName};
 
 /// The markers that are written at the same time.
 const CONCURRENT_MAX: usize = 64;
 
-pub(crate) async fn handle(
-    broker: &Arc<Broker>,
-    context: &RequestContext,
-    request: WriteTxnMarkersRequest,
-) -> WriteTxnMarkersResponse {
-    let response = context.remotely(write(&broker.marker_writer, request)).await;
-    let topics = response.markers.iter().flat_map(|marker| &marker.topics);
-    let partitions = topics.flat_map(|topic| &topic.partitions);
-    context.note_codes(partitions.map(|partition| partition.error_code));
-    response
+impl Handler for WriteTxnMarkersRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Alter.on([Resource::Cluster])
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> WriteTxnMarkersResponse {
+        let response = context.remotely(write(&broker.marker_writer, request)).await;
+        let topics = response.markers.iter().flat_map(|marker| &marker.topics);
+        let partitions = topics.flat_map(|topic| &topic.partitions);
+        context.note_codes(partitions.map(|partition| partition.error_code));
+        response
+    }
 }
 
 /// Writes the markers of a request.

@@ -8,7 +8,7 @@ use varve_harness::responses::{MEANINGLESS_WITH_ERROR, Value};
 use varve_protocol::messages::metadata::MetadataResponseTopic;
 use varve_protocol::messages::*;
 use varve_protocol::records::{Batches, RecordBatch};
-use varve_protocol::wire::{ApiKey, Message, Reader, Request, RequestHeader, ResponseHeader};
+use varve_protocol::wire::{ApiKey, Message, Reader, RequestHeader, ResponseHeader};
 
 /// The result of a request.
 #[derive(Debug, PartialEq, Eq)]
@@ -146,46 +146,30 @@ fn try_facts(request: &Bytes, frame: &Bytes) -> Result<Vec<String>, String> {
     if response_header.correlation_id != header.correlation_id {
         return Err(format!("the response to {}", response_header.correlation_id));
     }
-    response_facts(api, version, &mut request, &mut reader)
+    match api {
+        ApiKey::Fetch => fetch_facts(read(version, &mut reader)?),
+        ApiKey::Metadata => metadata_facts(version, &mut request, read(version, &mut reader)?),
+        _ => response_facts(api, version, &mut reader),
+    }
 }
 
 macro_rules! response_facts {
-    ($($request:ident)*) => {
+    ($($section:ident {
+        $($api:ident = $key:literal, $versions:expr, $module:ident::{$request:ident, $response:ident};)*
+    })*) => {
         fn response_facts(
             api: ApiKey,
             version: i16,
-            request: &mut Reader,
             reader: &mut Reader,
         ) -> Result<Vec<String>, String> {
             match api {
-                ApiKey::Fetch => fetch_facts(read(version, reader)?),
-                ApiKey::Metadata => metadata_facts(version, request, read(version, reader)?),
-                $(<$request as Request>::API => {
-                    Ok(message_facts(api, &read::<<$request as Request>::Response>(version, reader)?))
-                })*
-                _ => Err(format!("a response of {api:?}")),
+                $($(ApiKey::$api => Ok(message_facts(api, &read::<$response>(version, reader)?)),)*)*
             }
         }
     };
 }
 
-response_facts! {
-    ProduceRequest ListOffsetsRequest OffsetCommitRequest OffsetFetchRequest
-    FindCoordinatorRequest JoinGroupRequest HeartbeatRequest LeaveGroupRequest SyncGroupRequest
-    DescribeGroupsRequest ListGroupsRequest ApiVersionsRequest CreateTopicsRequest
-    DeleteTopicsRequest DeleteRecordsRequest InitProducerIdRequest OffsetForLeaderEpochRequest
-    DescribeConfigsRequest AlterConfigsRequest DescribeLogDirsRequest CreatePartitionsRequest
-    DeleteGroupsRequest IncrementalAlterConfigsRequest OffsetDeleteRequest DescribeClusterRequest
-    SaslHandshakeRequest SaslAuthenticateRequest DescribeAclsRequest CreateAclsRequest
-    DeleteAclsRequest DescribeClientQuotasRequest AlterClientQuotasRequest
-    DescribeUserScramCredentialsRequest DescribeProducersRequest DescribeTransactionsRequest
-    ListTransactionsRequest ListConfigResourcesRequest DescribeTopicPartitionsRequest
-    ElectLeadersRequest AlterPartitionReassignmentsRequest ListPartitionReassignmentsRequest
-    DescribeQuorumRequest UnregisterBrokerRequest AddRaftVoterRequest
-    RemoveRaftVoterRequest UpdateFeaturesRequest ConsumerGroupHeartbeatRequest ConsumerGroupDescribeRequest
-    ShareGroupHeartbeatRequest AddPartitionsToTxnRequest AddOffsetsToTxnRequest EndTxnRequest
-    WriteTxnMarkersRequest TxnOffsetCommitRequest
-}
+varve_protocol::with_apis!(response_facts);
 
 fn read<M: Message>(version: i16, reader: &mut Reader) -> Result<M, String> {
     let message = <M as Message>::decode(reader, version).map_err(|error| error.to_string())?;

@@ -1,0 +1,40 @@
+//! What each request of a client defines.
+
+use std::sync::Arc;
+
+use varve_protocol::wire::Request;
+
+use super::context::RequestContext;
+use crate::broker::Broker;
+use crate::security::Access;
+
+/// The handler of a request. Nothing here has a default, so the compiler reports what is missing.
+///
+/// `Response` differs from the declared response only if the handler returns it already encoded.
+pub(crate) trait Handler<Response = <Self as Request>::Response>: Request {
+    /// Which broker handles the request. Other brokers forward it.
+    const HANDLED_BY: HandledBy;
+
+    /// The operations and resources that the client must be allowed. The dispatcher checks them
+    /// before it calls [`Self::handle`].
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>>;
+
+    /// Handles the request. The dispatcher adds the throttle time to the response.
+    fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> impl Future<Output = Response> + Send;
+}
+
+/// Which broker handles a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HandledBy {
+    /// The broker that receives it.
+    AnyBroker,
+    /// The controller, because the request changes the metadata (KIP-590). The request waits for an
+    /// election.
+    Controller,
+    /// The controller, if one is known and responds soon. For requests that only read.
+    ControllerIfKnown,
+}
