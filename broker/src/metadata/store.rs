@@ -282,7 +282,7 @@ impl<D: Disk> MetadataStore<D> {
             None => owner,
         };
         let hard_state = found.choose_hard_state(&owner, options.is_alone)?;
-        let recovered = decode_log(&found.content, hard_state, &owner)?;
+        let recovered = decode_log(&found.content, hard_state)?;
         if options.is_alone {
             check_alone(&recovered.quorum, owner.broker)?;
         }
@@ -409,7 +409,7 @@ impl<D: Disk> FoundLog<D> {
         let decode = |bytes: Option<&Bytes>| {
             let vote = bytes.map(decode_vote).transpose();
             let vote = vote.map_err(|reason| OpenError::Entry { place: Place::HardState, reason });
-            vote.map(|vote| vote.map_or((None, None), |(state, owner)| (Some(state), owner)))
+            vote.map(Option::unzip)
         };
         let names = disk.list(METADATA_DIRECTORY).unwrap_or_default();
         let is_restored = names.iter().any(|entry| entry.name == RESTORED_FILE);
@@ -516,14 +516,12 @@ fn io_error(source: std::io::Error) -> EntryLogError {
 fn decode_log(
     content: &RecoveredEntries,
     hard_state: HardState,
-    owner: &LogOwner,
 ) -> Result<RecoveredMetadata, OpenError> {
-    let bootstrap = Membership { voters: owner.voters.clone(), learners: Vec::new() };
     let mut image = MetadataImage::default();
     let mut snapshot = None;
     if let Some(stored) = content.snapshot.clone() {
         let place = Place::Snapshot(stored.index);
-        let decoded = QuorumSnapshot::decode(stored.index, stored.term, stored.data, &bootstrap);
+        let decoded = QuorumSnapshot::decode(stored.index, stored.term, stored.data);
         let decoded = decoded.map_err(|reason| OpenError::Entry { place, reason })?;
         replay(&mut image, &decoded.data, place)?;
         snapshot = Some(decoded);
@@ -590,7 +588,7 @@ fn replay(image: &mut MetadataImage, data: &[u8], place: Place) -> Result<(), Op
 /// With five voters, the vote has 66 bytes.
 const VOTE_BYTES_MAX: usize = 256;
 
-/// Encodes the vote and the owner of the log. In older logs, the vote ends after the hard state.
+/// Encodes the vote and the owner of the log.
 ///
 /// ```text
 /// hard state, 22 bytes · broker i32 · directory u128 · number of voters u32 · their ids
@@ -606,13 +604,10 @@ fn encode_vote(state: &HardState, owner: &LogOwner) -> Bytes {
     out.freeze()
 }
 
-fn decode_vote(bytes: &Bytes) -> Result<(HardState, Option<LogOwner>), MalformedBytes> {
+fn decode_vote(bytes: &Bytes) -> Result<(HardState, LogOwner), MalformedBytes> {
     const SHORT: MalformedBytes = MalformedBytes("wrong size");
     let mut rest = &bytes[..];
     let state = HardState::decode(&mut rest)?;
-    if rest.is_empty() {
-        return Ok((state, None));
-    }
     let broker = BrokerId(rest.try_get_i32().map_err(|_| SHORT)?);
     let directory = rest.try_get_u128().map_err(|_| SHORT)?;
     let count = rest.try_get_u32().map_err(|_| SHORT)? as usize;
@@ -620,7 +615,7 @@ fn decode_vote(bytes: &Bytes) -> Result<(HardState, Option<LogOwner>), Malformed
         return Err(SHORT);
     }
     let voters = (0..count).map(|_| BrokerId(rest.get_i32())).collect();
-    Ok((state, Some(LogOwner { broker, directory, voters })))
+    Ok((state, LogOwner { broker, directory, voters }))
 }
 
 fn check_owner(found: LogOwner, expected: &LogOwner) -> Result<LogOwner, OpenError> {

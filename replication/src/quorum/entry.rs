@@ -91,18 +91,13 @@ pub struct QuorumSnapshot {
 }
 
 const VERSION: u8 = 1;
-/// The hard state of a log in doubt, followed by an unused index. Only earlier versions write it.
-const VERSION_ABSTAINING: u8 = 2;
 const VERSION_LOST: u8 = 3;
 const VERSION_RESTORED: u8 = 4;
-/// Payload kinds. Payloads from before the quorum existed have none: they begin with the version of
-/// their batch, which is a much smaller number.
 const KIND_EMPTY: u8 = 0xf0;
 const KIND_DATA: u8 = 0xf1;
 const KIND_ADD_VOTER: u8 = 0xf2;
 const KIND_ADD_LEARNER: u8 = 0xf3;
 const KIND_REMOVE: u8 = 0xf4;
-/// A snapshot with terms. Earlier ones begin with [`KIND_DATA`].
 const KIND_SNAPSHOT: u8 = 0xf5;
 /// The maximum number of members, which limits what a decoder allocates.
 const MEMBERS_MAX: usize = 4_096;
@@ -132,16 +127,12 @@ impl Payload {
         out.freeze()
     }
 
-    /// Decodes a payload. One without a kind is data from before the quorum existed.
+    /// Decodes a payload.
     ///
     /// # Errors
     /// [`MalformedBytes`].
     pub fn decode(mut bytes: Bytes) -> Result<Self, MalformedBytes> {
-        let Some(&kind) = bytes.first() else { return Ok(Self::Empty) };
-        if kind < KIND_EMPTY {
-            return Ok(Self::Data(bytes));
-        }
-        bytes.advance(1);
+        let kind = bytes.try_get_u8().map_err(|_| SHORT)?;
         match kind {
             KIND_EMPTY if bytes.is_empty() => Ok(Self::Empty),
             KIND_DATA => Ok(Self::Data(bytes)),
@@ -160,7 +151,6 @@ impl Payload {
 
 impl HardState {
     const BYTES: usize = 22;
-    const ABSTAINING_BYTES: usize = Self::BYTES + 8;
 
     /// The bytes of the state.
     #[must_use]
@@ -183,14 +173,13 @@ impl HardState {
     /// # Errors
     /// [`MalformedBytes`].
     pub fn decode(bytes: &mut &[u8]) -> Result<Self, MalformedBytes> {
-        let (doubt, len) = match bytes.first().copied() {
-            Some(VERSION) => (None, Self::BYTES),
-            Some(VERSION_ABSTAINING) => (Some(QuorumDoubt::Lost), Self::ABSTAINING_BYTES),
-            Some(VERSION_LOST) => (Some(QuorumDoubt::Lost), Self::BYTES),
-            Some(VERSION_RESTORED) => (Some(QuorumDoubt::Restored), Self::BYTES),
+        let doubt = match bytes.first().copied() {
+            Some(VERSION) => None,
+            Some(VERSION_LOST) => Some(QuorumDoubt::Lost),
+            Some(VERSION_RESTORED) => Some(QuorumDoubt::Restored),
             _ => return Err(MalformedBytes("unknown vote format")),
         };
-        if bytes.len() < len {
+        if bytes.len() < Self::BYTES {
             return Err(SHORT);
         }
         bytes.advance(1);
@@ -198,7 +187,6 @@ impl HardState {
         let has_vote = bytes.get_u8() == 1;
         let vote = Some(BrokerId(bytes.get_i32())).filter(|_| has_vote);
         let commit = bytes.get_u64();
-        bytes.advance(len - Self::BYTES);
         Ok(Self { term, vote, commit, doubt })
     }
 }
@@ -214,26 +202,16 @@ impl QuorumSnapshot {
         out.freeze()
     }
 
-    /// Decodes membership and state. A snapshot from before the quorum existed has no membership,
-    /// and gets `bootstrap`.
+    /// Decodes membership and state.
     ///
     /// # Errors
     /// [`MalformedBytes`].
-    pub fn decode(
-        index: u64,
-        term: u64,
-        mut bytes: Bytes,
-        bootstrap: &Membership,
-    ) -> Result<Self, MalformedBytes> {
-        let (kind, mut membership) = (bytes.first().copied(), bootstrap.clone());
-        if let Some(KIND_DATA | KIND_SNAPSHOT) = kind {
-            bytes.advance(1);
-            membership = Membership::decode(&mut bytes)?;
+    pub fn decode(index: u64, term: u64, mut bytes: Bytes) -> Result<Self, MalformedBytes> {
+        if bytes.try_get_u8().map_err(|_| SHORT)? != KIND_SNAPSHOT {
+            return Err(MalformedBytes("unknown snapshot format"));
         }
-        let (terms, data) = match kind {
-            Some(KIND_SNAPSHOT) => TermHistory::split(bytes)?,
-            _ => (TermHistory::default(), bytes),
-        };
+        let membership = Membership::decode(&mut bytes)?;
+        let (terms, data) = TermHistory::split(bytes)?;
         Ok(Self { index, term, membership, terms, data })
     }
 }

@@ -47,7 +47,7 @@ impl Quorum {
         let entries: VecDeque<_> = entries.iter().map(raft_entry).collect();
         let last_term = entries.back().map_or(applied_term, |entry| entry.term);
         let hard_state = eraftpb::HardState {
-            // A log from before the quorum existed has entries but no hard state.
+            // A damaged log can have entries but no hard state.
             term: known.term.max(last_term),
             vote: known.vote.map_or(INVALID_ID, raft_id),
             commit,

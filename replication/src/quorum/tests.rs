@@ -295,13 +295,13 @@ fn a_single_voter_leads_without_a_tick() {
 }
 
 #[test]
-fn a_log_from_before_the_quorum_is_adopted() {
+fn a_log_without_a_hard_state_is_adopted() {
     let mut world = World::new(&[1], 1);
     world.crash(BrokerId(1));
     let old = |index, data: &'static [u8]| LogEntry {
         index,
         term: 1,
-        payload: Payload::decode(Bytes::from_static(data)).unwrap(),
+        payload: Payload::Data(Bytes::from_static(data)),
     };
     let entries = vec![old(1, b"\x01a"), old(2, b"\x01b")];
     world.disks.insert(BrokerId(1), Disk { entries, ..Disk::default() });

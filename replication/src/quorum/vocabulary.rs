@@ -28,7 +28,7 @@ pub struct QuorumOptions {
 /// The state that was recovered from disk.
 #[derive(Clone, Debug, Default)]
 pub struct RecoveredQuorum {
-    /// The hard state; none in a log from before the quorum existed.
+    /// The hard state; `None` if the log has none.
     pub hard_state: Option<HardState>,
     /// The newest snapshot.
     pub snapshot: Option<QuorumSnapshot>,

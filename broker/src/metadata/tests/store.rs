@@ -291,7 +291,7 @@ fn a_log_of_a_later_version_says_who_wrote_it() {
     let disk = SimDisk::new(6);
     {
         let (mut log, _) = varve_storage::EntryLog::open(disk.clone(), METADATA_DIRECTORY).unwrap();
-        let mut data = vec![1, 5];
+        let mut data = vec![0xf1, 1, 5];
         data.extend_from_slice(b"9.1.0");
         data.extend_from_slice(&[0, 0, 0, 1, 0, 0, 0, 3, 0, 200, 0]);
         log.append(&[varve_storage::Entry { index: 1, term: 1, data: data.into() }]).unwrap();
@@ -299,35 +299,6 @@ fn a_log_of_a_later_version_says_who_wrote_it() {
     }
     let error = Store::open_with(&disk, u64::MAX).err().unwrap().to_string();
     assert!(error.contains("entry 1") && error.contains("written by varve 9.1.0"), "{error}");
-}
-
-/// A directory that one broker alone wrote before there was a quorum: terms of 1, no vote, entries
-/// and snapshots without a kind.
-#[test]
-fn a_log_from_before_the_quorum_opens() {
-    let images = expected_images(STEPS);
-    for with_snapshot in [false, true] {
-        let disk = SimDisk::new(8);
-        {
-            let (mut log, _) =
-                varve_storage::EntryLog::open(disk.clone(), METADATA_DIRECTORY).unwrap();
-            let encode = |records: &[MetadataRecord]| bytes::Bytes::from(encode_batch(records));
-            for (index, step) in (1..).zip(0..STEPS) {
-                let before = &images[usize::try_from(step).unwrap()];
-                let data = encode(&step_records(before, step));
-                log.append(&[varve_storage::Entry { index, term: 1, data }]).unwrap();
-                if with_snapshot && step == STEPS / 2 {
-                    let after = &images[usize::try_from(step).unwrap() + 1];
-                    log.install_snapshot(index, 1, &encode(&after.to_records())).unwrap();
-                }
-            }
-            log.sync().unwrap();
-        }
-        for _ in 0..2 {
-            let (_, image) = Store::open_with(&disk, u64::MAX).unwrap();
-            assert_eq!(&image, images.last().unwrap());
-        }
-    }
 }
 
 #[test]
