@@ -17,6 +17,7 @@ mod placement;
 mod state_machine;
 mod time;
 pub mod transactions;
+mod versioned;
 
 pub use self::batch::{LogAppend, Operation};
 pub use self::core::{CoordinatorCore, Output};

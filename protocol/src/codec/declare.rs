@@ -1,10 +1,10 @@
 //! The macro that declares a message once, with the versions of each field.
 
-/// Declares structs of the protocol.
+/// Declares structs in Kafka's encoding: requests, responses and stored records.
 ///
 /// ```text
 /// message! {
-///     /// What it is.
+///     /// The response to LeaveGroup.
 ///     pub struct LeaveGroupResponse, versions 0..=5, flexible 4 {
 ///         throttle_time_ms: i32 = 0, 1..=5;      // name: type = default, versions;
 ///         …
@@ -14,15 +14,17 @@
 /// }
 /// ```
 ///
-/// Fields stand in the order of the wire; tagged ones (KIP-482) are written only when they
+/// Fields are encoded in their order. Tagged ones (KIP-482) are written only when they
 /// differ from their default. A field that a version lacks is left out when written and has its
 /// default when read. Bounds of versions that lie outside the struct's own are never reached.
-macro_rules! message {
+#[doc(hidden)]
+#[macro_export]
+macro_rules! declare_message {
     (@throttle throttle_time_ms, $($assignment:tt)*) => { $($assignment)* };
     (@throttle $($other_field:tt)*) => {};
     ($(
         $(#[$doc:meta])*
-        pub struct $name:ident, versions $versions:expr, flexible $flexible:tt {
+        $visibility:vis struct $name:ident, versions $versions:expr, flexible $flexible:tt {
             $($(#[$field_doc:meta])* $field:ident: $type:ty = $default:expr, $range:expr;)*
         } $(tagged {
             $($tag:literal => $tagged:ident: $tagged_type:ty = $tagged_default:expr, $tagged_range:expr;)*
@@ -30,9 +32,9 @@ macro_rules! message {
     )*) => {$(
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq)]
-        pub struct $name {
-            $($(#[$field_doc])* pub $field: $type,)*
-            $($(pub $tagged: $tagged_type,)*)?
+        $visibility struct $name {
+            $($(#[$field_doc])* $visibility $field: $type,)*
+            $($($visibility $tagged: $tagged_type,)*)?
         }
 
         impl Default for $name {
@@ -44,21 +46,21 @@ macro_rules! message {
             }
         }
 
-        impl crate::codec::Field for $name {
+        impl $crate::codec::Field for $name {
             #[allow(unused_mut, unused_variables, reason = "some structs are empty in all versions")]
             fn decode(
-                reader: &mut crate::codec::Reader,
+                reader: &mut $crate::codec::Reader,
                 version: i16,
                 flexible: bool,
-            ) -> Result<Self, crate::codec::DecodeError> {
+            ) -> Result<Self, $crate::codec::DecodeError> {
                 let mut message = Self::default();
                 $(if ($range).contains(&version) {
-                    message.$field = crate::codec::Field::decode(reader, version, flexible)?;
+                    message.$field = $crate::codec::Field::decode(reader, version, flexible)?;
                 })*
                 if flexible {
                     reader.tagged_fields(|tag, reader| {
                         $($(if tag == $tag && ($tagged_range).contains(&version) {
-                            message.$tagged = crate::codec::Field::decode(reader, version, flexible)?;
+                            message.$tagged = $crate::codec::Field::decode(reader, version, flexible)?;
                             return Ok(true);
                         })*)?
                         Ok(false)
@@ -70,19 +72,19 @@ macro_rules! message {
             #[allow(unused_mut, unused_variables, reason = "some structs have no tagged field")]
             fn encode(
                 &self,
-                writer: &mut crate::codec::Writer,
+                writer: &mut $crate::codec::Writer,
                 version: i16,
                 flexible: bool,
-            ) -> Result<(), crate::codec::EncodeError> {
+            ) -> Result<(), $crate::codec::EncodeError> {
                 $(if ($range).contains(&version) {
-                    crate::codec::Field::encode(&self.$field, writer, version, flexible)?;
+                    $crate::codec::Field::encode(&self.$field, writer, version, flexible)?;
                 })*
                 if flexible {
                     let mut count = 0;
-                    let mut tagged = crate::codec::Writer::new();
+                    let mut tagged = $crate::codec::Writer::new();
                     $($(if ($tagged_range).contains(&version) && self.$tagged != $tagged_default {
-                        let mut content = crate::codec::Writer::new();
-                        crate::codec::Field::encode(&self.$tagged, &mut content, version, flexible)?;
+                        let mut content = $crate::codec::Writer::new();
+                        $crate::codec::Field::encode(&self.$tagged, &mut content, version, flexible)?;
                         tagged.unsigned_varint($tag);
                         tagged.unsigned_varint(content.len() as u32);
                         tagged.append(content);
@@ -95,17 +97,15 @@ macro_rules! message {
             }
         }
 
-        impl crate::codec::Message for $name {
+        impl $crate::codec::Message for $name {
             const NAME: &'static str = stringify!($name);
             const VERSIONS: std::ops::RangeInclusive<i16> = $versions;
             const FLEXIBLE: i16 = $flexible;
 
             #[allow(unused_variables, reason = "most structs have no throttle time")]
             fn set_throttle_time_ms(&mut self, time_ms: i32) {
-                $(crate::codec::message!(@throttle $field, self.$field = time_ms);)*
+                $($crate::codec::message!(@throttle $field, self.$field = time_ms);)*
             }
         }
     )*};
 }
-
-pub(crate) use message;

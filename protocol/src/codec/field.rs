@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::reader::STRING_BYTES_MAX;
 use super::{DecodeError, EncodeError, Reader, RecordSet, Writer};
-use crate::vocabulary::TopicId;
+use crate::vocabulary::{ProducerEpoch, ProducerId, TimestampMs, TopicId};
 
 /// A type of a field. `flexible` selects one of the two encodings of lengths (KIP-482). `version`
 /// is the version of the message.
@@ -53,7 +53,24 @@ macro_rules! numbers {
     )*};
 }
 
-numbers!(i8, i16, u16, i32, i64);
+numbers!(i8, i16, u16, i32, i64, u128);
+
+/// An id or a position has the encoding of its number.
+macro_rules! newtypes {
+    ($($type:ident),*) => {$(
+        impl Field for $type {
+            fn decode(reader: &mut Reader, version: i16, flexible: bool) -> Result<Self, DecodeError> {
+                Field::decode(reader, version, flexible).map($type)
+            }
+
+            fn encode(&self, writer: &mut Writer, version: i16, flexible: bool) -> Result<(), EncodeError> {
+                self.0.encode(writer, version, flexible)
+            }
+        }
+    )*};
+}
+
+newtypes!(ProducerEpoch, ProducerId, TimestampMs, TopicId);
 
 /// A 64-bit floating-point number. Numbers are equal if their bits are, so a NaN equals itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,17 +110,6 @@ impl Field for bool {
 
     fn encode(&self, writer: &mut Writer, _: i16, _: bool) -> Result<(), EncodeError> {
         writer.put(&[u8::from(*self)]);
-        Ok(())
-    }
-}
-
-impl Field for TopicId {
-    fn decode(reader: &mut Reader, _: i16, _: bool) -> Result<TopicId, DecodeError> {
-        Ok(TopicId(u128::from_be_bytes(reader.array()?)))
-    }
-
-    fn encode(&self, writer: &mut Writer, _: i16, _: bool) -> Result<(), EncodeError> {
-        writer.put(&self.0.to_be_bytes());
         Ok(())
     }
 }

@@ -42,7 +42,7 @@ pub trait Message: Field {
 }
 
 /// [`Message::FLEXIBLE`] of a message without flexible versions.
-pub(crate) const NEVER: i16 = i16::MAX;
+pub const NEVER: i16 = i16::MAX;
 
 /// A nullable struct has a byte before it, which is negative for null.
 impl<T: Message> Nullable for T {

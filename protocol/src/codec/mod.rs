@@ -18,11 +18,12 @@ mod reader;
 mod record_set;
 mod writer;
 
-pub(crate) use declare::message;
 pub use error::{DecodeError, EncodeError};
 pub use field::{Field, Float64};
-pub use message::Message;
-pub(crate) use message::NEVER;
+pub use message::{Message, NEVER};
 pub use reader::Reader;
 pub use record_set::{FramePiece, RecordPiece, RecordSet, RecordSource};
 pub use writer::{EncodedFrame, Writer};
+
+#[doc(inline)]
+pub use crate::declare_message as message;

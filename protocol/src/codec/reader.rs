@@ -66,8 +66,8 @@ impl Reader {
         self.frame.slice(self.position..self.end)
     }
 
-    /// The next `count` bytes.
     /// Reads the next `count` bytes.
+    ///
     /// # Errors
     /// [`DecodeError::Truncated`].
     pub fn take(&mut self, count: usize) -> Result<&[u8], DecodeError> {
@@ -174,7 +174,10 @@ impl Reader {
 
     /// Reads the tagged fields at the end of a flexible struct. `field` decodes the content of a
     /// known tag and returns true. Other tags are skipped.
-    pub(crate) fn tagged_fields(
+    ///
+    /// # Errors
+    /// What is wrong with the bytes, and where.
+    pub fn tagged_fields(
         &mut self,
         mut field: impl FnMut(u32, &mut Reader) -> Result<bool, DecodeError>,
     ) -> Result<(), DecodeError> {

@@ -58,6 +58,12 @@ impl Writer {
         Writer::default()
     }
 
+    /// Creates an empty writer with room for `bytes` bytes.
+    #[must_use]
+    pub fn with_capacity(bytes: usize) -> Writer {
+        Writer { tail: BytesMut::with_capacity(bytes), ..Writer::default() }
+    }
+
     /// Starts a frame. [`Writer::finish_frame`] writes its length field.
     pub(crate) fn new_frame() -> Writer {
         let mut tail = BytesMut::with_capacity(FRAME_BYTES);
@@ -134,7 +140,7 @@ impl Writer {
     }
 
     /// Appends everything from `other`.
-    pub(crate) fn append(&mut self, other: Writer) {
+    pub fn append(&mut self, other: Writer) {
         for part in other.parts {
             match part {
                 Part::Written(bytes) => self.put(&bytes),
@@ -153,6 +159,19 @@ impl Writer {
             Part::Kept(piece) => piece,
         };
         self.parts.into_iter().map(piece).collect()
+    }
+
+    /// Returns the written bytes in one piece.
+    ///
+    /// # Panics
+    /// If a [`RecordSet`] was written whose source cannot be read.
+    #[must_use]
+    pub fn into_bytes(self) -> Bytes {
+        if self.parts.is_empty() {
+            return self.tail.freeze();
+        }
+        let len = self.len();
+        EncodedFrame { pieces: self.finish(), len }.to_bytes().expect("all pieces are in memory")
     }
 
     /// Finishes the frame that [`Writer::new_frame`] started.

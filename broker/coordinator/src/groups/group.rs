@@ -14,7 +14,7 @@ use super::ids::{GroupId, MemberId};
 use super::member::{Member, Protocol, Session};
 use super::offsets::Offsets;
 use super::pending_offsets::PendingOffsets;
-use super::records::{CoordinatorRecord, GroupMetadata, MemberMetadata};
+use super::records::{CoordinatorRecord, GroupMetadata, MemberMetadata, NO_TIME};
 use super::step::Step;
 use super::subscription;
 use super::timer::Timer;
@@ -546,7 +546,7 @@ impl Group {
                 generation: self.generation,
                 protocol: if is_empty { None } else { self.protocol_name.clone() },
                 leader: if is_empty { None } else { self.leader.as_deref().map(str::to_owned) },
-                state_since: self.state_since,
+                state_since: self.state_since.unwrap_or(NO_TIME),
                 members,
             }),
         }

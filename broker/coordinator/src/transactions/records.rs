@@ -1,41 +1,21 @@
 //! The records of the transaction state topic, in Kafka's schemas `TransactionLogKey` and
 //! `TransactionLogValue`.
 //!
-//! The key is: version i16 (0), transactional ID. The value is: version i16, then these fields.
-//! Version 1 has compact lengths and tagged fields. Versions 0 and 1 are read, version 1 is written.
-//!
-//! ```text
-//! producer ID                i64
-//! producer epoch             i16
-//! timeout in milliseconds    i32
-//! state                      i8
-//! topics                     array of (name string, partitions array of i32); null if Empty
-//! time of the last change    i64
-//! start of the transaction   i64, −1 if Empty
-//! tag 0                      i64: producer ID before the last change
-//! tag 1                      i64: next producer ID
-//! tag 2                      i16: transaction.version of the client
-//! tag 1000                   i16: producer epoch before the last change. Only varve has this tag.
-//! ```
-
-use std::io;
+//! Versions 0 and 1 of the value are read, and version 1 is written.
 
 use bytes::Bytes;
 use thiserror::Error;
+use varve_protocol::codec::{DecodeError, NEVER, message};
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
-use varve_protocol::wire::{DecodeError, EncodeError, EncodedFrame, Field, Reader, Writer};
 
-use super::producer_identity::ProducerIdentity;
 use super::state::TransactionState;
 use super::transaction::{TopicPartitions, Transaction};
 use crate::state_machine::LogRecord;
+use crate::versioned;
 
 const KEY_VERSION: i16 = 0;
 const VALUE_VERSION: i16 = 1;
-const LAST_PRODUCER_ID_TAG: u32 = 0;
-const NEXT_PRODUCER_ID_TAG: u32 = 1;
-const CLIENT_VERSION_TAG: u32 = 2;
-const LAST_PRODUCER_EPOCH_TAG: u32 = 1_000;
+const NO_PRODUCER: (ProducerId, ProducerEpoch) = (ProducerId(-1), ProducerEpoch(-1));
 
 /// A record of the transaction state topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,13 +25,40 @@ pub struct TransactionRecord {
     pub(super) value: Option<Transaction>,
 }
 
+message! {
+    struct TransactionLogKey, versions 0..=0, flexible NEVER {
+        transactional_id: String = String::new(), 0..;
+    }
+
+    struct TransactionLogValue, versions 0..=1, flexible 1 {
+        producer_id: ProducerId = NO_PRODUCER.0, 0..;
+        producer_epoch: ProducerEpoch = NO_PRODUCER.1, 0..;
+        timeout_ms: i32 = 0, 0..;
+        state: i8 = 0, 0..;
+        /// Null in the state Empty.
+        topics: Option<Vec<Topic>> = None, 0..;
+        updated_at: TimestampMs = TimestampMs(-1), 0..;
+        /// −1 in the state Empty.
+        started_at: TimestampMs = TimestampMs(-1), 0..;
+    } tagged {
+        0 => last_producer_id: ProducerId = NO_PRODUCER.0, 1..;
+        1 => next_producer_id: ProducerId = NO_PRODUCER.0, 1..;
+        2 => transaction_version: i16 = 0, 1..;
+        // Only varve has this tag.
+        1000 => last_producer_epoch: ProducerEpoch = NO_PRODUCER.1, 1..;
+    }
+
+    struct Topic, versions 0..=1, flexible 1 {
+        name: String = String::new(), 0..;
+        partitions: Vec<i32> = Vec::new(), 0..;
+    }
+}
+
 /// Why bytes are not a record of this topic.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RecordError {
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    #[error("unsupported value version {0}")]
-    Version(i16),
     #[error("unknown transaction state {0}")]
     State(i8),
 }
@@ -61,164 +68,58 @@ impl LogRecord for TransactionRecord {
     const TOPIC: &'static str = "transaction state";
 
     fn encode_key(&self) -> Bytes {
-        encode(|writer| {
-            KEY_VERSION.encode(writer, 0, false)?;
-            self.transactional_id.encode(writer, 0, false)
-        })
+        let transactional_id = self.transactional_id.clone();
+        versioned::encode(KEY_VERSION, &TransactionLogKey { transactional_id })
     }
 
     fn encode_value(&self) -> Option<Bytes> {
-        self.value.as_ref().map(|value| encode(|writer| encode_value(value, writer)))
+        self.value.as_ref().map(encode_value)
     }
 
     fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Option<Self>, RecordError> {
-        let mut reader = Reader::new(Bytes::copy_from_slice(key));
-        if i16::decode(&mut reader, 0, false)? != KEY_VERSION {
+        if versioned::version(key)? != KEY_VERSION {
             return Ok(None);
         }
-        let transactional_id = String::decode(&mut reader, 0, false)?;
+        let TransactionLogKey { transactional_id } = versioned::decode(key)?;
         let value = value.map(decode_value).transpose()?;
         Ok(Some(Self { transactional_id, value }))
     }
 }
 
-fn encode(fields: impl FnOnce(&mut Writer) -> Result<(), EncodeError>) -> Bytes {
-    let mut writer = Writer::new();
-    fields(&mut writer).expect("the lengths of IDs and topic names are limited");
-    let len = writer.len();
-    let encoded: io::Result<Bytes> = EncodedFrame { pieces: writer.finish(), len }.to_bytes();
-    encoded.expect("the fields are in memory")
-}
-
-fn encode_value(value: &Transaction, writer: &mut Writer) -> Result<(), EncodeError> {
-    VALUE_VERSION.encode(writer, 0, false)?;
-    let topics = (value.state != TransactionState::Empty).then(|| topics(&value.partitions));
-    value.producer.0.0.encode(writer, VALUE_VERSION, true)?;
-    value.producer.1.0.encode(writer, VALUE_VERSION, true)?;
-    value.timeout_ms.encode(writer, VALUE_VERSION, true)?;
-    value.state.code().encode(writer, VALUE_VERSION, true)?;
-    topics.encode(writer, VALUE_VERSION, true)?;
-    value.updated_at.0.encode(writer, VALUE_VERSION, true)?;
-    value.started_at.map_or(-1, |at| at.0).encode(writer, VALUE_VERSION, true)?;
-
-    let mut tags: Vec<(u32, Vec<u8>)> = Vec::new();
-    if let Some((ProducerId(id), _)) = value.last_producer {
-        tags.push((LAST_PRODUCER_ID_TAG, id.to_be_bytes().to_vec()));
-    }
-    if let Some(ProducerId(id)) = value.next_producer_id {
-        tags.push((NEXT_PRODUCER_ID_TAG, id.to_be_bytes().to_vec()));
-    }
-    let client_version = i16::from(value.transaction_version);
-    tags.push((CLIENT_VERSION_TAG, client_version.to_be_bytes().to_vec()));
-    if let Some((_, ProducerEpoch(epoch))) = value.last_producer {
-        tags.push((LAST_PRODUCER_EPOCH_TAG, epoch.to_be_bytes().to_vec()));
-    }
-    writer.unsigned_varint(tags.len() as u32);
-    for (tag, content) in tags {
-        writer.unsigned_varint(tag);
-        writer.unsigned_varint(content.len() as u32);
-        writer.put(&content);
-    }
-    Ok(())
+fn encode_value(transaction: &Transaction) -> Bytes {
+    let (producer_id, producer_epoch) = transaction.producer;
+    let (last_producer_id, last_producer_epoch) = transaction.last_producer.unwrap_or(NO_PRODUCER);
+    let is_empty = transaction.state == TransactionState::Empty;
+    let value = TransactionLogValue {
+        producer_id,
+        producer_epoch,
+        timeout_ms: transaction.timeout_ms,
+        state: transaction.state.code(),
+        topics: (!is_empty).then(|| topics(&transaction.partitions)),
+        updated_at: transaction.updated_at,
+        started_at: transaction.started_at.unwrap_or(TimestampMs(-1)),
+        last_producer_id,
+        next_producer_id: transaction.next_producer_id.unwrap_or(NO_PRODUCER.0),
+        transaction_version: transaction.transaction_version.into(),
+        last_producer_epoch,
+    };
+    versioned::encode(VALUE_VERSION, &value)
 }
 
 fn decode_value(bytes: &[u8]) -> Result<Transaction, RecordError> {
-    let mut reader = Reader::new(Bytes::copy_from_slice(bytes));
-    let reader = &mut reader;
-    let version = i16::decode(reader, 0, false)?;
-    let is_flexible = match version {
-        0 => false,
-        VALUE_VERSION => true,
-        unknown => return Err(RecordError::Version(unknown)),
-    };
-    let producer_id = ProducerId(i64::decode(reader, version, is_flexible)?);
-    let producer_epoch = ProducerEpoch(i16::decode(reader, version, is_flexible)?);
-    let timeout_ms = i32::decode(reader, version, is_flexible)?;
-    let code = i8::decode(reader, version, is_flexible)?;
-    let state = TransactionState::from_code(code).ok_or(RecordError::State(code))?;
-    let topics = Option::<Vec<Topic>>::decode(reader, version, is_flexible)?.unwrap_or_default();
-    let updated_at = TimestampMs(i64::decode(reader, version, is_flexible)?);
-    let started_at = i64::decode(reader, version, is_flexible)?;
-    let tags = if is_flexible { Tags::decode(reader)? } else { Tags::default() };
+    let value: TransactionLogValue = versioned::decode(bytes)?;
+    let last_producer = (value.last_producer_id, value.last_producer_epoch);
     Ok(Transaction {
-        producer: (producer_id, producer_epoch),
-        last_producer: tags.last_producer(),
-        next_producer_id: tags.next_producer_id.filter(|id| id.0 >= 0),
-        timeout_ms,
-        state,
-        partitions: partitions(topics),
-        started_at: (started_at >= 0).then_some(TimestampMs(started_at)),
-        updated_at,
-        transaction_version: i8::try_from(tags.client_version).unwrap_or(i8::MAX),
+        producer: (value.producer_id, value.producer_epoch),
+        last_producer: Some(last_producer).filter(|(id, epoch)| id.0 >= 0 && epoch.0 >= 0),
+        next_producer_id: Some(value.next_producer_id).filter(|id| id.0 >= 0),
+        timeout_ms: value.timeout_ms,
+        state: TransactionState::from_code(value.state).ok_or(RecordError::State(value.state))?,
+        partitions: partitions(value.topics.unwrap_or_default()),
+        started_at: Some(value.started_at).filter(|at| at.0 >= 0),
+        updated_at: value.updated_at,
+        transaction_version: i8::try_from(value.transaction_version).unwrap_or(i8::MAX),
     })
-}
-
-/// The tagged fields of a value.
-#[derive(Debug, Default)]
-struct Tags {
-    last_producer_id: Option<ProducerId>,
-    last_producer_epoch: Option<ProducerEpoch>,
-    next_producer_id: Option<ProducerId>,
-    client_version: i16,
-}
-
-impl Tags {
-    fn decode(reader: &mut Reader) -> Result<Self, DecodeError> {
-        let mut tags = Self::default();
-        for _ in 0..reader.unsigned_varint()? {
-            let tag = reader.unsigned_varint()?;
-            let size = reader.unsigned_varint()? as usize;
-            let mut content = Reader::new(reader.take_bytes(size)?);
-            match tag {
-                LAST_PRODUCER_ID_TAG => {
-                    tags.last_producer_id = Some(ProducerId(i64::from_be_bytes(content.array()?)));
-                }
-                NEXT_PRODUCER_ID_TAG => {
-                    tags.next_producer_id = Some(ProducerId(i64::from_be_bytes(content.array()?)));
-                }
-                CLIENT_VERSION_TAG => {
-                    tags.client_version = i16::from_be_bytes(content.array()?);
-                }
-                LAST_PRODUCER_EPOCH_TAG => {
-                    let epoch = i16::from_be_bytes(content.array()?);
-                    tags.last_producer_epoch = Some(ProducerEpoch(epoch));
-                }
-                _ => {}
-            }
-        }
-        Ok(tags)
-    }
-
-    fn last_producer(&self) -> Option<ProducerIdentity> {
-        Some((self.last_producer_id?, self.last_producer_epoch?))
-    }
-}
-
-/// The partitions of one topic.
-#[derive(Debug)]
-struct Topic {
-    name: String,
-    partitions: Vec<i32>,
-}
-
-impl Field for Topic {
-    fn decode(reader: &mut Reader, version: i16, flexible: bool) -> Result<Self, DecodeError> {
-        let name = String::decode(reader, version, flexible)?;
-        let partitions = Vec::decode(reader, version, flexible)?;
-        if flexible {
-            Tags::decode(reader)?;
-        }
-        Ok(Self { name, partitions })
-    }
-
-    fn encode(&self, writer: &mut Writer, version: i16, flexible: bool) -> Result<(), EncodeError> {
-        self.name.encode(writer, version, flexible)?;
-        self.partitions.encode(writer, version, flexible)?;
-        if flexible {
-            writer.unsigned_varint(0);
-        }
-        Ok(())
-    }
 }
 
 fn topics(partitions: &TopicPartitions) -> Vec<Topic> {
@@ -287,6 +188,17 @@ mod tests {
             ..transaction()
         };
         check_round_trip(Some(empty));
+    }
+
+    /// Kafka's schema in version 1, with varve's own tag at the end.
+    #[test]
+    fn version_1_is_written() {
+        let value = b"\0\x01\
+            \0\0\0\0\0\0\0\x05\x7f\xff\0\0\xea\x60\x02\
+            \x03\x02a\x03\0\0\0\0\0\0\0\x03\0\x02b\x02\0\0\0\x01\0\
+            \0\0\0\0\0\0\0\x08\0\0\0\0\0\0\0\x07\
+            \x04\0\x08\0\0\0\0\0\0\0\x05\x01\x08\0\0\0\0\0\0\0\x06\x02\x02\0\x02\xe8\x07\x02\x7f\xfe";
+        assert_eq!(encode_value(&transaction()), value[..]);
     }
 
     /// The bytes that Kafka's `TransactionLog` writes while `transaction.version` is 0.

@@ -10,9 +10,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use varve_protocol::messages::metadata::MetadataResponse;
-use varve_protocol::wire::{
-    DecodeError, EncodeError, EncodedFrame, Field, Message, Reader, Writer,
-};
+use varve_protocol::wire::{DecodeError, EncodeError, Field, Message, Reader, Writer};
 
 use crate::metadata::MetadataImage;
 
@@ -40,8 +38,7 @@ impl EncodedResponse {
 pub(super) fn encode<M: Message>(message: &M, version: i16) -> Bytes {
     let mut writer = Writer::new();
     Message::encode(message, &mut writer, version).expect("the version and the strings are valid");
-    let len = writer.len();
-    EncodedFrame { pieces: writer.finish(), len }.to_bytes().expect("all pieces are in memory")
+    writer.into_bytes()
 }
 
 impl Field for EncodedResponse {

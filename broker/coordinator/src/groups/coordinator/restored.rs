@@ -27,7 +27,7 @@ impl Group {
         let stride = if is_forgetful { 1 } else { GENERATION_STRIDE };
         group.generation_floor = generation.saturating_add(stride);
         group.protocol_type = (!protocol_type.is_empty()).then_some(protocol_type);
-        group.state_since = state_since;
+        group.state_since = Some(state_since).filter(|since| since.0 >= 0);
         let Some(name) = protocol else {
             group.subscribed = group.compute_subscribed();
             return group;

@@ -56,7 +56,7 @@ fn a_group_in_the_version_that_is_written() {
             generation: 2,
             protocol: Some("range".to_owned()),
             leader: Some("a".to_owned()),
-            state_since: Some(TimestampMs(1_000)),
+            state_since: TimestampMs(1_000),
             members,
         }),
     };
@@ -101,7 +101,7 @@ fn older_and_newer_versions_are_read() {
     };
     assert_eq!(group.generation, 5);
     assert_eq!(group.members[0].rebalance_timeout_ms, 6);
-    assert_eq!(group.state_since, None);
+    assert_eq!(group.state_since, NO_TIME);
     // Version 4: compact fields and tags.
     let v4 = b"\0\x04\x02x\0\0\0\x05\0\0\0\0\0\0\0\0\x03\xe8\x02\x02a\0\x02c\x02h\0\0\0\x07\0\0\0\x06\x01\x01\0\0";
     let Ok(Some(CoordinatorRecord::GroupMetadata { value: Some(group), .. })) =
@@ -116,8 +116,10 @@ fn older_and_newer_versions_are_read() {
 fn unknown_records_are_skipped_and_corrupt_ones_reported() {
     assert_eq!(CoordinatorRecord::decode(b"\0\x03\0\x01g", Some(b"\0\0")), Ok(None));
     let decode = |value: &[u8]| CoordinatorRecord::decode(COMMIT_KEY, Some(value));
-    assert_eq!(decode(b"\0\x63"), Err(RecordError::Version(99)));
-    assert_eq!(decode(b"\0\x03\0"), Err(RecordError::Truncated(3)));
+    let unsupported = DecodeError::UnsupportedVersion { message: "OffsetCommitValue", version: 99 };
+    assert_eq!(decode(b"\0\x63"), Err(unsupported.into()));
+    let truncated = DecodeError::Truncated { position: 2, needed: 8, remaining: 1 };
+    assert_eq!(decode(b"\0\x03\0"), Err(truncated.into()));
     assert!(CoordinatorRecord::decode(b"\0", None).is_err());
     // A count that is larger than the remaining data.
     let claims = b"\0\x03\0\0\0\0\0\0\xff\xff\xff\xff\0\0\0\0\0\0\0\0\x7f\xff\xff\xff";
@@ -144,7 +146,8 @@ fn groups_that_varve_could_not_hold_are_refused() {
     }
     // A protocol type of 32768 bytes, which only a compact string can hold.
     let long = [&b"\0\x04\x81\x80\x02"[..], &vec![b'x'; 40_000]].concat();
-    assert_eq!(decode(&long), Err(RecordError::TextLength(5)));
+    let too_long = DecodeError::StringTooLong { position: 2, length: 32_768, max: 32_767 };
+    assert_eq!(decode(&long), Err(too_long.into()));
 }
 
 proptest! {
