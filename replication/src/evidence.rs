@@ -10,6 +10,7 @@
 //! have no such entry, so a replica stores a **confirmed epoch** instead, once its log reaches the
 //! start of the leader's epoch. Before that, it confirms nothing in this epoch.
 
+use varve_protocol::codec::{NEVER, message};
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
 
 use crate::sabotage::{self, Sabotage};
@@ -41,25 +42,29 @@ pub enum LogState {
     Damaged,
 }
 
-/// The end of a log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogEnd {
-    /// The confirmed epoch, or that of the last record if it is higher. `None` without epochs.
-    pub epoch: Option<LeaderEpoch>,
-    /// The log end offset.
-    pub offset: Offset,
+message! {
+    /// The end of a log.
+    #[derive(Copy, Eq)]
+    pub struct LogEnd, versions 0..=0, flexible NEVER {
+        /// The confirmed epoch, or that of the last record if it is higher. `None` without epochs.
+        epoch: Option<LeaderEpoch> = None, 0..;
+        /// The log end offset.
+        offset: Offset = Offset(0), 0..;
+    }
 }
 
-/// The last election of a leader that may lack committed records: an unclean election, or an
-/// election of a restarted replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Recovery {
-    /// The leader epoch that the election started. Further elections keep it until the partition
-    /// can commit records again.
-    pub epoch: LeaderEpoch,
-    /// The end of the elected log before `epoch`. `None` once the partition can commit records.
-    /// Until then, a replica with a better log can still take over.
-    pub log_end: Option<LogEnd>,
+message! {
+    /// The last election of a leader that may lack committed records: an unclean election, or an
+    /// election of a restarted replica.
+    #[derive(Copy, Eq)]
+    pub struct Recovery, versions 0..=0, flexible NEVER {
+        /// The leader epoch that the election started. Further elections keep it until the partition
+        /// can commit records again.
+        epoch: LeaderEpoch = LeaderEpoch(0), 0..;
+        /// The end of the elected log before `epoch`. `None` once the partition can commit records.
+        /// Until then, a replica with a better log can still take over.
+        log_end: Option<LogEnd> = None, 0..;
+    }
 }
 
 /// The settings of a topic for elections from reports.

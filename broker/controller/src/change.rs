@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
+use varve_protocol::codec::EncodeError;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::TopicId;
 use varve_replication::quorum::ProposeError;
@@ -56,6 +57,9 @@ pub enum ChangeError {
     /// still be applied.
     #[error("this broker is not the controller")]
     NotController,
+    /// A name or a value does not fit into a record. Nothing has changed.
+    #[error("failed to change the metadata: {0}")]
+    TooLong(EncodeError),
     /// There are no producer ids left.
     #[error("all producer ids have been allocated")]
     ProducerIdsExhausted,
@@ -85,6 +89,7 @@ impl ChangeError {
             Self::Uncertain | Self::MembershipPending => ErrorCode::RequestTimedOut,
             Self::ShuttingDown => ErrorCode::CoordinatorNotAvailable,
             Self::NotController => ErrorCode::NotController,
+            Self::TooLong(_) => ErrorCode::InvalidRequest,
             Self::ProducerIdsExhausted => ErrorCode::UnknownServerError,
         }
     }

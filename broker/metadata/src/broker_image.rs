@@ -1,5 +1,6 @@
 //! A broker in the metadata image.
 
+use varve_protocol::codec::{NEVER, message};
 use varve_protocol::vocabulary::BrokerId;
 
 /// A registered broker.
@@ -18,7 +19,7 @@ pub struct BrokerImage {
     pub rack: Option<String>,
     /// Where it listens.
     pub endpoints: Vec<Endpoint>,
-    /// The id of its data directory; 0 in registrations of before directories had ids.
+    /// The id of its data directory.
     pub directory: u128,
     /// Whether it is fenced: it leads no partition, and is in sync only where it has the only
     /// replica.
@@ -46,13 +47,15 @@ impl BrokerImage {
     }
 }
 
-/// One advertised address.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Endpoint {
-    /// The listener's name. Clients that connect through this listener receive this address.
-    pub listener: String,
-    /// A host name or address that clients can resolve.
-    pub host: String,
-    /// The port.
-    pub port: u16,
+message! {
+    /// One advertised address.
+    #[derive(Eq)]
+    pub struct Endpoint, versions 0..=0, flexible NEVER {
+        /// The listener's name. Clients that connect through this listener receive this address.
+        listener: String = String::new(), 0..;
+        /// A host name or address that clients can resolve.
+        host: String = String::new(), 0..;
+        /// The port.
+        port: u16 = 0, 0..;
+    }
 }

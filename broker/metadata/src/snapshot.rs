@@ -1,6 +1,9 @@
 //! The records of a snapshot: those that lead to an image, without its history.
 
+use bytes::Bytes;
+
 use super::broker_image::BrokerImage;
+use super::codec::encode_batch;
 use super::image::{MetadataImage, ProducerIdsImage};
 use super::record::{
     ClusterIdRecord, ClusterSettingsRecord, ConfigRecord, ConfigTarget, MetadataRecord,
@@ -33,10 +36,10 @@ impl MetadataImage {
         } = self;
         let mut records = Vec::with_capacity(partition_count + 2 * topics.len() + 4);
         if !cluster_id.is_empty() {
-            records.push(ClusterIdRecord(cluster_id.to_string()).into());
+            records.push(ClusterIdRecord { id: cluster_id.to_string() }.into());
         }
         if let Some(settings) = cluster_settings {
-            records.push(ClusterSettingsRecord(ConfigMap::clone(settings)).into());
+            records.push(ClusterSettingsRecord { values: ConfigMap::clone(settings) }.into());
         }
         // By epoch, so that replay meets each registration in the order in which it happened.
         let mut brokers: Vec<_> = brokers.values().collect();
@@ -53,25 +56,27 @@ impl MetadataImage {
             records.push(ProducerIdBlockRecord { broker, broker_epoch, next }.into());
         }
         if *topics_created > 0 {
-            records.push(TopicsCreatedRecord(*topics_created).into());
+            records.push(TopicsCreatedRecord { count: *topics_created }.into());
         }
         records
     }
 
-    /// A fingerprint: equal for equal images, on every broker and machine.
+    /// Encodes [`Self::to_records`] as one batch.
+    ///
+    /// # Panics
+    /// If the image results from a record that cannot be encoded. The log has no such record.
+    #[must_use]
+    pub fn to_snapshot(&self) -> Bytes {
+        encode_batch(&self.to_records()).expect("each string was encoded in the log")
+    }
+
+    /// A fingerprint: equal for equal images, on every broker of the same version.
     #[must_use]
     pub fn hash(&self) -> u64 {
-        // FNV-1a, 64 bits, over the encoded records.
-        let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-        let mut bytes = Vec::new();
-        for record in self.to_records() {
-            bytes.clear();
-            record.encode(&mut bytes);
-            for byte in &bytes {
-                hash = (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3);
-            }
-        }
-        hash
+        // FNV-1a with 64 bits.
+        self.to_snapshot().iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+            (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
+        })
     }
 }
 
@@ -119,7 +124,6 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
     for (name, partition) in topic.topic_id_partitions().zip(partitions) {
         let PartitionImage {
             replicas,
-            directories,
             isr,
             leader,
             leader_epoch,
@@ -133,7 +137,6 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
             topic_id: name.topic_id,
             partition: name.partition,
             replicas,
-            directories,
             isr,
             leader,
             leader_epoch,

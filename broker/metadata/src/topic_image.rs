@@ -57,8 +57,6 @@ impl TopicImage {
 pub struct PartitionImage {
     /// The replicas; the first one is the preferred leader.
     pub replicas: Vec<BrokerId>,
-    /// The directory of each replica, in the order of `replicas`.
-    pub directories: Vec<u128>,
     /// The replicas in sync.
     ///
     /// Invariant: a subset of `replicas`. It has no broker that was fenced or has restarted, unless

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use varve_metadata::{Delta, MetadataImage, decode_batch, diff, encode_batch};
+use varve_metadata::{Delta, MetadataImage, decode_batch, diff};
 use varve_protocol::vocabulary::BrokerId;
 use varve_replication::quorum::{
     LogEntry, MembershipChange, Payload, Persist, Quorum, QuorumDoubt, QuorumRole, QuorumStatus,
@@ -444,7 +444,7 @@ impl Node {
         if !self.is_writable() || !is_due {
             return;
         }
-        let data = Bytes::from(encode_batch(&self.image.to_records()));
+        let data = self.image.to_snapshot();
         let snapshot = self.quorum.snapshot(data);
         if let Err(AppendError::Failed(reason)) = self.log.compact(&snapshot) {
             // Applied entries are durable and stay valid. Only later changes are rejected.

@@ -213,7 +213,7 @@ fn propose(
         proposed = Some(quorum.propose_membership(change)?);
     }
     if !records.is_empty() {
-        let entry = encode_batch(records);
+        let entry = encode_batch(records).map_err(ChangeError::TooLong)?;
         if let Err(error) = log.reserve(entry.len()) {
             tracing::warn!(%error, "rejected metadata change");
             return Err(error.into());

@@ -538,7 +538,7 @@ fn decode_log(
             let records = records.map_err(|reason| OpenError::Decode { place, reason })?;
             for record in records {
                 match record {
-                    MetadataRecord::ClusterId(ClusterIdRecord(id))
+                    MetadataRecord::ClusterId(ClusterIdRecord { id })
                         if index <= hard_state.commit =>
                     {
                         cluster_id = Some(id);

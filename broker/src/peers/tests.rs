@@ -44,7 +44,7 @@ impl Host {
     fn new(cluster_id: &str) -> Arc<Host> {
         let mut image = MetadataImage::default();
         if !cluster_id.is_empty() {
-            let record = ClusterIdRecord(cluster_id.to_owned()).into();
+            let record = ClusterIdRecord { id: cluster_id.to_owned() }.into();
             image.apply_all(&[record]).unwrap();
         }
         let image = Mutex::new(Arc::new(image));
@@ -54,7 +54,7 @@ impl Host {
     /// Creates a cluster with this ID.
     fn found(&self, cluster_id: &str) {
         let mut image = MetadataImage::default();
-        image.apply_all(&[ClusterIdRecord(cluster_id.to_owned()).into()]).unwrap();
+        image.apply_all(&[ClusterIdRecord { id: cluster_id.to_owned() }.into()]).unwrap();
         *self.image.lock() = Arc::new(image);
         *self.log.lock() = LogExtent { last: 1, commit: 1, ..LogExtent::default() };
     }

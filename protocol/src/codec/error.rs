@@ -72,6 +72,14 @@ pub enum DecodeError {
         /// The number of remaining bytes.
         unread: usize,
     },
+    /// The byte that selects the variant of an enum is invalid.
+    #[error("at byte {position}: unknown variant {found}")]
+    UnknownVariant {
+        /// The position of the byte.
+        position: usize,
+        /// The value of the byte.
+        found: i8,
+    },
     /// The message does not have this version.
     #[error("unsupported version {version} of {message}")]
     UnsupportedVersion {

@@ -1,10 +1,14 @@
 //! The types of fields.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::reader::STRING_BYTES_MAX;
 use super::{DecodeError, EncodeError, Reader, RecordSet, Writer};
-use crate::vocabulary::{ProducerEpoch, ProducerId, TimestampMs, TopicId};
+use crate::vocabulary::{
+    BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TimestampMs, TopicId,
+};
 
 /// A type of a field. `flexible` selects one of the two encodings of lengths (KIP-482). `version`
 /// is the version of the message.
@@ -53,7 +57,7 @@ macro_rules! numbers {
     )*};
 }
 
-numbers!(i8, i16, u16, i32, i64, u128);
+numbers!(i8, i16, u16, i32, i64, u64, u128);
 
 /// An id or a position has the encoding of its number.
 macro_rules! newtypes {
@@ -70,7 +74,16 @@ macro_rules! newtypes {
     )*};
 }
 
-newtypes!(ProducerEpoch, ProducerId, TimestampMs, TopicId);
+newtypes!(
+    BrokerId,
+    LeaderEpoch,
+    Offset,
+    PartitionIndex,
+    ProducerEpoch,
+    ProducerId,
+    TimestampMs,
+    TopicId
+);
 
 /// A 64-bit floating-point number. Numbers are equal if their bits are, so a NaN equals itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -232,6 +245,23 @@ macro_rules! never_null {
 }
 
 never_null!([] String, [] Bytes, [T] Vec<T>);
+
+/// A map is an array of keys with their values. Only varve's own records have maps.
+impl Field for BTreeMap<String, String> {
+    fn decode(reader: &mut Reader, version: i16, flexible: bool) -> Result<Self, DecodeError> {
+        let position = reader.position();
+        let count = reader.count(flexible, size_of::<(String, String)>())?;
+        let count = count.ok_or(DecodeError::UnexpectedNull { position })?;
+        let mut string = || String::decode(reader, version, flexible);
+        (0..count).map(|_| Ok((string()?, string()?))).collect()
+    }
+
+    fn encode(&self, writer: &mut Writer, version: i16, flexible: bool) -> Result<(), EncodeError> {
+        writer.length("a map", Some(self.len()), flexible, false)?;
+        let mut strings = self.iter().flat_map(|(key, value)| [key, value]);
+        strings.try_for_each(|string| string.encode(writer, version, flexible))
+    }
+}
 
 impl Field for RecordSet {
     fn decode(reader: &mut Reader, version: i16, flexible: bool) -> Result<Self, DecodeError> {

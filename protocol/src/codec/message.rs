@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use super::field::Nullable;
 use super::{DecodeError, EncodeError, Field, Reader, Writer};
+use crate::vocabulary::{BrokerId, LeaderEpoch};
 
 /// A struct of the protocol and its versions.
 pub trait Message: Field {
@@ -44,8 +45,17 @@ pub trait Message: Field {
 /// [`Message::FLEXIBLE`] of a message without flexible versions.
 pub const NEVER: i16 = i16::MAX;
 
-/// A nullable struct has a byte before it, which is negative for null.
-impl<T: Message> Nullable for T {
+/// A type without a length that could say "null". Where it is nullable, it has a byte before it,
+/// which is negative for null. Kafka does this for structs, and varve's own records for ids too.
+pub(crate) trait Prefixed: Field {}
+
+impl<T: Message> Prefixed for T {}
+impl Prefixed for bool {}
+impl Prefixed for BrokerId {}
+impl Prefixed for LeaderEpoch {}
+impl Prefixed for Option<BrokerId> {}
+
+impl<T: Prefixed> Nullable for T {
     fn decode_nullable(
         reader: &mut Reader,
         version: i16,

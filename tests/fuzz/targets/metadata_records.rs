@@ -7,6 +7,6 @@ use varve_metadata::{decode_batch, encode_batch};
 
 fuzz_target!(|input: &[u8]| {
     let Ok(records) = decode_batch(input) else { return };
-    let bytes = encode_batch(&records);
+    let bytes = encode_batch(&records).expect("what was read can be written");
     assert!(decode_batch(&bytes).expect("own bytes can be read") == records);
 });

@@ -18,7 +18,7 @@ impl Change for EnsureClusterId {
         if planning.image.cluster_id().is_empty() {
             let id = planning.cluster_id.map(str::to_owned);
             let id = id.unwrap_or_else(|| planning.fresh_id().to_string());
-            planning.apply(vec![ClusterIdRecord(id).into()]);
+            planning.apply(vec![ClusterIdRecord { id }.into()]);
         }
         Ok(())
     }

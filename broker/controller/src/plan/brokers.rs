@@ -180,7 +180,7 @@ pub fn plan_remove_broker(
             let unset =
                 configs.map(|(name, _)| ConfigRecord { target, name: name.clone(), value: None });
             let mut records: Vec<_> = unset.map(MetadataRecord::Config).collect();
-            records.push(RemoveBrokerRecord(id).into());
+            records.push(RemoveBrokerRecord { id }.into());
             Ok(records)
         }
         replicas => Err(RemovalRefused::HoldsReplicas { broker: id, replicas }),

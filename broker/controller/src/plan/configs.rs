@@ -167,7 +167,7 @@ pub fn plan_config_effects(
 pub fn plan_cluster_settings(image: &MetadataImage, fixed: &StaticConfig) -> Vec<MetadataRecord> {
     match image.cluster_settings() {
         Some(_) => Vec::new(),
-        None => vec![ClusterSettingsRecord(fixed.cluster_settings()).into()],
+        None => vec![ClusterSettingsRecord { values: fixed.cluster_settings() }.into()],
     }
 }
 

@@ -49,9 +49,6 @@ use varve_metadata::record::PartitionRecord;
 use varve_metadata::topic_config::StaticConfig;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
 
-/// The directory of a replica before brokers distinguish their directories.
-pub const DIRECTORY_UNASSIGNED: u128 = 0;
-
 /// What planning needs beside the image.
 #[derive(Debug, Clone, Default)]
 pub struct PlanSettings {
@@ -101,7 +98,6 @@ fn partition_record(
     PartitionRecord {
         topic_id,
         partition,
-        directories: vec![DIRECTORY_UNASSIGNED; replicas.len()],
         isr,
         leader,
         leader_epoch: LeaderEpoch(0),

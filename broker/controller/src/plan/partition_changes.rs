@@ -15,7 +15,6 @@ use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_replication::{ElectionRule, choose_leader, eligible_after};
 
-use super::DIRECTORY_UNASSIGNED;
 use super::remaining_copies::may_finish;
 
 /// Whether a broker can lead.
@@ -156,7 +155,7 @@ pub(super) fn finish_reassignment(
     }
     let removing = std::mem::take(&mut next.removing);
     next.adding.clear();
-    drop_replicas(next, &removing);
+    next.replicas.retain(|id| !removing.contains(id));
     next.isr = isr;
     next.elr.retain(|broker| !removing.contains(broker));
     planner.clear_eligible_if_isr_commits(next, rule);
@@ -164,21 +163,6 @@ pub(super) fn finish_reassignment(
         next.leader = None;
         planner.elect(next);
     }
-}
-
-/// Takes replicas off the list, with their directories.
-pub(super) fn drop_replicas(next: &mut PartitionImage, gone: &[BrokerId]) {
-    let pairs = next.replicas.iter().copied().zip(next.directories.iter().copied());
-    (next.replicas, next.directories) = pairs.filter(|(id, _)| !gone.contains(id)).unzip();
-}
-
-/// Replaces the list of replicas; those that stay keep their directories.
-pub(super) fn set_replicas(next: &mut PartitionImage, replicas: Vec<BrokerId>) {
-    let known: BTreeMap<_, _> =
-        next.replicas.iter().copied().zip(next.directories.iter().copied()).collect();
-    let directory = |id: &BrokerId| known.get(id).copied().unwrap_or(DIRECTORY_UNASSIGNED);
-    next.directories = replicas.iter().map(directory).collect();
-    next.replicas = replicas;
 }
 
 /// The record that changes `old` to `next`, if they differ. `is_new_epoch` starts a leader epoch
@@ -192,12 +176,11 @@ pub(super) fn change(
     is_new_epoch: bool,
 ) -> Option<MetadataRecord> {
     let differs = |old: &Vec<BrokerId>, next: &Vec<BrokerId>| (old != next).then(|| next.clone());
-    let pairs = || next.replicas.iter().copied().zip(next.directories.iter().copied()).collect();
     let is_led_anew = is_new_epoch || starts_leader_epoch(old, next);
     let record = PartitionChangeRecord {
         leader: is_led_anew.then_some(next.leader),
         isr: differs(&old.isr, &next.isr),
-        replicas: (old.replicas != next.replicas).then(pairs),
+        replicas: differs(&old.replicas, &next.replicas),
         elr: differs(&old.elr, &next.elr),
         adding: differs(&old.adding, &next.adding),
         removing: differs(&old.removing, &next.removing),

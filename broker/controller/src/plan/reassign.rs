@@ -12,9 +12,7 @@ use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicIdPartition};
 
-use super::partition_changes::{
-    PartitionChangePlanner, change, drop_replicas, finish_reassignment, set_replicas,
-};
+use super::partition_changes::{PartitionChangePlanner, change, finish_reassignment};
 use super::remaining_copies::may_cancel;
 
 /// A request to reassign one partition.
@@ -176,7 +174,7 @@ fn begin(
     let removing: Vec<_> =
         next.replicas.iter().copied().filter(|id| !target.contains(id)).collect();
     let all = target.iter().chain(&removing).copied().collect();
-    set_replicas(next, all);
+    next.replicas = all;
     next.adding = adding;
     next.removing = removing;
     Ok(())
@@ -195,7 +193,7 @@ fn cancel(
     }
     let added = std::mem::take(&mut next.adding);
     next.removing.clear();
-    drop_replicas(next, &added);
+    next.replicas.retain(|id| !added.contains(id));
     next.isr.retain(|id| !added.contains(id));
     next.elr.retain(|id| !added.contains(id));
     Ok(())

@@ -135,7 +135,7 @@ pub fn plan_delete_topic(
     if topic.is_internal {
         return Err(TopicError::Internal(topic.name.to_string()));
     }
-    Ok((vec![RemoveTopicRecord(topic.id).into()], topic.clone()))
+    Ok((vec![RemoveTopicRecord { id: topic.id }.into()], topic.clone()))
 }
 
 /// Refuses more partitions than a request, a topic or the cluster may have.

@@ -99,7 +99,6 @@ fn check_invariants(image: &MetadataImage) {
         for partition in &topic.partitions {
             assert!(partition.leader.is_none_or(|leader| partition.isr.contains(&leader)));
             assert!(partition.isr.iter().all(|broker| partition.replicas.contains(broker)));
-            assert_eq!(partition.directories.len(), partition.replicas.len());
         }
     }
 }

@@ -28,7 +28,7 @@ fn registration(id: i32, rack: Option<&str>) -> BrokerRegistration {
 /// An image with brokers 1 to `brokers`, and topics `(name, partitions)` with ids 1, 2, 3 …
 fn image_with(brokers: i32, topics: &[(&str, i32)]) -> MetadataImage {
     let mut image = MetadataImage::default();
-    apply(&mut image, &[ClusterIdRecord("MkU3OEVBNTcwNTJENDM2Qg".to_owned()).into()]);
+    apply(&mut image, &[ClusterIdRecord { id: "MkU3OEVBNTcwNTJENDM2Qg".to_owned() }.into()]);
     for id in 1..=brokers {
         let rack = format!("r{id}");
         let records = plan_register_broker(&image, &registration(id, Some(&rack)));

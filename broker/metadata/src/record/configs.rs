@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use varve_protocol::codec::{DecodeError, EncodeError, Field, NEVER, Reader, Writer, message};
 use varve_protocol::vocabulary::{BrokerId, TopicId};
 
-use super::fields::{MalformedField, Reader, put_i32, put_optional_text, put_text, put_u128};
 use super::kind::RecordKind;
 use crate::delta::Delta;
 use crate::image::{ApplyError, MetadataImage};
@@ -21,48 +21,48 @@ pub enum ConfigTarget {
     Cluster,
 }
 
-/// One configuration value.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConfigRecord {
-    /// Whose.
-    pub target: ConfigTarget,
-    /// The key.
-    pub name: String,
-    /// The value; none removes it.
-    pub value: Option<String>,
+/// A target is a byte for its variant, followed by the id.
+impl Field for ConfigTarget {
+    fn decode(reader: &mut Reader, version: i16, flexible: bool) -> Result<Self, DecodeError> {
+        let position = reader.position();
+        match i8::decode(reader, version, flexible)? {
+            0 => Field::decode(reader, version, flexible).map(Self::Topic),
+            1 => Field::decode(reader, version, flexible).map(Self::Broker),
+            2 => Ok(Self::Cluster),
+            found => Err(DecodeError::UnknownVariant { position, found }),
+        }
+    }
+
+    fn encode(&self, writer: &mut Writer, version: i16, flexible: bool) -> Result<(), EncodeError> {
+        match self {
+            Self::Topic(id) => {
+                writer.put(&[0]);
+                id.encode(writer, version, flexible)
+            }
+            Self::Broker(id) => {
+                writer.put(&[1]);
+                id.encode(writer, version, flexible)
+            }
+            Self::Cluster => 2_i8.encode(writer, version, flexible),
+        }
+    }
+}
+
+message! {
+    /// One configuration value.
+    #[derive(Eq)]
+    pub struct ConfigRecord, versions 0..=0, flexible NEVER {
+        /// Whose.
+        target: ConfigTarget = ConfigTarget::Cluster, 0..;
+        /// The key.
+        name: String = String::new(), 0..;
+        /// The value; none removes it.
+        value: Option<String> = None, 0..;
+    }
 }
 
 impl RecordKind for ConfigRecord {
-    const KIND: u16 = 7;
-    const VERSION: u8 = 0;
-
-    fn encode(&self, into: &mut Vec<u8>) {
-        match self.target {
-            ConfigTarget::Topic(id) => {
-                into.push(0);
-                put_u128(into, id.0);
-            }
-            ConfigTarget::Broker(id) => {
-                into.push(1);
-                put_i32(into, id.0);
-            }
-            ConfigTarget::Cluster => into.push(2),
-        }
-        put_text(into, &self.name);
-        put_optional_text(into, self.value.as_deref());
-    }
-
-    fn decode(reader: &mut Reader<'_>, _: u8) -> Result<Self, MalformedField> {
-        let target = match reader.u8("config target")? {
-            0 => ConfigTarget::Topic(reader.topic_id()?),
-            1 => ConfigTarget::Broker(BrokerId(reader.i32("broker id")?)),
-            2 => ConfigTarget::Cluster,
-            _ => return Err(reader.malformed("config target")),
-        };
-        let name = reader.text("config name")?;
-        let value = reader.optional_text("config value")?;
-        Ok(Self { target, name, value })
-    }
+    const KIND: i16 = 7;
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         match self.target {

@@ -1,13 +1,12 @@
 //! The records of the metadata log. Each is one fact, and they are applied in order.
 //!
-//! To add a record, define a struct, implement `RecordKind` for it, and add it to the table in this
-//! file. A record never depends on a clock or on chance when it is applied: it contains all ids and
-//! times.
+//! To add a record, declare it with `message!`, implement `RecordKind` for it, and add it to the
+//! table in this file. A record never depends on a clock or on chance when it is applied: it
+//! contains all ids and times.
 
 mod brokers;
 mod cluster;
 mod configs;
-pub(crate) mod fields;
 mod kind;
 mod partitions;
 mod topics;
@@ -15,14 +14,27 @@ mod topics;
 pub use brokers::{BrokerChangeRecord, RegisterBrokerRecord, RemoveBrokerRecord};
 pub use cluster::{ClusterIdRecord, ClusterSettingsRecord, ProducerIdBlockRecord};
 pub use configs::{ConfigRecord, ConfigTarget};
-pub use fields::MalformedField;
 pub use partitions::{PartitionChangeRecord, PartitionRecord};
 pub use topics::{RemoveTopicRecord, TopicRecord, TopicsCreatedRecord};
 
-use self::fields::Reader;
+use bytes::Bytes;
+use varve_protocol::codec::{DecodeError, EncodeError, Message, NEVER, Reader, Writer, message};
+
 use self::kind::RecordKind;
 use super::delta::Delta;
 use super::image::{ApplyError, MetadataImage};
+
+/// Most bodies fit into this many bytes.
+const USUAL_BODY_BYTES: usize = 96;
+
+message! {
+    /// A record in a batch. A broker can read this much of every kind and version.
+    pub(crate) struct StoredRecord, versions 0..=0, flexible NEVER {
+        kind: i16 = 0, 0..;
+        version: i16 = 0, 0..;
+        body: Bytes = Bytes::new(), 0..;
+    }
+}
 
 macro_rules! records {
     (
@@ -33,22 +45,19 @@ macro_rules! records {
         pub enum $name { $($(#[$doc])* $kind($record),)* }
 
         impl $name {
-            /// Appends kind, version and body.
-            pub(crate) fn encode(&self, into: &mut Vec<u8>) {
-                match self { $(Self::$kind(record) => encode(record, into),)* }
+            pub(crate) fn encode(&self) -> Result<StoredRecord, EncodeError> {
+                match self { $(Self::$kind(record) => encode(record),)* }
             }
 
-            /// Reads the body of a record. Returns nothing if the kind or the version is unknown.
+            /// Reads the body of a record. Returns `None` if the kind or the version is unknown.
             #[deny(unreachable_patterns, reason = "each kind has its own number")]
             pub(crate) fn decode(
-                reader: &mut Reader<'_>,
-                kind: u16,
-                version: u8,
-            ) -> Result<Option<Self>, MalformedField> {
+                body: &mut Reader,
+                kind: i16,
+                version: i16,
+            ) -> Result<Option<Self>, DecodeError> {
                 match kind {
-                    $(<$record as RecordKind>::KIND => {
-                        decode(reader, version).map(|record| record.map(Self::$kind))
-                    })*
+                    $(<$record>::KIND => Ok(decode(body, version)?.map(Self::$kind)),)*
                     _ => Ok(None),
                 }
             }
@@ -124,18 +133,12 @@ impl MetadataImage {
     }
 }
 
-fn encode<R: RecordKind>(record: &R, into: &mut Vec<u8>) {
-    into.extend_from_slice(&R::KIND.to_be_bytes());
-    into.push(R::VERSION);
-    record.encode(into);
+fn encode<R: RecordKind>(record: &R) -> Result<StoredRecord, EncodeError> {
+    let (version, mut body) = (*R::VERSIONS.end(), Writer::with_capacity(USUAL_BODY_BYTES));
+    Message::encode(record, &mut body, version)?;
+    Ok(StoredRecord { kind: R::KIND, version, body: body.into_bytes() })
 }
 
-fn decode<R: RecordKind>(
-    reader: &mut Reader<'_>,
-    version: u8,
-) -> Result<Option<R>, MalformedField> {
-    if version > R::VERSION {
-        return Ok(None);
-    }
-    R::decode(reader, version).map(Some)
+fn decode<R: RecordKind>(body: &mut Reader, version: i16) -> Result<Option<R>, DecodeError> {
+    R::VERSIONS.contains(&version).then(|| Message::decode(body, version)).transpose()
 }

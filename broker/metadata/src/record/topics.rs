@@ -1,68 +1,50 @@
 //! Records about topics.
 
+use varve_protocol::codec::{NEVER, message};
 use varve_protocol::vocabulary::TopicId;
 
-use super::fields::{MalformedField, Reader, put_text, put_u128};
 use super::kind::RecordKind;
 use crate::delta::Delta;
 use crate::image::{ApplyError, MetadataImage};
 
-/// A topic.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TopicRecord {
-    /// Its id, never used again.
-    pub id: TopicId,
-    /// Its name, valid by Kafka's rules.
-    pub name: String,
-    /// Whether only brokers write to it.
-    pub is_internal: bool,
+message! {
+    /// A topic.
+    #[derive(Eq)]
+    pub struct TopicRecord, versions 0..=0, flexible NEVER {
+        /// Its id, never used again.
+        id: TopicId = TopicId::ZERO, 0..;
+        /// Its name, valid by Kafka's rules.
+        name: String = String::new(), 0..;
+        /// Whether only brokers write to it.
+        is_internal: bool = false, 0..;
+    }
 }
 
 impl RecordKind for TopicRecord {
-    const KIND: u16 = 3;
-    const VERSION: u8 = 0;
-
-    fn encode(&self, into: &mut Vec<u8>) {
-        put_u128(into, self.id.0);
-        put_text(into, &self.name);
-        into.push(u8::from(self.is_internal));
-    }
-
-    fn decode(reader: &mut Reader<'_>, _: u8) -> Result<Self, MalformedField> {
-        Ok(Self {
-            id: reader.topic_id()?,
-            name: reader.text("topic name")?,
-            is_internal: reader.flag("internal flag")?,
-        })
-    }
+    const KIND: i16 = 3;
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let Self { id, name, is_internal } = self;
         image.add_topic(*id, name, *is_internal)?;
-        image.topics_created += 1;
+        image.topics_created = image.topics_created.saturating_add(1);
         delta.topics_created.insert(*id);
         Ok(())
     }
 }
 
-/// A topic was deleted, with its partitions and its configuration.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RemoveTopicRecord(pub TopicId);
+message! {
+    /// A topic was deleted, with its partitions and its configuration.
+    #[derive(Copy, Eq)]
+    pub struct RemoveTopicRecord, versions 0..=0, flexible NEVER {
+        id: TopicId = TopicId::ZERO, 0..;
+    }
+}
 
 impl RecordKind for RemoveTopicRecord {
-    const KIND: u16 = 6;
-    const VERSION: u8 = 0;
-
-    fn encode(&self, into: &mut Vec<u8>) {
-        put_u128(into, self.0.0);
-    }
-
-    fn decode(reader: &mut Reader<'_>, _: u8) -> Result<Self, MalformedField> {
-        reader.topic_id().map(Self)
-    }
+    const KIND: i16 = 6;
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
-        let Self(topic_id) = *self;
+        let Self { id: topic_id } = *self;
         let topic = image.remove_topic(topic_id);
         let topic = topic.ok_or(ApplyError::UnknownTopic { record: "remove topic", topic_id })?;
         for partition in topic.topic_id_partitions() {
@@ -77,24 +59,19 @@ impl RecordKind for RemoveTopicRecord {
     }
 }
 
-/// How many topics were ever created.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TopicsCreatedRecord(pub u64);
+message! {
+    /// How many topics were ever created.
+    #[derive(Copy, Eq)]
+    pub struct TopicsCreatedRecord, versions 0..=0, flexible NEVER {
+        count: u64 = 0, 0..;
+    }
+}
 
 impl RecordKind for TopicsCreatedRecord {
-    const KIND: u16 = 9;
-    const VERSION: u8 = 0;
-
-    fn encode(&self, into: &mut Vec<u8>) {
-        into.extend_from_slice(&self.0.to_be_bytes());
-    }
-
-    fn decode(reader: &mut Reader<'_>, _: u8) -> Result<Self, MalformedField> {
-        reader.u64("count of topics").map(Self)
-    }
+    const KIND: i16 = 9;
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
-        image.topics_created = image.topics_created.max(self.0);
+        image.topics_created = image.topics_created.max(self.count);
         Ok(())
     }
 }

@@ -14,7 +14,7 @@ use crate::{ApplyError, Delta, MetadataImage};
 /// 2, 3 …
 fn image_records(brokers: i32, topics: &[(&str, i32)]) -> Vec<MetadataRecord> {
     let mut records: Vec<MetadataRecord> =
-        vec![ClusterIdRecord("MkU3OEVBNTcwNTJENDM2Qg".to_owned()).into()];
+        vec![ClusterIdRecord { id: "MkU3OEVBNTcwNTJENDM2Qg".to_owned() }.into()];
     records.extend((1..=brokers).map(broker_record));
     for (id, (name, partitions)) in (1..).zip(topics) {
         records.extend(topic_records(TopicId(id), name, *partitions));
@@ -47,7 +47,6 @@ fn topic_records(id: TopicId, name: &str, partitions: i32) -> Vec<MetadataRecord
             topic_id: id,
             partition: PartitionIndex(partition),
             replicas: vec![BrokerId(1)],
-            directories: vec![70],
             isr: vec![BrokerId(1)],
             leader: Some(BrokerId(1)),
             leader_epoch: LeaderEpoch(0),
@@ -85,7 +84,7 @@ proptest! {
 fn a_topic_that_comes_and_goes_in_one_batch_leaves_no_delta() {
     let mut image = image_with(1, &[]);
     let mut records = topic_records(TopicId(5), "a", 1);
-    records.push(RemoveTopicRecord(TopicId(5)).into());
+    records.push(RemoveTopicRecord { id: TopicId(5) }.into());
     let delta = image.apply_all(&records).unwrap();
     assert!(delta.is_empty(), "{delta:?}");
     assert_eq!(image.partition_count(), 0);
@@ -95,12 +94,12 @@ fn a_topic_that_comes_and_goes_in_one_batch_leaves_no_delta() {
 fn records_that_contradict_the_image_are_refused() {
     let mut image = image_with(1, &[("a", 1)]);
     let mut delta = Delta::default();
-    let unknown = image.apply(&RemoveTopicRecord(TopicId(9)).into(), &mut delta);
+    let unknown = image.apply(&RemoveTopicRecord { id: TopicId(9) }.into(), &mut delta);
     assert_eq!(
         unknown,
         Err(ApplyError::UnknownTopic { record: "remove topic", topic_id: TopicId(9) })
     );
-    let other = image.apply(&ClusterIdRecord("other".to_owned()).into(), &mut delta);
+    let other = image.apply(&ClusterIdRecord { id: "other".to_owned() }.into(), &mut delta);
     assert!(matches!(other, Err(ApplyError::OtherCluster { .. })));
 }
 

@@ -48,7 +48,7 @@ fn step_records(image: &MetadataImage, step: u128) -> Vec<MetadataRecord> {
             let request = NewTopic { partition_count: Some(3), ..NewTopic::named(name) };
             plan_create_topic(image, &settings, &request, TopicId(1 + step)).unwrap().records
         }
-        _ => vec![ClusterIdRecord("MkU3OEVBNTcwNTJENDM2Qg".to_owned()).into()],
+        _ => vec![ClusterIdRecord { id: "MkU3OEVBNTcwNTJENDM2Qg".to_owned() }.into()],
     }
 }
 
@@ -104,7 +104,7 @@ impl Store {
         let entry = |(index, records): (u64, &Vec<MetadataRecord>)| LogEntry {
             index,
             term: 1,
-            payload: Payload::Data(encode_batch(records).into()),
+            payload: Payload::Data(encode_batch(records).unwrap()),
         };
         let entries: Vec<_> = (self.last + 1..).zip(batches).map(entry).collect();
         let last = self.last + entries.len() as u64;
@@ -127,7 +127,7 @@ impl Store {
             return Ok(());
         }
         let membership = Membership { voters: vec![BrokerId(1)], learners: Vec::new() };
-        let data = encode_batch(&image.to_records()).into();
+        let data = encode_batch(&image.to_records()).unwrap();
         self.inner.compact(&QuorumSnapshot {
             index: self.last,
             term: 1,
@@ -291,9 +291,9 @@ fn a_log_of_a_later_version_says_who_wrote_it() {
     let disk = SimDisk::new(6);
     {
         let (mut log, _) = varve_storage::EntryLog::open(disk.clone(), METADATA_DIRECTORY).unwrap();
-        let mut data = vec![0xf1, 1, 5];
+        let mut data = vec![0xf1, 2, 0, 5];
         data.extend_from_slice(b"9.1.0");
-        data.extend_from_slice(&[0, 0, 0, 1, 0, 0, 0, 3, 0, 200, 0]);
+        data.extend_from_slice(&[0, 0, 0, 1, 0, 200, 0, 0, 0, 0, 0, 0]);
         log.append(&[varve_storage::Entry { index: 1, term: 1, data: data.into() }]).unwrap();
         log.sync().unwrap();
     }
@@ -345,7 +345,7 @@ fn disk_of_a_voter() -> SimDisk {
         store.persist(&Persist { entries, hard_state, ..Persist::default() }).unwrap();
         if index == 1 {
             let membership = Membership { voters: voter(7).voters, learners: Vec::new() };
-            let data = encode_batch(&[]).into();
+            let data = encode_batch(&[]).unwrap();
             store
                 .compact(&QuorumSnapshot {
                     index,

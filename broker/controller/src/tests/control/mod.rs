@@ -49,7 +49,6 @@ fn world(partitions: &[&[i32]], configs: &[(&str, &str)]) -> MetadataImage {
             topic_id: TOPIC,
             partition: PartitionIndex(index),
             replicas: ids(replicas),
-            directories: vec![0; replicas.len()],
             isr: ids(replicas),
             leader: Some(BrokerId(replicas[0])),
             leader_epoch: LeaderEpoch(0),

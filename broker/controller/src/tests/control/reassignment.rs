@@ -26,7 +26,6 @@ fn replicas_move_when_the_new_ones_are_in_sync() {
     let moving = partition(&image, 0);
     assert_eq!(moving.replicas, ids(&[3, 2, 1]));
     assert_eq!((moving.adding.clone(), moving.removing.clone()), (ids(&[3]), ids(&[1])));
-    assert_eq!(moving.directories.len(), 3);
     check(&image, 0, "1@0 1,2/");
     alter(&mut image, 0, &[1, 2, 3]).unwrap();
     let moved = partition(&image, 0);
