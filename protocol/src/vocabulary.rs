@@ -98,9 +98,9 @@ impl fmt::Display for TopicId {
 /// A partition, identified by its topic id. Logs are stored under this name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicIdPartition {
-    /// The topic.
+    /// The id of the topic.
     pub topic_id: TopicId,
-    /// The partition.
+    /// The index of the partition in its topic.
     pub partition: PartitionIndex,
 }
 
@@ -152,7 +152,7 @@ impl TopicName {
         }
     }
 
-    /// The name.
+    /// Returns the name as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0

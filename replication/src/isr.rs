@@ -29,7 +29,6 @@ pub struct InSyncReplicas {
 /// A proposed set of in-sync replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProposedMembers {
-    /// The members.
     pub isr: BTreeSet<BrokerId>,
     /// The partition epoch that it is based on. The controller rejects it at any other.
     pub partition_epoch: i32,

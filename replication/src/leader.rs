@@ -54,7 +54,6 @@ pub struct IsrProposal {
 /// The part of a follower's fetch that matters to replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FollowerFetch {
-    /// The follower.
     pub follower: BrokerId,
     /// The epoch of its registration.
     pub broker_epoch: i64,
@@ -75,7 +74,6 @@ pub enum FollowerFetchError {
     /// It comes from an earlier process of a broker that has been restarted since.
     #[error("stale broker epoch {given}, the current one is {known}")]
     StaleBrokerEpoch {
-        /// The follower's.
         given: i64,
         /// The newest known epoch of the broker.
         known: i64,
@@ -109,7 +107,6 @@ pub enum FollowerFetchError {
 /// The settings of a new leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaderOptions {
-    /// This broker.
     pub broker: BrokerId,
     /// The partition's metadata, which names this broker as the leader.
     pub assignment: Assignment,

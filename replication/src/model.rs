@@ -2,9 +2,8 @@
 //! order: crashes that lose unsynced data, delayed messages, elections from the ISR, and changes of
 //! the ISR.
 //!
-//! It checks RELIABILITY R1–R11, as far as a model without IO can. Every record below any replica's
-//! high watermark is in the log of every later leader, byte for byte. No replica truncates its log
-//! below its own high watermark.
+//! It checks two invariants. Every record below any replica's high watermark is in the log of every
+//! later leader, byte for byte. No replica truncates its log below its own high watermark.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -19,7 +19,6 @@ use crate::positions::Positions;
 /// Settings that do not depend on the partition's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicaSettings {
-    /// This broker.
     pub broker: BrokerId,
     /// When records count as durable.
     pub durability: Durability,
@@ -28,7 +27,6 @@ pub struct ReplicaSettings {
     pub lag_ms_max: i64,
 }
 
-/// A replica.
 #[derive(Debug)]
 pub struct Replica {
     settings: ReplicaSettings,

@@ -28,7 +28,6 @@ const BALANCE_AFTER_MS: i64 = 15_000;
 /// The heartbeat that each broker sends regularly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// The sender.
     pub broker: BrokerId,
     /// The epoch of its registration.
     pub epoch: i64,
@@ -161,7 +160,6 @@ impl Liveness {
         Some(LivenessChange::Fence(std::mem::take(lost).into_iter().map(fencing).collect()))
     }
 
-    /// Time passes.
     pub fn on_tick(&mut self, now_ms: i64, image: &MetadataImage) -> Vec<LivenessChange> {
         self.ignore_own_pause(now_ms);
         let mut silent = Vec::new();

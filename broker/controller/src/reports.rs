@@ -16,7 +16,6 @@ pub struct LogReports(BTreeMap<TopicIdPartition, BTreeMap<BrokerId, ReportedLog>
 /// the log does not change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReportedLog {
-    /// The partition.
     pub partition: TopicIdPartition,
     /// The broker that has the replica.
     pub broker: BrokerId,
@@ -24,7 +23,6 @@ pub struct ReportedLog {
     pub broker_epoch: i64,
     /// The leader epoch that the replica knows.
     pub leader_epoch: LeaderEpoch,
-    /// The log.
     pub log: LogReport,
 }
 

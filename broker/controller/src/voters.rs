@@ -19,7 +19,6 @@ const LAG_ENTRIES_MAX: u64 = 1_000;
 /// A request to add a broker to the quorum's voters, or to remove it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VoterChange {
-    /// Whose vote.
     pub broker: BrokerId,
     /// The expected id of its data directory; 0 if it is not to be checked.
     pub directory: u128,
@@ -53,9 +52,8 @@ pub enum VoterRefused {
     /// It has not got the log yet.
     #[error("broker {broker} is {entries} entries behind; try again when it has caught up")]
     Behind {
-        /// Which.
         broker: BrokerId,
-        /// How far.
+        /// The number of entries that it lacks.
         entries: u64,
     },
     /// There are as many voters as there can be.

@@ -101,7 +101,6 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
 pub enum Phase {
     /// The log is being read.
     Loading,
-    /// It answers.
     Active,
     /// Another broker leads the partition.
     Resigned,
@@ -125,18 +124,12 @@ impl Phase {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect<A, R, E> {
     /// Answer the request that has this token.
-    Answer {
-        /// The request.
-        token: Token,
-        /// The answer.
-        answer: A,
-    },
+    Answer { token: Token, answer: A },
     /// Append these records to the partition, all or none of them. Call `on_appended` when they are
     /// as durable as `acks=all` requires, or have failed.
     Append {
         /// Identifies the append.
         id: AppendId,
-        /// The records.
         records: Vec<R>,
     },
     /// Like [`Effect::Append`], as a transactional batch. The log rejects an outdated epoch with
@@ -146,7 +139,6 @@ pub enum Effect<A, R, E> {
         id: AppendId,
         /// The transaction of the records.
         transaction: VerifiedTransaction,
-        /// The records.
         records: Vec<R>,
     },
     /// Like [`Effect::Append`], for the control batch that ends a transaction. The log rejects a late
@@ -154,7 +146,6 @@ pub enum Effect<A, R, E> {
     AppendMarker {
         /// Identifies the append.
         id: AppendId,
-        /// The marker.
         marker: TransactionMarker,
     },
     /// Something to log, count, or do outside of the state machine.
@@ -189,7 +180,6 @@ pub trait LogRecord: Sized {
     /// The topic in log messages, such as `offsets` for "the offsets topic".
     const TOPIC: &'static str;
 
-    /// The key.
     fn encode_key(&self) -> Bytes;
 
     /// The value; `None` deletes what the key names.

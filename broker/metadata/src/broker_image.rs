@@ -6,7 +6,6 @@ use varve_protocol::vocabulary::BrokerId;
 /// A registered broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerImage {
-    /// Its number.
     pub id: BrokerId,
     /// Of the run of its process that registered.
     pub incarnation: u128,
@@ -55,7 +54,6 @@ message! {
         listener: String = String::new(), 0..;
         /// A host name or address that clients can resolve.
         host: String = String::new(), 0..;
-        /// The port.
         port: u16 = 0, 0..;
     }
 }

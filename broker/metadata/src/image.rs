@@ -57,7 +57,6 @@ pub enum ApplyError {
     UnknownTopic {
         /// The kind of record.
         record: &'static str,
-        /// The topic.
         topic_id: TopicId,
     },
     /// The record names a partition that the image does not have.
@@ -69,38 +68,22 @@ pub enum ApplyError {
     /// A new partition is not the topic's next.
     #[error("a record adds partition {found}, but the topic has {partition_count} partitions")]
     PartitionOutOfOrder {
-        /// The partition.
         found: TopicIdPartition,
         /// How many the topic has.
         partition_count: usize,
     },
     /// A topic's id or name is taken.
     #[error("a record creates topic {name} with id {id}, but the name or the id already exists")]
-    TopicExists {
-        /// The id.
-        id: TopicId,
-        /// The name.
-        name: String,
-    },
+    TopicExists { id: TopicId, name: String },
     /// A second, different cluster id.
     #[error("a record has the cluster id {found}, but this log belongs to cluster {expected}")]
-    OtherCluster {
-        /// The record's.
-        found: String,
-        /// The image's.
-        expected: String,
-    },
+    OtherCluster { found: String, expected: String },
     /// Producer ids went back.
     #[error(
         "a record allocates producer ids below {found}, but those below {next} are already \
          allocated"
     )]
-    ProducerIdsGoBack {
-        /// The record's.
-        found: i64,
-        /// The image's.
-        next: i64,
-    },
+    ProducerIdsGoBack { found: i64, next: i64 },
 }
 
 impl MetadataImage {
@@ -128,7 +111,6 @@ impl MetadataImage {
         self.ids_by_name.get(name).copied()
     }
 
-    /// One partition.
     #[must_use]
     pub fn partition(&self, partition: &TopicIdPartition) -> Option<&PartitionImage> {
         self.topics.get(&partition.topic_id)?.partition(partition.partition)
@@ -166,7 +148,6 @@ impl MetadataImage {
         self.partition_count
     }
 
-    /// One broker.
     #[must_use]
     pub fn broker(&self, id: BrokerId) -> Option<&Arc<BrokerImage>> {
         self.brokers.get(&id)

@@ -33,7 +33,6 @@ impl<T> SharedList<T> {
         self.chunks.is_empty()
     }
 
-    /// One item.
     #[must_use]
     pub fn get(&self, index: usize) -> Option<&T> {
         self.chunks.get(index / CHUNK_LEN)?.get(index % CHUNK_LEN)

@@ -10,12 +10,10 @@ use varve_replication::Recovery;
 use crate::shared_list::SharedList;
 use crate::topic_config::ConfigMap;
 
-/// A topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TopicImage {
     /// Its id, never used again.
     pub id: TopicId,
-    /// Its name.
     pub name: Arc<str>,
     /// Whether only brokers write to it.
     pub is_internal: bool,
@@ -26,7 +24,6 @@ pub struct TopicImage {
 }
 
 impl TopicImage {
-    /// One partition.
     #[must_use]
     pub fn partition(&self, index: PartitionIndex) -> Option<&PartitionImage> {
         usize::try_from(index.0).ok().and_then(|index| self.partitions.get(index))
@@ -52,7 +49,6 @@ impl TopicImage {
     }
 }
 
-/// One partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionImage {
     /// The replicas; the first one is the preferred leader.

@@ -13,7 +13,6 @@ pub const CLUSTER_METADATA: &str = "__cluster_metadata";
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidTopicName {
-    /// Nothing.
     #[error("Topic name is invalid: the empty string is not allowed")]
     Empty,
     /// `.` or `..`.

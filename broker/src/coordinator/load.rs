@@ -26,7 +26,6 @@ pub(crate) enum LoadError {
     /// The file cannot be read.
     #[error("failed to read at offset {offset}: {source}")]
     Io {
-        /// Where.
         offset: Offset,
         /// The error of the operating system.
         source: io::Error,
@@ -34,7 +33,6 @@ pub(crate) enum LoadError {
     /// A batch cannot be decoded.
     #[error("failed to decode the batch at offset {offset}: {source}")]
     Batch {
-        /// Where.
         offset: Offset,
         /// What is wrong.
         source: BatchError,

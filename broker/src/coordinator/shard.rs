@@ -32,7 +32,7 @@ use crate::spawn::AbortOnPanic;
 /// Entries expire late by at most this fraction of their expiration time.
 const EXPIRY_CHECKS_PER_EXPIRATION: i64 = 20;
 const EXPIRY_CHECK_MS_MIN: i64 = 100;
-/// Like `offsets.retention.check.interval.ms`.
+/// Corresponds to Kafka's `offsets.retention.check.interval.ms`.
 const EXPIRY_CHECK_MS_MAX: i64 = 600_000;
 /// The longest pause before a log that is not readable yet is checked again.
 const LOG_RETRY: Duration = Duration::from_millis(20);
@@ -117,7 +117,6 @@ impl<M: StateMachine> DerefMut for Locked<'_, M> {
     }
 }
 
-/// Both clocks.
 fn now() -> Now {
     Now { monotonic: Millis(clock::monotonic_ms()), wall: clock::wall() }
 }

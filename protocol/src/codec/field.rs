@@ -92,7 +92,7 @@ pub struct Float64 {
 }
 
 impl Float64 {
-    /// The number.
+    /// Returns the floating-point number.
     #[must_use]
     pub fn get(self) -> f64 {
         f64::from_bits(self.bits)

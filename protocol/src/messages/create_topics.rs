@@ -4,7 +4,7 @@ use crate::codec::message;
 use crate::vocabulary::TopicId;
 
 message! {
-    /// Creates topics.
+    /// Creates topics with their partitions and configuration.
     pub struct CreateTopicsRequest, versions 2..=7, flexible 5 {
         topics: Vec<CreatableTopic> = Vec::new(), 2..;
         timeout_ms: i32 = 60000, 2..;

@@ -3,7 +3,7 @@
 use crate::codec::message;
 
 message! {
-    /// Deletes groups.
+    /// Deletes empty groups and their committed offsets.
     pub struct DeleteGroupsRequest, versions 0..=2, flexible 2 {
         groups_names: Vec<String> = Vec::new(), 0..;
     }

@@ -4,7 +4,7 @@ use crate::codec::message;
 use crate::vocabulary::TopicId;
 
 message! {
-    /// Deletes topics.
+    /// Deletes topics with all their records.
     pub struct DeleteTopicsRequest, versions 1..=6, flexible 4 {
         topics: Vec<DeleteTopicState> = Vec::new(), 6..;
         topic_names: Vec<String> = Vec::new(), 1..=5;

@@ -3,7 +3,7 @@
 use crate::codec::message;
 
 message! {
-    /// Lists groups.
+    /// Lists the groups that a broker coordinates.
     pub struct ListGroupsRequest, versions 0..=5, flexible 3 {
         states_filter: Vec<String> = Vec::new(), 4..;
         types_filter: Vec<String> = Vec::new(), 5..;

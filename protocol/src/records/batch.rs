@@ -30,7 +30,7 @@ impl RecordBatch {
         Ok(Self { bytes: bytes.slice(..header.size()), header })
     }
 
-    /// The header.
+    /// The fields that precede the records.
     pub const fn header(&self) -> &BatchHeader {
         &self.header
     }

@@ -10,17 +10,17 @@ use thiserror::Error;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Compression {
-    /// No compression.
+    /// The records are not compressed.
     #[default]
     None = 0,
-    /// RFC 1952.
+    /// The gzip format of RFC 1952.
     Gzip = 1,
     /// Snappy. It is written in Xerial's framing, like the Java client does, and read with or
     /// without that framing.
     Snappy = 2,
     /// The LZ4 frame format with independent blocks.
     Lz4 = 3,
-    /// RFC 8878.
+    /// The Zstandard format of RFC 8878.
     Zstd = 4,
 }
 

@@ -69,7 +69,7 @@ pub enum BatchError {
     RecordCount {
         /// The count field.
         stated: i32,
-        /// Records found.
+        /// The number of records that the batch contains.
         found: i32,
     },
     /// The batch has more bytes than its number of records needs.
@@ -137,7 +137,7 @@ pub enum DecompressError {
     /// The data is not valid for the codec.
     #[error("invalid {compression} data: {reason}")]
     Malformed {
-        /// The codec.
+        /// The codec that the header names.
         compression: Compression,
         /// The error of the codec.
         reason: Box<str>,
@@ -145,7 +145,7 @@ pub enum DecompressError {
     /// The output exceeds [`DecompressLimits::output_max`](super::DecompressLimits::output_max).
     #[error("decompresses to more than the {output_max} bytes allowed")]
     TooLarge {
-        /// The limit.
+        /// The maximum size after decompression, in bytes.
         output_max: usize,
     },
     /// The ratio of output to input exceeds
@@ -154,7 +154,7 @@ pub enum DecompressError {
     Ratio {
         /// The size of the compressed data, in bytes.
         input: usize,
-        /// The limit.
+        /// The maximum ratio of decompressed to compressed size.
         ratio_max: usize,
     },
 }

@@ -139,7 +139,7 @@ pub struct BatchHeader {
     pub batch_length: i32,
     /// The epoch of the leader that appended the batch; −1 from a client.
     pub partition_leader_epoch: LeaderEpoch,
-    /// Always 2.
+    /// The version of the batch format, which is always 2.
     pub magic: i8,
     /// The stored CRC-32C of everything after this field.
     pub crc: u32,

@@ -65,7 +65,7 @@ impl ValidatedBatch {
         RecordBatch::parse(&self.bytes).expect("a validated batch is whole")
     }
 
-    /// The codec.
+    /// The codec with which the records are compressed.
     pub fn compression(&self) -> Compression {
         self.header.compression().expect("validation refuses unknown codecs")
     }

@@ -16,7 +16,7 @@ pub trait Request: Message {
 /// The versions of an API that varve announces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ApiRange {
-    /// The API.
+    /// The API to which the versions belong.
     pub api: ApiKey,
     /// The lowest announced version.
     pub min_version: i16,

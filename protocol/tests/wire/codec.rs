@@ -23,7 +23,6 @@ pub(crate) enum Side {
 /// One message of one API.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Codec {
-    /// The API.
     pub(crate) api: ApiKey,
     /// Which message of it.
     pub(crate) side: Side,
@@ -35,7 +34,6 @@ pub(crate) struct Codec {
 
 /// The result of decoding and encoding a body.
 pub(crate) struct Recoded {
-    /// Written again.
     pub(crate) bytes: Bytes,
     /// Bytes after the last field.
     pub(crate) unread: usize,

@@ -7,7 +7,6 @@ use serde_json::Value;
 pub(crate) struct Pair {
     /// The client library.
     pub(crate) client: String,
-    /// API key.
     pub(crate) api: i16,
     /// The version of both.
     pub(crate) version: i16,

@@ -16,7 +16,6 @@ pub struct LogEntry {
     pub index: u64,
     /// The term of the leader that created it.
     pub term: u64,
-    /// Its content.
     pub payload: Payload,
 }
 

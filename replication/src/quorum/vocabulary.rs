@@ -10,7 +10,6 @@ use super::malformed::MalformedBytes;
 /// The settings of a quorum.
 #[derive(Clone, Debug)]
 pub struct QuorumOptions {
-    /// This broker.
     pub id: BrokerId,
     /// The voters before the first membership change in the log; the same on every broker.
     pub voters: Vec<BrokerId>,
@@ -77,7 +76,6 @@ pub struct QuorumDone {
 /// The leader, and its term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QuorumRole {
-    /// The term.
     pub term: u64,
     /// Its leader, if it is known.
     pub leader: Option<BrokerId>,
@@ -96,7 +94,6 @@ pub struct QuorumStatus {
     pub applied: u64,
     /// The last entry.
     pub last: u64,
-    /// The members.
     pub membership: Membership,
     /// The voters at the first entry of the log.
     pub first_voters: Vec<BrokerId>,
@@ -112,7 +109,6 @@ pub struct QuorumStatus {
 /// the terms are equal, and failed otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Proposed {
-    /// The term.
     pub term: u64,
     /// The log index.
     pub index: u64,

@@ -89,14 +89,12 @@ pub enum LivenessChange {
     Fence(Vec<Fencing>),
     /// Unfence a broker that is alive again.
     Unfence {
-        /// Which.
         id: BrokerId,
         /// Of its registration.
         epoch: i64,
     },
     /// A broker is about to shut down.
     ShutDown {
-        /// Which.
         id: BrokerId,
         /// Of its registration.
         epoch: i64,
@@ -108,11 +106,9 @@ pub enum LivenessChange {
 /// A broker to fence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Fencing {
-    /// The broker.
     pub id: BrokerId,
     /// The epoch of its registration.
     pub epoch: i64,
-    /// The reason.
     pub why: &'static str,
     /// Time since its last heartbeat.
     pub silent_ms: i64,

@@ -14,7 +14,6 @@ use crate::reports::ReportedLog;
 /// A broker requests other in-sync replicas, and reports its logs for elections.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlterPartitions {
-    /// The leader.
     pub leader: BrokerId,
     /// Of its registration.
     pub epoch: i64,
@@ -58,10 +57,8 @@ impl Change for AlterPartitions {
     }
 }
 
-/// Elects leaders.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ElectLeaders {
-    /// How.
     pub election: Election,
     /// Of which partitions.
     pub partitions: Vec<TopicIdPartition>,

@@ -16,7 +16,6 @@ use crate::planning::Planning;
 /// Creates topics, each under a fresh id.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateTopics {
-    /// Which.
     pub topics: Vec<NewTopic>,
     /// Only check the request.
     pub validate_only: bool,
@@ -62,7 +61,6 @@ impl Change for CreateTopics {
     }
 }
 
-/// Deletes topics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeleteTopics(pub Vec<TopicSelector>);
 

@@ -201,7 +201,6 @@ pub enum RemovalRefused {
         "{replicas} partitions have a replica on broker {broker}; move them to other brokers first"
     )]
     HoldsReplicas {
-        /// The broker.
         broker: BrokerId,
         /// The number of its replicas.
         replicas: usize,

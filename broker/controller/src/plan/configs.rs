@@ -17,7 +17,6 @@ use super::partition_changes::apply_topic_rules;
 pub enum ConfigResource {
     /// A topic, by name.
     Topic(String),
-    /// One broker.
     Broker(BrokerId),
     /// The default of all brokers.
     Cluster,
@@ -26,9 +25,7 @@ pub enum ConfigResource {
 /// A request for other configuration values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigChange {
-    /// Whose.
     pub resource: ConfigResource,
-    /// Which.
     pub edits: ConfigEdits,
 }
 

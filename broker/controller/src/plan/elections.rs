@@ -35,12 +35,7 @@ pub enum Election {
 pub enum ElectionRefused {
     /// There is no such partition.
     #[error("No such topic as {topic}-{partition}")]
-    UnknownPartition {
-        /// The topic.
-        topic: String,
-        /// The partition.
-        partition: i32,
-    },
+    UnknownPartition { topic: String, partition: i32 },
     /// It has the leader that it should have.
     #[error("Leader election not needed for the partition.")]
     NotNeeded,

@@ -99,9 +99,8 @@ pub enum TopicError {
          is not consistent with previous partitions, which have {expected} replica(s)."
     )]
     AssignmentUneven {
-        /// This partition's.
         found: usize,
-        /// The others'.
+        /// The number of replicas of the other partitions.
         expected: usize,
     },
     /// Manual replicas for another number of partitions than are added.
@@ -123,7 +122,6 @@ pub enum TopicError {
         "The topic {name} currently has {current} partition(s); {wanted} would not be an increase."
     )]
     FewerPartitions {
-        /// The topic.
         name: String,
         /// How many it has.
         current: usize,
@@ -159,7 +157,7 @@ pub enum TopicError {
     ByController {
         /// Its word for it.
         code: ErrorCode,
-        /// Its words.
+        /// The controller's error message.
         message: String,
     },
     /// The client gave no time.

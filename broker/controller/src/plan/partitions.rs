@@ -12,7 +12,6 @@ use super::{PlanSettings, partition_record};
 /// A request for more partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewPartitions {
-    /// The topic.
     pub name: String,
     /// How many partitions it is to have in all.
     pub count: i32,

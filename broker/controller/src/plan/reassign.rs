@@ -20,7 +20,6 @@ use super::remaining_copies::may_cancel;
 pub struct Reassignment {
     /// The topic's name.
     pub topic: String,
-    /// The partition.
     pub partition: i32,
     /// The new replicas, preferred leader first; `None` cancels the current reassignment.
     pub replicas: Option<Vec<i32>>,
@@ -36,12 +35,7 @@ pub enum ReassignmentRefused {
     UnknownTopic(String),
     /// There is no such partition.
     #[error("Unable to find partition {topic}:{partition}.")]
-    UnknownPartition {
-        /// The topic.
-        topic: String,
-        /// The partition.
-        partition: i32,
-    },
+    UnknownPartition { topic: String, partition: i32 },
     /// The list is empty.
     #[error("The manual partition assignment includes an empty replica list.")]
     Empty,

@@ -20,7 +20,6 @@ use super::{PlanSettings, partition_record};
 /// A request for a new topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewTopic {
-    /// Its name.
     pub name: String,
     /// How many partitions; none for the default.
     pub partition_count: Option<i32>,
@@ -28,7 +27,6 @@ pub struct NewTopic {
     pub replication_factor: Option<i16>,
     /// Replicas chosen by the client; empty to let the broker choose.
     pub assignments: Vec<ReplicaAssignment>,
-    /// Configuration values.
     pub configs: Vec<(String, Option<String>)>,
 }
 
@@ -72,9 +70,7 @@ pub struct PlannedTopic {
 /// How a client names a topic to be deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum TopicSelector {
-    /// By name.
     Name(String),
-    /// By id.
     Id(TopicId),
 }
 

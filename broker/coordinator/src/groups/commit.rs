@@ -37,9 +37,7 @@ pub struct TransactionalCommit {
     /// The group, the member and the offsets. Requests before v3 have no member: generation −1 and an
     /// empty member id.
     pub commit: Commit,
-    /// The producer.
     pub producer_id: ProducerId,
-    /// Its epoch.
     pub producer_epoch: ProducerEpoch,
 }
 
@@ -50,7 +48,6 @@ pub struct CommitOffset {
     pub topic: String,
     /// The topic's id.
     pub topic_id: TopicId,
-    /// The partition.
     pub partition: i32,
     /// The next offset to read.
     pub offset: i64,

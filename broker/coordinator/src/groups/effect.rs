@@ -13,9 +13,7 @@ pub type Effect = state_machine::Effect<Answer, CoordinatorRecord, GroupEvent>;
 /// A late answer, by kind of request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
-    /// To JoinGroup.
     Join(JoinAnswer),
-    /// To SyncGroup.
     Sync(SyncAnswer),
     /// To OffsetCommit and TxnOffsetCommit, for all partitions that the core was given, and to the
     /// end of a transaction.
@@ -46,7 +44,6 @@ pub struct JoinAnswer {
 }
 
 impl JoinAnswer {
-    /// A refusal.
     #[must_use]
     pub fn error(error: ErrorCode, member_id: &str) -> Self {
         Self {
@@ -65,7 +62,6 @@ impl JoinAnswer {
 /// A member as the leader sees it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JoinedMember {
-    /// Its id.
     pub member_id: String,
     /// Its static instance id.
     pub group_instance_id: Option<String>,
@@ -87,7 +83,6 @@ pub struct SyncAnswer {
 }
 
 impl SyncAnswer {
-    /// A refusal.
     #[must_use]
     pub fn error(error: ErrorCode) -> Self {
         Self { error, protocol_type: None, protocol_name: None, assignment: Bytes::new() }
@@ -114,7 +109,6 @@ pub enum RebalanceCause {
 }
 
 impl RebalanceCause {
-    /// All causes.
     pub const ALL: [Self; 7] = [
         Self::Joined,
         Self::JoinedAgain,
@@ -144,35 +138,18 @@ impl RebalanceCause {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GroupEvent {
     /// A join phase began.
-    RebalanceStarted {
-        /// Which group.
-        group: GroupId,
-        /// Why.
-        reason: String,
-    },
+    RebalanceStarted { group: GroupId, reason: String },
     /// An assignment is stored and given out.
     RebalanceCompleted {
-        /// Which group.
         group: GroupId,
-        /// Its generation.
         generation: i32,
         /// How many members it has.
         members: usize,
     },
     /// The last member went.
-    GroupEmptied {
-        /// Which group.
-        group: GroupId,
-        /// Its generation.
-        generation: i32,
-    },
+    GroupEmptied { group: GroupId, generation: i32 },
     /// The session of a member expired.
-    MemberExpired {
-        /// Which group.
-        group: GroupId,
-        /// Which member.
-        member: MemberId,
-    },
+    MemberExpired { group: GroupId, member: MemberId },
     /// Offsets were committed.
     OffsetsCommitted {
         /// How many partitions.
@@ -180,7 +157,6 @@ pub enum GroupEvent {
     },
     /// Offsets outlived their retention.
     OffsetsExpired {
-        /// Which group.
         group: GroupId,
         /// How many partitions.
         count: usize,

@@ -25,7 +25,7 @@ use crate::time::{Millis, Now};
 ///
 /// JoinGroup returns a new generation before it is stored. A coordinator that loads the group
 /// therefore continues a whole stride above the stored generation, so that no generation is
-/// assigned twice (invariant B3).
+/// assigned twice.
 pub(super) const GENERATION_STRIDE: i32 = 64;
 
 /// The state of a group.
@@ -88,20 +88,14 @@ pub(super) struct SyncPhase {
 /// A state's name, as DescribeGroups and ListGroups spell it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StateName {
-    /// `Empty`
     Empty,
-    /// `PreparingRebalance`
     PreparingRebalance,
-    /// `CompletingRebalance`
     CompletingRebalance,
-    /// `Stable`
     Stable,
-    /// `Dead`
     Dead,
 }
 
 impl StateName {
-    /// All states.
     pub const ALL: [Self; 5] = [
         Self::Empty,
         Self::PreparingRebalance,
@@ -197,7 +191,6 @@ impl Group {
         }
     }
 
-    /// Its id.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.id

@@ -49,7 +49,6 @@ pub struct Join {
 }
 
 impl Group {
-    /// Handles JoinGroup.
     pub(super) fn on_join(&mut self, step: &mut Step<'_>, join: Join, token: Token) {
         if !self.accepts(&join.member_id, step.settings.members_max) {
             self.remove_member(step, &join.member_id);

@@ -19,7 +19,6 @@ pub struct Protocol {
 /// A member: who it is, what it supports, what it waits for.
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// Its id.
     pub id: MemberId,
     /// The instance id of a static member.
     pub instance_id: Option<String>,

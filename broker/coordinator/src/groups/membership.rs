@@ -19,7 +19,6 @@ pub struct Heartbeat<'a> {
     pub member_id: &'a str,
     /// Its instance id.
     pub instance_id: Option<&'a str>,
-    /// Its generation.
     pub generation: i32,
 }
 
@@ -35,7 +34,6 @@ pub struct LeavingMember {
 }
 
 impl Group {
-    /// Handles Heartbeat.
     pub(super) fn on_heartbeat(&mut self, step: &mut Step<'_>, beat: &Heartbeat<'_>) -> ErrorCode {
         if self.is_dead() {
             return ErrorCode::CoordinatorNotAvailable;

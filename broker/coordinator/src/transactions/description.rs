@@ -35,7 +35,6 @@ pub struct TransactionListing {
     pub transactional_id: Arc<str>,
     /// The state of the transaction.
     pub state: TransactionState,
-    /// The producer.
     pub producer_id: ProducerId,
     /// When the transaction started; `None` before the first one.
     pub started_at: Option<TimestampMs>,

@@ -13,7 +13,6 @@ pub enum Request {
     End(End),
 }
 
-/// InitProducerId.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Init {
     pub timeout_ms: i32,
@@ -31,7 +30,6 @@ pub struct AddPartitions {
     pub partitions: Vec<(String, i32)>,
 }
 
-/// EndTxn.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct End {
     pub producer: ProducerIdentity,

@@ -30,7 +30,6 @@ pub enum TransactionState {
 }
 
 impl TransactionState {
-    /// All states.
     pub const ALL: [Self; 7] = [
         Self::Empty,
         Self::Ongoing,
@@ -41,7 +40,7 @@ impl TransactionState {
         Self::Dead,
     ];
 
-    /// Kafka's name.
+    /// The name of the state in Kafka.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

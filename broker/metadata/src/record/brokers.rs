@@ -14,7 +14,6 @@ message! {
     /// A broker has started.
     #[derive(Eq)]
     pub struct RegisterBrokerRecord, versions 0..=0, flexible NEVER {
-        /// Which broker.
         id: BrokerId = BrokerId(-1), 0..;
         /// Of this run of the process.
         incarnation: u128 = 0, 0..;
@@ -68,7 +67,6 @@ message! {
     /// The state of a registered broker has changed. Fields that are `None` stay the same.
     #[derive(Copy, Eq)]
     pub struct BrokerChangeRecord, versions 0..=0, flexible NEVER {
-        /// Which broker.
         id: BrokerId = BrokerId(-1), 0..;
         /// The epoch of its current registration.
         epoch: i64 = 0, 0..;

@@ -15,9 +15,7 @@ use crate::topic_config::ConfigMap;
 pub enum ConfigTarget {
     /// One topic, by id, so that a topic recreated under the same name starts afresh.
     Topic(TopicId),
-    /// One broker.
     Broker(BrokerId),
-    /// All brokers.
     Cluster,
 }
 
@@ -52,9 +50,7 @@ message! {
     /// One configuration value.
     #[derive(Eq)]
     pub struct ConfigRecord, versions 0..=0, flexible NEVER {
-        /// Whose.
         target: ConfigTarget = ConfigTarget::Cluster, 0..;
-        /// The key.
         name: String = String::new(), 0..;
         /// The value; none removes it.
         value: Option<String> = None, 0..;

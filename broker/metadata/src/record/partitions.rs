@@ -15,7 +15,6 @@ message! {
     /// A new partition.
     #[derive(Eq)]
     pub struct PartitionRecord, versions 0..=0, flexible NEVER {
-        /// The topic.
         topic_id: TopicId = TopicId::ZERO, 0..;
         /// Its number, the next one of the topic.
         partition: PartitionIndex = PartitionIndex(0), 0..;
@@ -71,9 +70,7 @@ message! {
     /// A partition has changed. Fields that are `None` stay the same.
     #[derive(Eq)]
     pub struct PartitionChangeRecord, versions 0..=0, flexible NEVER {
-        /// The topic.
         topic_id: TopicId = TopicId::ZERO, 0..;
-        /// The partition.
         partition: PartitionIndex = PartitionIndex(0), 0..;
         /// The new leader, which also starts a new leader epoch; `Some(None)` for no leader.
         leader: Option<Option<BrokerId>> = None, 0..;

@@ -8,7 +8,6 @@ use crate::delta::Delta;
 use crate::image::{ApplyError, MetadataImage};
 
 message! {
-    /// A topic.
     #[derive(Eq)]
     pub struct TopicRecord, versions 0..=0, flexible NEVER {
         /// Its id, never used again.

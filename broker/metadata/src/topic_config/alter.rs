@@ -52,7 +52,6 @@ impl AlterOperation {
 /// A requested change of one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigEdit {
-    /// The key.
     pub name: String,
     /// How to change the key.
     pub operation: AlterOperation,
@@ -87,7 +86,6 @@ pub enum AlterError {
     NotAList {
         /// The name of the operation.
         operation: &'static str,
-        /// The key.
         name: String,
     },
     /// There is no topic configuration with this name.

@@ -46,7 +46,6 @@ pub struct ConfigSynonym {
     pub name: &'static str,
     /// Its value in this layer.
     pub value: Option<String>,
-    /// The layer.
     pub source: ConfigSource,
 }
 

@@ -7,15 +7,15 @@ use super::definition::{ConfigDefinition, ConfigKind, Validator};
 /// A valid value of a configuration key.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ConfigValue {
-    /// For [`ConfigKind::Boolean`].
+    /// A value of [`ConfigKind::Boolean`].
     Boolean(bool),
-    /// For [`ConfigKind::Int`] and [`ConfigKind::Long`].
+    /// A value of [`ConfigKind::Int`] and [`ConfigKind::Long`].
     Integer(i64),
-    /// For [`ConfigKind::Double`].
+    /// A value of [`ConfigKind::Double`].
     Double(f64),
-    /// For [`ConfigKind::String`].
+    /// A value of [`ConfigKind::String`].
     Text(String),
-    /// For [`ConfigKind::List`].
+    /// A value of [`ConfigKind::List`].
     List(Vec<String>),
 }
 
@@ -36,7 +36,6 @@ impl fmt::Display for ConfigValue {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("Invalid value {value} for configuration {name}: {reason}")]
 pub struct InvalidValue {
-    /// The key.
     pub name: String,
     /// The invalid value.
     pub value: String,

@@ -36,13 +36,10 @@ pub struct GroupCoordinator {
 /// A group as metrics and the command line see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupSnapshot {
-    /// Its id.
     pub group_id: String,
-    /// Its state.
     pub state: StateName,
     /// The kind of group; empty when it only holds offsets.
     pub protocol_type: String,
-    /// Its generation.
     pub generation: i32,
     /// How many members it has.
     pub members: usize,
@@ -55,9 +52,7 @@ pub struct GroupSnapshot {
 /// A committed offset and how far it is behind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OffsetSnapshot {
-    /// The topic.
     pub topic: String,
-    /// The partition.
     pub partition: i32,
     /// The next offset to read.
     pub offset: i64,

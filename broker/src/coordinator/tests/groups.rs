@@ -1,6 +1,6 @@
 //! The coordinator with a log shard and a simulated disk that can lose its power at any sync.
 //!
-//! Acknowledged changes survive. Committed offsets never decrease (B1), and deleted groups stay
+//! Acknowledged changes survive. Committed offsets never decrease, and deleted groups stay
 //! deleted. A group's generation is at least the last one whose assignment a member received.
 //! Offsets of an open transaction stay pending, and can be committed afterwards. Changes in
 //! progress may or may not survive. Checkpoints, rolls and compaction run during the test.

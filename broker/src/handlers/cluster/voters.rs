@@ -22,7 +22,6 @@ impl Handler for AddRaftVoterRequest {
         Operation::Alter.on([Resource::Cluster])
     }
 
-    /// AddRaftVoter.
     async fn handle(
         broker: &Arc<Broker>,
         context: &RequestContext,
@@ -49,7 +48,6 @@ impl Handler for RemoveRaftVoterRequest {
         Operation::Alter.on([Resource::Cluster])
     }
 
-    /// RemoveRaftVoter.
     async fn handle(
         broker: &Arc<Broker>,
         context: &RequestContext,

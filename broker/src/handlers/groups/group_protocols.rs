@@ -32,7 +32,6 @@ impl Handler for ConsumerGroupHeartbeatRequest {
         Operation::Read.on([Resource::Group(&self.group_id)])
     }
 
-    /// ConsumerGroupHeartbeat.
     async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,
@@ -80,7 +79,6 @@ impl Handler for ShareGroupHeartbeatRequest {
         Operation::Read.on([Resource::Group(&self.group_id)])
     }
 
-    /// ShareGroupHeartbeat.
     async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,

@@ -26,7 +26,6 @@ impl Handler for DescribeAclsRequest {
         Operation::Describe.on([Resource::Cluster])
     }
 
-    /// DescribeAcls.
     async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,
@@ -48,7 +47,6 @@ impl Handler for CreateAclsRequest {
         Operation::Alter.on([Resource::Cluster])
     }
 
-    /// CreateAcls.
     async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,
@@ -73,7 +71,6 @@ impl Handler for DeleteAclsRequest {
         Operation::Alter.on([Resource::Cluster])
     }
 
-    /// DeleteAcls.
     async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,

@@ -51,7 +51,6 @@ impl Handler for DescribeClientQuotasRequest {
         Operation::DescribeConfigs.on([Resource::Cluster])
     }
 
-    /// DescribeClientQuotas.
     async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,
@@ -102,7 +101,6 @@ impl Handler for AlterClientQuotasRequest {
         Operation::AlterConfigs.on([Resource::Cluster])
     }
 
-    /// AlterClientQuotas.
     async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,

@@ -21,7 +21,6 @@ impl Handler for SaslHandshakeRequest {
         std::iter::empty()
     }
 
-    /// SaslHandshake.
     async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,
@@ -39,7 +38,6 @@ impl Handler for SaslAuthenticateRequest {
         std::iter::empty()
     }
 
-    /// SaslAuthenticate.
     async fn handle(
         _broker: &Arc<Broker>,
         context: &RequestContext,

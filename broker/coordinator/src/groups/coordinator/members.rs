@@ -18,7 +18,6 @@ use crate::state_machine::{Phase, Token};
 use crate::time::Now;
 
 impl Coordinator {
-    /// JoinGroup.
     pub fn on_join(&mut self, now: Now, mut join: Join, token: Token) {
         let refusal = self.require_active().and_then(|()| self.validate_join(&join));
         if let Err(error) = refusal {
@@ -69,7 +68,6 @@ impl Coordinator {
         Ok(())
     }
 
-    /// SyncGroup.
     pub fn on_sync(&mut self, now: Now, sync: Sync, token: Token) {
         let mut step = step(&self.settings, &mut self.out, now);
         let refusal = if sync.group_id.is_empty() {

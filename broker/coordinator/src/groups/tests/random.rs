@@ -1,10 +1,10 @@
 //! Random interleavings of clients, time, slow and failing disks and crashes.
 //!
 //! The test checks these properties. Every request is answered once. Generations strictly increase,
-//! also across crashes, and each has one leader (B3). A commit of an old generation is refused once
-//! a newer one is complete (B2). Committed offsets match the acknowledged commits, also after
-//! crashes (B1, B4). The offsets of a transaction appear together when it commits. After the faults
-//! end, every group becomes stable with all its clients, and no offset stays pending.
+//! also across crashes, and each has one leader. A commit of an old generation is refused once a
+//! newer one is complete. Committed offsets match the acknowledged commits, also after crashes. The
+//! offsets of a transaction appear together when it commits. After the faults end, every group
+//! becomes stable with all its clients, and no offset stays pending.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

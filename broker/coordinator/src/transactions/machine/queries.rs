@@ -42,7 +42,6 @@ impl TransactionMachine {
         Ok(partitions.into_iter().map(with_code).collect())
     }
 
-    /// DescribeTransactions.
     pub fn describe(&self, id: &str) -> Result<TransactionDescription, ErrorCode> {
         let (id, transaction) = self.find(id)?.ok_or(ErrorCode::TransactionalIdNotFound)?;
         Ok(TransactionDescription {
@@ -55,7 +54,6 @@ impl TransactionMachine {
         })
     }
 
-    /// ListTransactions.
     pub fn list(&self) -> Vec<TransactionListing> {
         self.entries
             .iter()

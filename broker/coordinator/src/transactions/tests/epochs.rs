@@ -41,7 +41,7 @@ fn a_new_producer_aborts_the_ongoing_transaction() {
     ]);
 }
 
-/// KIP-360.
+/// Source: the rules of KIP-360.
 #[test]
 fn a_producer_continues_with_its_identity() {
     check(&[
