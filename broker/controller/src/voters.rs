@@ -200,10 +200,18 @@ mod tests {
         image
     }
 
+    /// The registered brokers.
+    #[derive(Clone, Copy)]
+    struct Brokers {
+        alive: &'static [i32],
+        dead: &'static [i32],
+    }
+
     /// `request` is such as `+4` or `-1`, with `even` behind it where that is allowed; broker 1 is
     /// the controller, and all that are registered have the log but 9, which is far behind.
     #[track_caller]
-    fn check(voters: &[i32], (alive, dead): (&[i32], &[i32]), request: &str, expected: &str) {
+    fn check(voters: &[i32], brokers: Brokers, request: &str, expected: &str) {
+        let Brokers { alive, dead } = brokers;
         let ids = |ids: &[i32]| ids.iter().copied().map(BrokerId).collect::<Vec<_>>();
         let members = [alive, dead].concat();
         let behind = |id: &i32| (BrokerId(*id), if *id == 9 { 10 } else { 5_000 });
@@ -234,7 +242,7 @@ mod tests {
 
     #[test]
     fn voters_change_only_where_that_is_safe() {
-        let four = (&[1, 2, 3, 4][..], &[][..]);
+        let four = Brokers { alive: &[1, 2, 3, 4], dead: &[] };
         check(&[1, 2, 3], four, "+4", "there would be 4 voters");
         check(&[1, 2, 3], four, "+4 even", "AddVoter(BrokerId(4))");
         check(&[1, 2], four, "+4", "AddVoter(BrokerId(4))");
@@ -246,13 +254,13 @@ mod tests {
         check(&[1, 2, 3], four, "+3", "is already a voter");
         check(&[1, 2, 3], four, "-4", "is not a voter");
         check(&[1, 2, 3], four, "+5 even", "is not registered");
-        let six = (&[1, 2, 3, 4, 5, 6][..], &[][..]);
+        let six = Brokers { alive: &[1, 2, 3, 4, 5, 6], dead: &[] };
         check(&[1, 2, 3, 4, 5], six, "+6 even", "the maximum");
     }
 
     #[test]
     fn a_change_must_leave_a_live_majority() {
-        let some_dead = (&[1, 2, 4, 9][..], &[3, 5][..]);
+        let some_dead = Brokers { alive: &[1, 2, 4, 9], dead: &[3, 5] };
         check(&[1, 2, 3], some_dead, "+5 even", "is fenced");
         check(&[1, 2, 3], some_dead, "+9 even", "4990 entries behind");
         check(&[1, 2, 3], some_dead, "-2 even", "only 1 of the 2 voters would be alive");

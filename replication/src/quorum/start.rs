@@ -53,7 +53,7 @@ impl Quorum {
             commit,
             ..eraftpb::HardState::default()
         };
-        let store = Store::new(hard_state, (&bootstrap, &members), snapshot.as_ref(), entries);
+        let store = Store::new(hard_state, &bootstrap, &members, snapshot.as_ref(), entries);
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&config(options, applied), store, &logger);
         let mut quorum = Self {

@@ -35,7 +35,8 @@ pub(super) struct Store {
 impl Store {
     pub(super) fn new(
         hard_state: HardState,
-        (bootstrap, members): (&Membership, &Membership),
+        bootstrap: &Membership,
+        members: &Membership,
         snapshot: Option<&QuorumSnapshot>,
         entries: VecDeque<Entry>,
     ) -> Self {

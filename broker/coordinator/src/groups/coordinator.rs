@@ -195,7 +195,7 @@ impl StateMachine for Coordinator {
                 match (result, producer_id) {
                     (Ok(()), None) => self.on_committed(now, group, offsets),
                     (Ok(()), Some(producer_id)) => {
-                        self.on_committed_in_transaction(now, (producer_id, group), offsets);
+                        self.on_committed_in_transaction(now, producer_id, group, offsets);
                     }
                     (Err(_), _) => {}
                 }

@@ -66,7 +66,8 @@ impl PendingOffsets {
     pub(super) fn insert(
         &mut self,
         producer_id: ProducerId,
-        (topic, partition): (&str, i32),
+        topic: &str,
+        partition: i32,
         committed: Committed,
     ) {
         let entry = Entry { committed, order: self.inserted };

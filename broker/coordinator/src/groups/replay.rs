@@ -61,7 +61,7 @@ impl LogReplay for Replay {
         {
             self.transactions.entry(producer_id).or_default().insert(group.clone());
             let known = self.groups.entry(group).or_default();
-            known.pending_offsets.insert(producer_id, (&topic, partition), value);
+            known.pending_offsets.insert(producer_id, &topic, partition, value);
         }
     }
 

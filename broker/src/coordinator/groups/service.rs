@@ -8,9 +8,9 @@ use varve_coordinator::groups::{
     Answer, Commit, Coordinator, GroupSettings, Join, JoinAnswer, RebalanceCause, StateName, Sync,
     SyncAnswer, TEXT_BYTES_MAX, TransactionalCommit,
 };
-use varve_coordinator::{Now, Token, TransactionMarker};
+use varve_coordinator::{Millis, Now, Token, TransactionMarker};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{Offset, PartitionIndex, TimestampMs, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicId, TopicIdPartition};
 use varve_storage::TransactionCheck;
 
 use super::batch_times::BatchTimes;
@@ -255,7 +255,7 @@ impl GroupCoordinator {
                 .collect::<Vec<_>>()
         });
         let mut groups: Vec<GroupSnapshot> = groups.into_iter().flatten().flatten().collect();
-        let (wall, now_ms) = (clock::wall(), clock::monotonic_ms());
+        let now = Now { monotonic: Millis(clock::monotonic_ms()), wall: clock::wall() };
         // Not locked while it is used. A snapshot that is taken at the same time reads by itself.
         let mut batch_times = std::mem::take(&mut *self.batch_times.lock()).next_snapshot();
         for offset in groups.iter_mut().flat_map(|group| &mut group.offsets) {
@@ -265,7 +265,7 @@ impl GroupCoordinator {
             offset.lag = Some(lag);
             offset.behind_ms = match lag {
                 0 => Some(0),
-                _ => age_ms(&handle, next, (wall, now_ms), &mut batch_times),
+                _ => age_ms(&handle, next, now, &mut batch_times),
             };
         }
         *self.batch_times.lock() = batch_times;
@@ -312,29 +312,32 @@ fn unconsumed(committed: Offset, log_start: Offset, high_watermark: Offset) -> (
 fn age_ms(
     handle: &PartitionHandle,
     offset: Offset,
-    (wall, now_ms): (TimestampMs, i64),
+    now: Now,
     batch_times: &mut BatchTimes,
 ) -> Option<u64> {
     let read = || handle.reader().batch_timestamp(offset).ok().flatten();
-    let timestamp = batch_times.find((handle.partition(), offset), now_ms, read)?;
-    Some(u64::try_from(wall.0 - timestamp.0).unwrap_or(0))
+    let timestamp = batch_times.find((handle.partition(), offset), now.monotonic.0, read)?;
+    Some(u64::try_from(now.wall.0 - timestamp.0).unwrap_or(0))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
+
     use super::*;
 
     #[track_caller]
-    fn check(committed: i64, (log_start, high_watermark): (i64, i64), expected: (i64, i64)) {
-        let (next, lag) = unconsumed(Offset(committed), Offset(log_start), Offset(high_watermark));
+    fn check(committed: i64, readable: Range<i64>, expected: (i64, i64)) {
+        let (next, lag) =
+            unconsumed(Offset(committed), Offset(readable.start), Offset(readable.end));
         assert_eq!((next.0, lag), expected);
     }
 
     #[test]
     fn deleted_records_are_no_lag() {
-        check(15, (10, 20), (15, 5));
-        check(5, (10, 20), (10, 10));
-        check(5, (20, 20), (20, 0));
-        check(25, (10, 20), (25, 0));
+        check(15, 10..20, (15, 5));
+        check(5, 10..20, (10, 10));
+        check(5, 20..20, (20, 0));
+        check(25, 10..20, (25, 0));
     }
 }

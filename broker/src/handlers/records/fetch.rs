@@ -89,8 +89,8 @@ impl Handler for FetchRequest {
         let count = partitions.len();
         let _held = hold(count);
         let find = |partitions| find_targets(broker, &session, partitions, is_replica, &rack);
-        let limits = (bytes_min, wait);
-        let outcomes = read_until(context, &session, partitions, find, bounds, limits).await;
+        let until = WaitUntil { bytes_min, timeout: wait };
+        let outcomes = read_until(context, &session, partitions, find, bounds, until).await;
         let _held_for_changed = hold(outcomes.len().saturating_sub(count));
         let mut results = Vec::with_capacity(outcomes.len());
         let mut hints = LeaderHints::default();
@@ -241,6 +241,13 @@ struct ReadResult {
     bytes: usize,
 }
 
+/// When a fetch stops waiting for records.
+#[derive(Clone, Copy)]
+struct WaitUntil {
+    bytes_min: usize,
+    timeout: Duration,
+}
+
 /// Reads until there are `bytes_min` bytes or an error, or until the time is over. After the first
 /// pass, reads only partitions that have changed.
 async fn read_until(
@@ -249,9 +256,9 @@ async fn read_until(
     mut partitions: Vec<MarkedPartition>,
     find: impl Fn(Vec<MarkedPartition>) -> Vec<Target>,
     bounds: Bounds,
-    (bytes_min, wait): (usize, Duration),
+    until: WaitUntil,
 ) -> Vec<(Target, PartitionData)> {
-    let time_over = tokio::time::sleep(wait);
+    let time_over = tokio::time::sleep(until.timeout);
     tokio::pin!(time_over);
     let mut is_over = wait.is_zero() || session.is_empty();
     let mut results: BTreeMap<u64, ReadResult> = BTreeMap::new();
@@ -262,7 +269,7 @@ async fn read_until(
             results.insert(place, ReadResult { target, data, bytes });
         }
         let bytes = results.values().map(|result| result.bytes).sum::<usize>();
-        is_over |= pass.has_error || bytes >= bytes_min;
+        is_over |= pass.has_error || bytes >= until.bytes_min;
         if is_over && bytes == pass.bytes {
             return results.into_values().map(|result| (result.target, result.data)).collect();
         }

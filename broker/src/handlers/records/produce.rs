@@ -152,7 +152,7 @@ pub(crate) fn start(
     drop(image);
     let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
     let acks = acks.unwrap_or(Acks::All);
-    let batches = batches.start(transactional_id, (acks, timeout));
+    let batches = batches.start(transactional_id, acks, timeout);
     StartedProduce { topics, targets, batches }
 }
 

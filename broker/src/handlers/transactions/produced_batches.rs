@@ -124,7 +124,8 @@ impl ProducedBatches {
     pub(crate) fn start(
         self,
         transactional_id: Option<String>,
-        (acks, timeout): (Acks, Duration),
+        acks: Acks,
+        timeout: Duration,
     ) -> StartedBatches {
         let ProducedBatches { check, batches, producer, has_several_producers, has_unverified } =
             self;

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 
 use parking_lot::Mutex;
+use varve_coordinator::transactions::ProducerIdentity;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
     LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicIdPartition,
@@ -58,9 +59,10 @@ impl VerifiedPartitions {
     pub(crate) fn find(
         &self,
         partition: &TopicIdPartition,
-        (producer_id, producer_epoch): (ProducerId, ProducerEpoch),
+        producer: ProducerIdentity,
         leader_epoch: LeaderEpoch,
     ) -> Option<Verified> {
+        let (producer_id, producer_epoch) = producer;
         let found = self.generations.lock().find((*partition, producer_id))?;
         let is_current =
             (found.producer_epoch, found.leader_epoch) == (producer_epoch, leader_epoch);

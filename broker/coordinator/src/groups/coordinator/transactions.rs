@@ -73,7 +73,8 @@ impl Coordinator {
     pub(super) fn on_committed_in_transaction(
         &mut self,
         now: Now,
-        (producer_id, id): (ProducerId, GroupId),
+        producer_id: ProducerId,
+        id: GroupId,
         offsets: Vec<(String, i32, Committed)>,
     ) {
         let group = self.groups.entry(id.clone()).or_insert_with(|| Group::new(id.clone(), now));
@@ -81,7 +82,7 @@ impl Coordinator {
             if sabotage::is_on(Sabotage::ApplyPendingOffsets) {
                 group.offsets.insert(&topic, partition, committed.clone());
             }
-            group.pending_offsets.insert(producer_id, (&topic, partition), committed);
+            group.pending_offsets.insert(producer_id, &topic, partition, committed);
         }
         self.transactions.insert((producer_id, id));
     }

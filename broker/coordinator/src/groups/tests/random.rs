@@ -392,7 +392,7 @@ impl World {
                 }
             }
             (Asked::TransactionalCommit { producer, group, offset }, Answer::Commit(error)) => {
-                self.on_committed_in_transaction(token, producer, (group, offset), error);
+                self.on_committed_in_transaction(token, producer, group, offset, error);
             }
             (Asked::EndTransaction { producer }, Answer::Commit(error)) => {
                 self.on_transaction_ended(producer, error);

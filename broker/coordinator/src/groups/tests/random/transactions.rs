@@ -76,7 +76,8 @@ impl World {
         &mut self,
         token: Token,
         producer: usize,
-        (group, offset): (usize, i64),
+        group: usize,
+        offset: i64,
         error: ErrorCode,
     ) {
         let state = &mut self.producers[producer];
