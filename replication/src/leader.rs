@@ -16,7 +16,7 @@ use crate::positions::Positions;
 use crate::progress::Progress;
 use crate::sabotage::{self, Sabotage};
 
-/// The pause after a rejected proposal. The cause of a rejection rarely disappears sooner.
+/// The backoff after a rejected proposal. The cause of a rejection rarely disappears sooner.
 const PROPOSAL_BACKOFF_MS: i64 = 200;
 
 /// When a record on this replica counts towards the high watermark.

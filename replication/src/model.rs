@@ -111,7 +111,7 @@ struct Progress {
     fetch: FollowerFetch,
 }
 
-struct World {
+struct Model {
     choices: Choices,
     now: i64,
     nodes: Vec<Node>,
@@ -131,7 +131,7 @@ fn settings(id: BrokerId) -> ReplicaSettings {
     ReplicaSettings { broker: id, durability: Durability::Disk, lag_ms_max: 50 }
 }
 
-impl World {
+impl Model {
     fn new(choices: Choices, replicas_min: usize) -> Self {
         let ids: Vec<_> = (0..NODES as i32).map(BrokerId).collect();
         let node = |id: &BrokerId| Node {
@@ -155,7 +155,7 @@ impl World {
             isr: ids.iter().copied().collect(),
             rule: AckRule { replicas_min, domains_min: 1 },
         };
-        let mut world = Self {
+        let mut model = Self {
             choices,
             now: 0,
             nodes: ids.iter().map(node).collect(),
@@ -167,8 +167,8 @@ impl World {
             next_value: 0,
             trace: Vec::new(),
         };
-        world.publish();
-        world
+        model.publish();
+        model
     }
 
     fn publish(&mut self) {
@@ -514,22 +514,22 @@ impl World {
 
 /// Runs at most 600 steps. Panics at a violation, and prints the steps that led to it.
 fn run(choices: Choices, replicas_min: usize) -> usize {
-    let world = std::cell::RefCell::new(World::new(choices, replicas_min));
+    let model = std::cell::RefCell::new(Model::new(choices, replicas_min));
     let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         for _ in 0..600 {
-            let mut world = world.borrow_mut();
-            if world.choices.are_exhausted() {
+            let mut model = model.borrow_mut();
+            if model.choices.are_exhausted() {
                 break;
             }
-            world.step();
+            model.step();
         }
     }));
-    let world = world.into_inner();
+    let model = model.into_inner();
     if let Err(panic) = ran {
-        eprintln!("{}", world.trace.join("\n"));
+        eprintln!("{}", model.trace.join("\n"));
         std::panic::resume_unwind(panic);
     }
-    world.committed.len()
+    model.committed.len()
 }
 
 /// Runs the model with the choices of a fuzzer.

@@ -38,14 +38,14 @@ pub enum InvalidTopicName {
 /// [`InvalidTopicName`] with the rule that it breaks.
 pub fn check_topic_name(name: &str) -> Result<(), InvalidTopicName> {
     // A message need not repeat more of a hostile name than shows what it is.
-    const SHOWN_CHARS_MAX: usize = 300;
-    let shown = || name.chars().take(SHOWN_CHARS_MAX).collect();
+    const QUOTED_CHARS_MAX: usize = 300;
+    let truncated = || name.chars().take(QUOTED_CHARS_MAX).collect();
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     match name {
         "" => Err(InvalidTopicName::Empty),
         "." | ".." => Err(InvalidTopicName::Dots(name.to_owned())),
-        _ if name.chars().count() > NAME_BYTES_MAX => Err(InvalidTopicName::TooLong(shown())),
-        _ if !name.bytes().all(is_allowed) => Err(InvalidTopicName::Characters(shown())),
+        _ if name.chars().count() > NAME_BYTES_MAX => Err(InvalidTopicName::TooLong(truncated())),
+        _ if !name.bytes().all(is_allowed) => Err(InvalidTopicName::Characters(truncated())),
         _ => Ok(()),
     }
 }

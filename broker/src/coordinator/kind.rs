@@ -42,7 +42,7 @@ pub(crate) enum LogEvent {
         /// How long it took.
         duration_ms: i64,
     },
-    /// The log cannot be loaded. The runtime tries again after a pause.
+    /// The log cannot be loaded. The runtime tries again after a backoff.
     LoadFailed(LoadError),
     /// Records were not appended, or may not be durable. The state machine receives the same error.
     AppendFailed(ErrorCode),

@@ -24,7 +24,7 @@ use crate::spawn::Tasks;
 /// The coordinators of one kind. Clones share the same state.
 #[derive(Debug)]
 pub(crate) struct CoordinatorRuntime<K: CoordinatorKind> {
-    shared: Arc<Shared<K>>,
+    shared: Arc<RuntimeState<K>>,
 }
 
 impl<K: CoordinatorKind> Clone for CoordinatorRuntime<K> {
@@ -34,7 +34,7 @@ impl<K: CoordinatorKind> Clone for CoordinatorRuntime<K> {
 }
 
 #[derive(Debug)]
-struct Shared<K: CoordinatorKind> {
+struct RuntimeState<K: CoordinatorKind> {
     context: Arc<CoordinatorContext<K>>,
     /// The coordinators by partition of the current topic. Written when the metadata changes.
     coordinators: RwLock<BTreeMap<PartitionIndex, Arc<CoordinatorShard<K>>>>,
@@ -52,7 +52,7 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
         let entry_count = AtomicUsize::new(0);
         let context = CoordinatorContext { kind, metadata, partitions, entry_count };
         let runtime = Self {
-            shared: Arc::new(Shared {
+            shared: Arc::new(RuntimeState {
                 context: Arc::new(context),
                 coordinators: RwLock::new(BTreeMap::new()),
                 is_closed: AtomicBool::new(false),
@@ -301,7 +301,7 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
 
 /// Follows the metadata until it ends or the coordinators are closed.
 async fn follow_metadata<K: CoordinatorKind>(
-    shared: Weak<Shared<K>>,
+    shared: Weak<RuntimeState<K>>,
     mut updates: broadcast::Receiver<Arc<MetadataUpdate>>,
 ) {
     loop {

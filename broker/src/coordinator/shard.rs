@@ -34,9 +34,9 @@ const EXPIRY_CHECKS_PER_EXPIRATION: i64 = 20;
 const EXPIRY_CHECK_MS_MIN: i64 = 100;
 /// Corresponds to Kafka's `offsets.retention.check.interval.ms`.
 const EXPIRY_CHECK_MS_MAX: i64 = 600_000;
-/// The longest pause before a log that is not readable yet is checked again.
+/// The longest backoff before a log that is not readable yet is checked again.
 const LOG_RETRY: Duration = Duration::from_millis(20);
-/// The pause before a failed load is repeated.
+/// The backoff before a failed load is repeated.
 const LOAD_RETRY: Duration = Duration::from_secs(5);
 /// How long a request waits for a coordinator that is loading its log. Most logs load faster, so
 /// that the first clients after an election see no error.

@@ -55,13 +55,13 @@ impl Dispatcher {
 }
 
 impl Service for Dispatcher {
-    type Session = Session;
+    type Session = ClientState;
 
-    fn open(&self, _: &Peer, shown: PeerCertificate) -> Session {
-        Session { principal: Principal::of_certificate(shown.as_ref()), software: None }
+    fn open(&self, _: &Peer, certificate: PeerCertificate) -> ClientState {
+        ClientState { principal: Principal::of_certificate(certificate.as_ref()), software: None }
     }
 
-    fn call(&self, peer: &Peer, session: &mut Session, frame: Bytes) -> Reply {
+    fn call(&self, peer: &Peer, session: &mut ClientState, frame: Bytes) -> Reply {
         let principal = session.principal.clone();
         self.dispatch(peer, principal, Some(session), frame)
     }
@@ -73,7 +73,7 @@ impl Service for Dispatcher {
 
 /// The state of a connection.
 #[derive(Debug)]
-pub(crate) struct Session {
+pub(crate) struct ClientState {
     principal: Principal,
     /// The client library and its version, once the client has reported them.
     software: Option<NamedConnection>,
@@ -95,7 +95,7 @@ impl Dispatcher {
         &self,
         peer: &Peer,
         principal: Principal,
-        session: Option<&mut Session>,
+        session: Option<&mut ClientState>,
         frame: Bytes,
     ) -> Reply {
         let size = frame.len();
@@ -292,7 +292,11 @@ impl Dispatcher {
         (bytes > DECODED_BYTES_FREE).then(|| self.broker.memory.requests.hold(bytes))
     }
 
-    fn api_versions(&self, session: Option<&mut Session>, mut incoming: IncomingRequest) -> Reply {
+    fn api_versions(
+        &self,
+        session: Option<&mut ClientState>,
+        mut incoming: IncomingRequest,
+    ) -> Reply {
         let version = incoming.context.api_version;
         let request: ApiVersionsRequest = match Message::decode(&mut incoming.body, version) {
             Ok(request) => request,

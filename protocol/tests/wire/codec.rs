@@ -38,7 +38,7 @@ pub(crate) struct Recoded {
     /// Bytes after the last field.
     pub(crate) unread: usize,
     /// The message in readable form.
-    pub(crate) shown: Box<dyn Debug>,
+    pub(crate) message: Box<dyn Debug>,
 }
 
 /// The message of `api` on `side`.
@@ -57,7 +57,7 @@ fn recode<M: Message + Debug + PartialEq + 'static>(
     let again: M = decode_body(bytes.clone(), version)
         .unwrap_or_else(|error| panic!("own bytes of {message:?} v{version}: {error}"));
     assert_eq!(again, message, "{} v{version}", M::NAME);
-    Ok(Recoded { bytes, unread: reader.remaining(), shown: Box::new(message) })
+    Ok(Recoded { bytes, unread: reader.remaining(), message: Box::new(message) })
 }
 
 /// The bytes of `message` alone.

@@ -36,10 +36,10 @@ pub(crate) fn samples(bytes_max: usize) -> Vec<(Codec, i16, Bytes)> {
         bodies.sort_by_key(Bytes::len);
         bodies.dedup();
         let short = bodies.iter().filter(|body| body.len() <= bytes_max).count().max(1);
-        let mut places = vec![0, short / 2, short - 1];
-        places.dedup();
-        for place in places {
-            samples.push((codec(api, side), version, bodies[place].clone()));
+        let mut positions = vec![0, short / 2, short - 1];
+        positions.dedup();
+        for position in positions {
+            samples.push((codec(api, side), version, bodies[position].clone()));
         }
     }
     assert!(samples.len() > 400);
@@ -79,10 +79,10 @@ fn a_corrupt_message_is_an_error_or_another_message() {
     for (codec, version, body) in samples(SMALL) {
         // Every byte of small bodies, a spread of those of large ones.
         let stride = body.len() / 100 + 1;
-        for place in (0..body.len()).step_by(stride) {
-            for byte in [0x00, 0x01, 0x7f, 0x80, 0xff, body[place].wrapping_add(1)] {
+        for position in (0..body.len()).step_by(stride) {
+            for byte in [0x00, 0x01, 0x7f, 0x80, 0xff, body[position].wrapping_add(1)] {
                 let mut corrupt = body.to_vec();
-                corrupt[place] = byte;
+                corrupt[position] = byte;
                 drop((codec.recode)(corrupt.into(), version));
             }
         }

@@ -23,19 +23,19 @@ pub(crate) fn is_known_difference(codec: &Codec, version: i16) -> bool {
 
 /// Both agree on bytes that we wrote.
 #[track_caller]
-pub(crate) fn check(codec: &Codec, version: i16, bytes: &Bytes, shown: &dyn Debug) {
+pub(crate) fn check(codec: &Codec, version: i16, bytes: &Bytes, message: &dyn Debug) {
     if is_known_difference(codec, version) {
         return;
     }
     let theirs = (codec.recode_by_oracle)(bytes.clone(), version);
-    assert_eq!(theirs.as_ref(), Ok(bytes), "{:?} v{version} of {shown:#?}", codec.api);
+    assert_eq!(theirs.as_ref(), Ok(bytes), "{:?} v{version} of {message:#?}", codec.api);
 }
 
 #[test]
 fn both_write_recorded_messages_alike() {
     for (codec, version, body) in samples(LARGE) {
         let recoded = (codec.recode)(body.clone(), version).unwrap();
-        check(&codec, version, &recoded.bytes, &*recoded.shown);
+        check(&codec, version, &recoded.bytes, &*recoded.message);
     }
 }
 
@@ -45,12 +45,12 @@ fn both_write_changed_messages_alike() {
     let mut compared = 0;
     for (codec, version, body) in samples(SMALL) {
         let stride = body.len() / 60 + 1;
-        for place in (0..body.len()).step_by(stride) {
+        for position in (0..body.len()).step_by(stride) {
             for byte in [0x00, 0x01, 0x02, 0xff] {
                 let mut changed = body.to_vec();
-                changed[place] = byte;
+                changed[position] = byte;
                 if let Ok(recoded) = (codec.recode)(changed.into(), version) {
-                    check(&codec, version, &recoded.bytes, &*recoded.shown);
+                    check(&codec, version, &recoded.bytes, &*recoded.message);
                     compared += 1;
                 }
             }

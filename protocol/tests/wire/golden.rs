@@ -52,13 +52,13 @@ fn check_request(api: ApiKey, pair: &Pair) {
             (client, key, version) == (&pair.client, api, pair.version) && recoded.unread > 0
         })
         .map_or(0, |&(.., count)| count);
-    assert_eq!(recoded.unread, trailing, "{what}: bytes after {:#?}", recoded.shown);
+    assert_eq!(recoded.unread, trailing, "{what}: bytes after {:#?}", recoded.message);
 
     let mut writer = Writer::new();
     header.encode(&mut writer).unwrap();
     writer.put(&recoded.bytes);
     let expected = body(&pair.request).slice(..pair.request.len() - 4 - trailing);
-    assert_eq!(joined(writer), expected, "{what}: {:#?}", recoded.shown);
+    assert_eq!(joined(writer), expected, "{what}: {:#?}", recoded.message);
 }
 
 fn check_response(api: ApiKey, pair: &Pair, frame: &Bytes) {
@@ -72,12 +72,12 @@ fn check_response(api: ApiKey, pair: &Pair, frame: &Bytes) {
     let header = ResponseHeader::decode(&mut reader, api, version).unwrap();
     let recoded = (codec(api, Side::Response).recode)(reader.rest(), version)
         .unwrap_or_else(|error| panic!("{what}: {error}"));
-    assert_eq!(recoded.unread, 0, "{what}: bytes after {:#?}", recoded.shown);
+    assert_eq!(recoded.unread, 0, "{what}: bytes after {:#?}", recoded.message);
 
     let mut writer = Writer::new();
     header.encode(&mut writer, api, version);
     writer.put(&recoded.bytes);
-    assert_eq!(joined(writer), body(frame), "{what}: {:#?}", recoded.shown);
+    assert_eq!(joined(writer), body(frame), "{what}: {:#?}", recoded.message);
 }
 
 /// Produce 0 to 2 carries message sets of an older format. Kafka 4 closes the connection.

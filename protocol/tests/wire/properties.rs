@@ -42,7 +42,7 @@ proptest! {
     #[test]
     fn what_can_be_read_is_written_and_read_again((codec, version, bytes) in body()) {
         if let Ok(recoded) = (codec.recode)(bytes.clone(), version) {
-            differential::check(&codec, version, &recoded.bytes, &*recoded.shown);
+            differential::check(&codec, version, &recoded.bytes, &*recoded.message);
             let again = (codec.recode)(recoded.bytes.clone(), version).unwrap();
             prop_assert_eq!(again.bytes, recoded.bytes);
             prop_assert_eq!(again.unread, 0);

@@ -222,11 +222,13 @@ impl Quorum {
         let voters = self.membership().voters;
         let candidates: Vec<BrokerId> =
             voters.into_iter().filter(|voter| *voter != broker).collect();
-        let Some(place) = candidates.iter().position(|heir| *heir == self.id) else { return };
+        let Some(position) = candidates.iter().position(|successor| *successor == self.id) else {
+            return;
+        };
         // The candidates campaign one after the other, so that votes are not split. The first one
         // depends on the term.
         let turn = usize::try_from(term % candidates.len() as u64).expect("it is below a length");
-        let rank = (place + candidates.len() - turn) % candidates.len();
+        let rank = (position + candidates.len() - turn) % candidates.len();
         if rank == 0 {
             self.campaign();
         }

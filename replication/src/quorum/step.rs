@@ -142,10 +142,11 @@ impl Quorum {
             return;
         }
         let matched = |voter: &BrokerId| raft.prs().get(raft_id(*voter)).map(|known| known.matched);
-        let heir = voters.iter().max_by_key(|voter| matched(voter)).map(|voter| raft_id(*voter));
+        let successor =
+            voters.iter().max_by_key(|voter| matched(voter)).map(|voter| raft_id(*voter));
         let term = raft.term;
-        if let Some(heir) = heir {
-            self.node.transfer_leader(heir);
+        if let Some(successor) = successor {
+            self.node.transfer_leader(successor);
         }
         self.node.raft.become_follower(term, INVALID_ID);
     }

@@ -91,7 +91,7 @@ impl Store {
         let Some(first) = entries.first() else { return };
         assert!(first.index >= self.first(), "a snapshot stands for entry {}", first.index);
         assert!(first.index <= self.last() + 1, "entries before {} are missing", first.index);
-        self.entries.truncate(self.place(first.index));
+        self.entries.truncate(self.position(first.index));
         self.entries.extend(entries.iter().cloned());
     }
 
@@ -105,7 +105,7 @@ impl Store {
         data: &[u8],
     ) -> TermHistory {
         let mut terms = TermHistory::split(self.snapshot_data.clone()).unwrap_or_default().0;
-        let kept = self.place(index + 1).min(self.entries.len());
+        let kept = self.position(index + 1).min(self.entries.len());
         self.entries.drain(..kept).for_each(|entry| terms.push(entry.index, entry.term));
         self.snapshot_wanted.set(false);
         self.snapshot_index = index;
@@ -132,11 +132,11 @@ impl Store {
         if index == self.snapshot_index {
             return Some(self.snapshot_term);
         }
-        let place = index.checked_sub(self.first())?;
-        self.entries.get(usize::try_from(place).ok()?).map(|entry| entry.term)
+        let position = index.checked_sub(self.first())?;
+        self.entries.get(usize::try_from(position).ok()?).map(|entry| entry.term)
     }
 
-    fn place(&self, index: u64) -> usize {
+    fn position(&self, index: u64) -> usize {
         usize::try_from(index.saturating_sub(self.first())).unwrap_or(usize::MAX)
     }
 }
@@ -157,7 +157,7 @@ impl Storage for Store {
             return Err(Error::Store(StorageError::Compacted));
         }
         assert!(high <= self.last() + 1, "entries up to {high} are asked for");
-        let range = self.place(low)..self.place(high);
+        let range = self.position(low)..self.position(high);
         let mut entries: Vec<Entry> = self.entries.range(range).cloned().collect();
         util::limit_size(&mut entries, max_size.into());
         Ok(entries)

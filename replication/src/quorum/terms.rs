@@ -29,8 +29,11 @@ impl TermHistory {
 
     /// The term of an entry, if it is known.
     pub(super) fn term_at(&self, index: u64) -> Option<u64> {
-        let place = self.0.partition_point(|(last, _)| *last < index);
-        self.0.get(place).filter(|(last, _)| place > 0 || *last == index).map(|(_, term)| *term)
+        let position = self.0.partition_point(|(last, _)| *last < index);
+        self.0
+            .get(position)
+            .filter(|(last, _)| position > 0 || *last == index)
+            .map(|(_, term)| *term)
     }
 
     /// Puts the history in front of a state.

@@ -58,7 +58,7 @@ fn apply(state: &mut Vec<u8>, done: &QuorumDone) {
     }
 }
 
-struct World {
+struct Cluster {
     seed: u64,
     voters: Vec<BrokerId>,
     configured_voters: Vec<BrokerId>,
@@ -84,10 +84,10 @@ struct World {
     starts: u64,
 }
 
-impl World {
+impl Cluster {
     fn new(voters: &[i32], seed: u64) -> Self {
         let voters: Vec<BrokerId> = voters.iter().map(|id| BrokerId(*id)).collect();
-        let mut world = Self {
+        let mut cluster = Self {
             configured_voters: Vec::new(),
             seed,
             disks: voters.iter().map(|id| (*id, Disk::default())).collect(),
@@ -104,10 +104,10 @@ impl World {
             discarded: Vec::new(),
             starts: 0,
         };
-        for id in world.voters.clone() {
-            world.start(id);
+        for id in cluster.voters.clone() {
+            cluster.start(id);
         }
-        world
+        cluster
     }
 
     /// Starts a broker. It connects to all running brokers.
@@ -195,8 +195,8 @@ impl World {
         }
     }
 
-    fn deliver(&mut self, place: usize) {
-        let (from, to, bytes) = self.wire.swap_remove(place);
+    fn deliver(&mut self, position: usize) {
+        let (from, to, bytes) = self.wire.swap_remove(position);
         if self.cut.contains(&(from, to)) {
             return;
         }
@@ -268,68 +268,68 @@ impl World {
 #[test]
 fn three_elect_one_and_apply_the_same() {
     for seed in 0..20 {
-        let mut world = World::new(&[0, 1, 2], seed);
-        let leader = world.tick_until_led();
+        let mut cluster = Cluster::new(&[0, 1, 2], seed);
+        let leader = cluster.tick_until_led();
         for text in ["a", "b", "c"] {
-            world.propose(leader, text).unwrap();
-            world.deliver_all();
+            cluster.propose(leader, text).unwrap();
+            cluster.deliver_all();
         }
-        world.tick();
-        world.tick();
-        world.deliver_all();
-        for id in world.voters.clone() {
-            assert_eq!(world.state(id), "abc", "broker {id}, seed {seed}");
+        cluster.tick();
+        cluster.tick();
+        cluster.deliver_all();
+        for id in cluster.voters.clone() {
+            assert_eq!(cluster.state(id), "abc", "broker {id}, seed {seed}");
         }
     }
 }
 
 #[test]
 fn a_single_voter_leads_without_a_tick() {
-    let mut world = World::new(&[7], 1);
-    assert_eq!(world.leader(), Some(BrokerId(7)));
-    world.propose(BrokerId(7), "x").unwrap();
-    assert_eq!(world.state(BrokerId(7)), "x");
-    world.crash(BrokerId(7));
-    world.start(BrokerId(7));
-    assert_eq!(world.state(BrokerId(7)), "x");
+    let mut cluster = Cluster::new(&[7], 1);
+    assert_eq!(cluster.leader(), Some(BrokerId(7)));
+    cluster.propose(BrokerId(7), "x").unwrap();
+    assert_eq!(cluster.state(BrokerId(7)), "x");
+    cluster.crash(BrokerId(7));
+    cluster.start(BrokerId(7));
+    assert_eq!(cluster.state(BrokerId(7)), "x");
 }
 
 #[test]
 fn a_log_without_a_hard_state_is_adopted() {
-    let mut world = World::new(&[1], 1);
-    world.crash(BrokerId(1));
+    let mut cluster = Cluster::new(&[1], 1);
+    cluster.crash(BrokerId(1));
     let old = |index, data: &'static [u8]| LogEntry {
         index,
         term: 1,
         payload: Payload::Data(Bytes::from_static(data)),
     };
     let entries = vec![old(1, b"\x01a"), old(2, b"\x01b")];
-    world.disks.insert(BrokerId(1), Disk { entries, ..Disk::default() });
-    world.longest_state.clear();
-    world.leaders.clear();
-    world.start(BrokerId(1));
-    assert_eq!(world.state(BrokerId(1)), "\x01a\x01b");
-    assert_eq!(world.leader(), Some(BrokerId(1)));
+    cluster.disks.insert(BrokerId(1), Disk { entries, ..Disk::default() });
+    cluster.longest_state.clear();
+    cluster.leaders.clear();
+    cluster.start(BrokerId(1));
+    assert_eq!(cluster.state(BrokerId(1)), "\x01a\x01b");
+    assert_eq!(cluster.leader(), Some(BrokerId(1)));
 }
 
 #[test]
 fn a_leader_that_is_known_to_be_dead_is_replaced_at_once() {
     for seed in 0..20 {
-        let mut world = World::new(&[1, 2, 3], seed);
-        let dead = world.tick_until_led();
-        world.tick();
-        world.deliver_all();
-        world.crash(dead);
-        for id in world.voters.clone() {
-            if let Some((quorum, _)) = world.running.get_mut(&id) {
+        let mut cluster = Cluster::new(&[1, 2, 3], seed);
+        let dead = cluster.tick_until_led();
+        cluster.tick();
+        cluster.deliver_all();
+        cluster.crash(dead);
+        for id in cluster.voters.clone() {
+            if let Some((quorum, _)) = cluster.running.get_mut(&id) {
                 quorum.on_peer_lost(dead);
             }
-            world.drain(id, true);
+            cluster.drain(id, true);
         }
         let mut ticks = 0;
-        while world.leader().is_none() {
-            world.deliver_all();
-            world.tick();
+        while cluster.leader().is_none() {
+            cluster.deliver_all();
+            cluster.tick();
             ticks += 1;
             assert!(ticks <= 6, "seed {seed}: no leader after {ticks} ticks");
         }
@@ -338,48 +338,48 @@ fn a_leader_that_is_known_to_be_dead_is_replaced_at_once() {
 
 #[test]
 fn messages_wait_until_the_state_is_durable() {
-    let mut world = World::new(&[1, 2, 3], 3);
-    let leader = world.tick_until_led();
-    let others: Vec<BrokerId> = world.voters.iter().copied().filter(|id| *id != leader).collect();
-    world.propose(leader, "a").unwrap();
+    let mut cluster = Cluster::new(&[1, 2, 3], 3);
+    let leader = cluster.tick_until_led();
+    let others: Vec<BrokerId> = cluster.voters.iter().copied().filter(|id| *id != leader).collect();
+    cluster.propose(leader, "a").unwrap();
     // One follower receives the entry and crashes before it is durable. It must not acknowledge the
     // entry.
-    let place = world.wire.iter().position(|(_, to, _)| *to == others[0]).unwrap();
-    let (from, to, bytes) = world.wire.swap_remove(place);
-    world.running.get_mut(&to).unwrap().0.on_message(from, bytes).unwrap();
-    world.drain(to, false);
-    world.wire.retain(|(_, to, _)| *to != others[1]);
-    world.deliver_all();
-    assert_eq!(world.state(leader), "");
-    world.start(others[0]);
+    let position = cluster.wire.iter().position(|(_, to, _)| *to == others[0]).unwrap();
+    let (from, to, bytes) = cluster.wire.swap_remove(position);
+    cluster.running.get_mut(&to).unwrap().0.on_message(from, bytes).unwrap();
+    cluster.drain(to, false);
+    cluster.wire.retain(|(_, to, _)| *to != others[1]);
+    cluster.deliver_all();
+    assert_eq!(cluster.state(leader), "");
+    cluster.start(others[0]);
     for _ in 0..30 {
-        world.tick();
-        world.deliver_all();
+        cluster.tick();
+        cluster.deliver_all();
     }
-    assert!(world.voters.clone().into_iter().all(|id| world.state(id) == "a"));
+    assert!(cluster.voters.clone().into_iter().all(|id| cluster.state(id) == "a"));
 }
 
 #[test]
 fn a_follower_that_is_far_behind_gets_the_snapshot() {
-    let mut world = World::new(&[1, 2, 3], 4);
-    let leader = world.tick_until_led();
-    let late = world.voters.iter().copied().find(|id| *id != leader).unwrap();
-    world.crash(late);
+    let mut cluster = Cluster::new(&[1, 2, 3], 4);
+    let leader = cluster.tick_until_led();
+    let late = cluster.voters.iter().copied().find(|id| *id != leader).unwrap();
+    cluster.crash(late);
     for text in ["a", "b", "c", "d"] {
-        world.propose(leader, text).unwrap();
-        world.deliver_all();
+        cluster.propose(leader, text).unwrap();
+        cluster.deliver_all();
     }
-    world.take_snapshot(leader);
-    world.start(late);
+    cluster.take_snapshot(leader);
+    cluster.start(late);
     for _ in 0..30 {
-        world.tick();
-        world.deliver_all();
+        cluster.tick();
+        cluster.deliver_all();
     }
-    assert_eq!(world.state(late), "abcd");
-    assert!(world.disks[&late].snapshot.is_some());
-    world.crash(late);
-    world.start(late);
-    assert_eq!(world.state(late), "abcd");
+    assert_eq!(cluster.state(late), "abcd");
+    assert!(cluster.disks[&late].snapshot.is_some());
+    cluster.crash(late);
+    cluster.start(late);
+    assert_eq!(cluster.state(late), "abcd");
 }
 
 /// The leader does not receive a follower's acknowledgements, and the follower replaces the entries by a
@@ -387,72 +387,72 @@ fn a_follower_that_is_far_behind_gets_the_snapshot() {
 /// is the only way for the leader to learn where to continue.
 #[test]
 fn a_follower_accepts_entries_that_its_snapshot_covers() {
-    let mut world = World::new(&[1, 2, 3], 16);
-    let leader = world.tick_until_led();
-    world.turn(6);
-    let follower = world.voters.iter().copied().find(|id| *id != leader).unwrap();
-    world.cut.insert((follower, leader));
+    let mut cluster = Cluster::new(&[1, 2, 3], 16);
+    let leader = cluster.tick_until_led();
+    cluster.turn(6);
+    let follower = cluster.voters.iter().copied().find(|id| *id != leader).unwrap();
+    cluster.cut.insert((follower, leader));
     for text in ["a", "b", "c"] {
-        world.propose(leader, text).unwrap();
-        world.deliver_all();
+        cluster.propose(leader, text).unwrap();
+        cluster.deliver_all();
     }
-    assert_eq!(world.state(follower), "abc");
-    world.take_snapshot(follower);
-    world.cut.clear();
-    world.running.get_mut(&leader).unwrap().0.on_peer_lost(follower);
-    world.propose(leader, "d").unwrap();
+    assert_eq!(cluster.state(follower), "abc");
+    cluster.take_snapshot(follower);
+    cluster.cut.clear();
+    cluster.running.get_mut(&leader).unwrap().0.on_peer_lost(follower);
+    cluster.propose(leader, "d").unwrap();
     for _ in 0..5 {
-        world.tick();
-        world.deliver_all();
+        cluster.tick();
+        cluster.deliver_all();
     }
-    assert_eq!(world.state(follower), "abcd");
+    assert_eq!(cluster.state(follower), "abcd");
 }
 
 #[test]
 fn members_come_and_go_one_at_a_time() {
-    let mut world = World::new(&[1, 2, 3], 5);
-    let leader = world.tick_until_led();
-    world.disks.insert(BrokerId(9), Disk::default());
-    world.start(BrokerId(9));
-    let (quorum, _) = world.running.get_mut(&leader).unwrap();
+    let mut cluster = Cluster::new(&[1, 2, 3], 5);
+    let leader = cluster.tick_until_led();
+    cluster.disks.insert(BrokerId(9), Disk::default());
+    cluster.start(BrokerId(9));
+    let (quorum, _) = cluster.running.get_mut(&leader).unwrap();
     quorum.propose_membership(MembershipChange::AddLearner(BrokerId(9))).unwrap();
     let second = quorum.propose_membership(MembershipChange::AddVoter(BrokerId(9)));
     assert_eq!(second, Err(ProposeError::MembershipPending));
-    world.drain(leader, true);
-    world.deliver_all();
-    world.propose(leader, "a").unwrap();
+    cluster.drain(leader, true);
+    cluster.deliver_all();
+    cluster.propose(leader, "a").unwrap();
     for _ in 0..10 {
-        world.tick();
-        world.deliver_all();
+        cluster.tick();
+        cluster.deliver_all();
     }
-    assert_eq!(world.state(BrokerId(9)), "a");
+    assert_eq!(cluster.state(BrokerId(9)), "a");
     let expected = Membership {
         voters: vec![BrokerId(1), BrokerId(2), BrokerId(3)],
         learners: vec![BrokerId(9)],
     };
-    assert_eq!(world.running[&BrokerId(9)].0.membership(), expected);
-    world.crash(BrokerId(9));
-    world.start(BrokerId(9));
-    assert_eq!(world.running[&BrokerId(9)].0.membership(), expected);
+    assert_eq!(cluster.running[&BrokerId(9)].0.membership(), expected);
+    cluster.crash(BrokerId(9));
+    cluster.start(BrokerId(9));
+    assert_eq!(cluster.running[&BrokerId(9)].0.membership(), expected);
 }
 
 #[test]
 fn foreign_messages_are_refused() {
-    let mut world = World::new(&[1, 2, 3], 6);
-    world.tick_until_led();
-    world.turn(4);
+    let mut cluster = Cluster::new(&[1, 2, 3], 6);
+    cluster.tick_until_led();
+    cluster.turn(4);
     for _ in 0..2 {
-        world.tick();
+        cluster.tick();
     }
-    let (from, to, bytes) = world.wire[0].clone();
-    let (quorum, _) = world.running.get_mut(&to).unwrap();
-    let other = world.voters.iter().copied().find(|id| *id != from && *id != to).unwrap();
+    let (from, to, bytes) = cluster.wire[0].clone();
+    let (quorum, _) = cluster.running.get_mut(&to).unwrap();
+    let other = cluster.voters.iter().copied().find(|id| *id != from && *id != to).unwrap();
     assert_eq!(quorum.on_message(other, bytes.clone()), Err(MessageError::Forged));
     for length in 0..bytes.len() {
         let cut = quorum.on_message(from, bytes.slice(..length));
         assert!(matches!(cut, Err(MessageError::Malformed(_))), "{length} bytes: {cut:?}");
     }
-    let (quorum, _) = world.running.get_mut(&other).unwrap();
+    let (quorum, _) = cluster.running.get_mut(&other).unwrap();
     assert_eq!(quorum.on_message(from, bytes), Err(MessageError::Misdirected));
 }
 
@@ -467,60 +467,61 @@ fn random_numbers(seed: u64) -> impl FnMut(u64) -> u64 {
     }
 }
 
-/// Runs random crashes, network partitions, delays and snapshots. [`World::drain`] checks the
+/// Runs random crashes, network partitions, delays and snapshots. [`Cluster::drain`] checks the
 /// results.
-fn run_random_steps(world: &mut World, steps: u32) -> u64 {
-    let mut random = random_numbers(world.seed);
+fn run_random_steps(cluster: &mut Cluster, steps: u32) -> u64 {
+    let mut random = random_numbers(cluster.seed);
     let mut trace = 0_u64;
     for step in 0..steps {
         match random(100) {
-            0..55 if !world.wire.is_empty() => {
-                for _ in 0..=world.wire.len() / 8 {
-                    let place = random(world.wire.len() as u64) as usize;
-                    world.deliver(place);
+            0..55 if !cluster.wire.is_empty() => {
+                for _ in 0..=cluster.wire.len() / 8 {
+                    let position = random(cluster.wire.len() as u64) as usize;
+                    cluster.deliver(position);
                 }
             }
-            55..80 => world.tick(),
+            55..80 => cluster.tick(),
             80..88 => {
-                let id = world.voters[random(world.voters.len() as u64) as usize];
-                world.propose(id, &format!("{step},"));
+                let id = cluster.voters[random(cluster.voters.len() as u64) as usize];
+                cluster.propose(id, &format!("{step},"));
             }
             88..91 => {
-                let id = world.voters[random(world.voters.len() as u64) as usize];
-                if world.running.contains_key(&id) {
-                    world.crash(id);
+                let id = cluster.voters[random(cluster.voters.len() as u64) as usize];
+                if cluster.running.contains_key(&id) {
+                    cluster.crash(id);
                 } else {
-                    world.start(id);
+                    cluster.start(id);
                 }
             }
             91..94 => {
-                let id = world.voters[random(world.voters.len() as u64) as usize];
-                if !world.running.contains_key(&id) {
-                    world.start(id);
+                let id = cluster.voters[random(cluster.voters.len() as u64) as usize];
+                if !cluster.running.contains_key(&id) {
+                    cluster.start(id);
                 }
             }
             94..96 => {
-                let from = world.voters[random(world.voters.len() as u64) as usize];
-                let to = world.voters[random(world.voters.len() as u64) as usize];
-                world.cut.insert((from, to));
+                let from = cluster.voters[random(cluster.voters.len() as u64) as usize];
+                let to = cluster.voters[random(cluster.voters.len() as u64) as usize];
+                cluster.cut.insert((from, to));
             }
-            96..98 => world.cut.clear(),
+            96..98 => cluster.cut.clear(),
             98 => {
-                let id = world.voters[random(world.voters.len() as u64) as usize];
-                if world.running.get(&id).is_some_and(|(quorum, _)| quorum.status().applied > 0) {
-                    world.take_snapshot(id);
+                let id = cluster.voters[random(cluster.voters.len() as u64) as usize];
+                if cluster.running.get(&id).is_some_and(|(quorum, _)| quorum.status().applied > 0) {
+                    cluster.take_snapshot(id);
                 }
             }
             _ => {
-                let id = world.voters[random(world.voters.len() as u64) as usize];
-                let lost = world.voters[random(world.voters.len() as u64) as usize];
-                if let Some((quorum, _)) = world.running.get_mut(&id) {
+                let id = cluster.voters[random(cluster.voters.len() as u64) as usize];
+                let lost = cluster.voters[random(cluster.voters.len() as u64) as usize];
+                if let Some((quorum, _)) = cluster.running.get_mut(&id) {
                     quorum.on_peer_lost(lost);
                 }
-                world.drain(id, true);
+                cluster.drain(id, true);
             }
         }
-        trace = trace.rotate_left(5) ^ world.wire.len() as u64 ^ world.longest_state.len() as u64;
+        trace =
+            trace.rotate_left(5) ^ cluster.wire.len() as u64 ^ cluster.longest_state.len() as u64;
     }
     trace
 }
@@ -529,26 +530,26 @@ fn run_random_steps(world: &mut World, steps: u32) -> u64 {
 fn random_faults_lose_no_committed_entry_and_runs_are_reproducible() {
     for seed in 0..40 {
         for voters in [&[1, 2, 3][..], &[1, 2, 3, 4, 5]] {
-            let mut world = World::new(voters, seed);
-            let trace = run_random_steps(&mut world, 1_500);
+            let mut cluster = Cluster::new(voters, seed);
+            let trace = run_random_steps(&mut cluster, 1_500);
             // After the partition is healed, the quorum makes progress again.
-            world.cut.clear();
-            for id in world.voters.clone() {
-                if !world.running.contains_key(&id) {
-                    world.start(id);
+            cluster.cut.clear();
+            for id in cluster.voters.clone() {
+                if !cluster.running.contains_key(&id) {
+                    cluster.start(id);
                 }
             }
-            let leader = world.tick_until_led();
-            world.propose(leader, "end").unwrap();
+            let leader = cluster.tick_until_led();
+            cluster.propose(leader, "end").unwrap();
             for _ in 0..30 {
-                world.tick();
-                world.deliver_all();
+                cluster.tick();
+                cluster.deliver_all();
             }
-            for id in world.voters.clone() {
-                assert!(world.state(id).ends_with("end"), "seed {seed}, broker {id}");
-                assert_eq!(world.state(id).as_bytes(), world.longest_state);
+            for id in cluster.voters.clone() {
+                assert!(cluster.state(id).ends_with("end"), "seed {seed}, broker {id}");
+                assert_eq!(cluster.state(id).as_bytes(), cluster.longest_state);
             }
-            let mut again = World::new(voters, seed);
+            let mut again = Cluster::new(voters, seed);
             assert_eq!(run_random_steps(&mut again, 1_500), trace, "seed {seed} ran otherwise");
         }
     }

@@ -11,7 +11,7 @@ use varve_protocol::vocabulary::TimestampMs;
 
 use super::effect::{JoinAnswer, JoinedMember, RebalanceCause, SyncAnswer};
 use super::ids::{GroupId, MemberId};
-use super::member::{Member, Protocol, Session};
+use super::member::{Member, MemberSession, Protocol};
 use super::offsets::Offsets;
 use super::pending_offsets::PendingOffsets;
 use super::records::{CoordinatorRecord, GroupMetadata, MemberMetadata, NO_TIME};
@@ -120,7 +120,7 @@ impl StateName {
 /// A client that has received a member id and has not joined with it yet (KIP-394).
 #[derive(Debug, Default)]
 pub(super) struct PendingMember {
-    pub(super) session: Session,
+    pub(super) session: MemberSession,
 }
 
 /// A classic group.

@@ -8,7 +8,7 @@ use varve_protocol::error_code::ErrorCode;
 use super::effect::{GroupEvent, JoinAnswer, RebalanceCause};
 use super::group::{GENERATION_STRIDE, Group, InitialDelay, JoinPhase, State, SyncPhase};
 use super::ids::MemberId;
-use super::member::{Member, Protocol, Session};
+use super::member::{Member, MemberSession, Protocol};
 use super::pending::{Pending, Replacement, metadata_error};
 use super::step::Step;
 use super::subscription;
@@ -154,7 +154,7 @@ impl Group {
             awaiting_sync: None,
             is_new: true,
             seniority: 0,
-            session: Session::default(),
+            session: MemberSession::default(),
         });
         if let State::PreparingRebalance(JoinPhase { initial: Some(initial), .. }) = &mut self.state
         {
@@ -483,7 +483,7 @@ impl Group {
         }
         let mut renamed = old.clone();
         renamed.id = new_id.clone();
-        renamed.session = Session::default();
+        renamed.session = MemberSession::default();
         self.add_member(renamed);
         if was_leader {
             self.leader = Some(new_id.clone());

@@ -41,7 +41,7 @@ pub struct Member {
     pub(super) is_new: bool,
     /// The order of joining, by which a new leader is chosen.
     pub(super) seniority: u64,
-    pub(super) session: Session,
+    pub(super) session: MemberSession,
 }
 
 impl Member {
@@ -75,13 +75,13 @@ impl Member {
 
 /// A deadline that moves often, behind a timer that is armed seldom.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Session {
+pub(super) struct MemberSession {
     deadline: Millis,
     /// The one timer entry that counts.
     armed: Option<Millis>,
 }
 
-impl Session {
+impl MemberSession {
     /// Moves the deadline; the caller arms a timer when one is returned.
     pub(super) fn extend(&mut self, deadline: Millis) -> Option<Millis> {
         self.deadline = deadline;

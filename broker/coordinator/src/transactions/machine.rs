@@ -25,7 +25,7 @@ use crate::time::{Millis, Now, Timers};
 
 mod queries;
 
-/// The pause before the coordinator repeats its own append that failed.
+/// The backoff before the coordinator repeats its own append that failed.
 const RETRY_MS: i64 = 1_000;
 
 pub(super) type Effect = state_machine::Effect<Answer, TransactionRecord, TransactionEvent>;

@@ -97,7 +97,7 @@ use ConfigKind::{Boolean, Int, List, Long, String as Text};
 
 /// The key that puts a broker into maintenance.
 pub const MAINTENANCE: &str = "varve.maintenance";
-/// The pause of compaction when there is nothing to compact.
+/// The backoff of compaction when there is nothing to compact.
 pub(super) const COMPACTION_BACKOFF: &str = "log.cleaner.backoff.ms";
 /// The maximum rate at which a leader sends records to throttled followers, in bytes per second.
 pub const LEADER_THROTTLE: &str = "leader.replication.throttled.rate";

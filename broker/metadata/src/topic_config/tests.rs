@@ -6,14 +6,14 @@ use varve_storage::{CleanupPolicy, LogConfig, TimestampType};
 
 use super::*;
 
-struct World {
+struct Configs {
     broker: ConfigMap,
     cluster: ConfigMap,
     stored: Option<ConfigMap>,
     fixed: StaticConfig,
 }
 
-impl World {
+impl Configs {
     fn new() -> Self {
         Self {
             broker: ConfigMap::new(),
@@ -59,7 +59,7 @@ fn tables_are_sorted_and_their_defaults_are_valid() {
 fn defaults_of_topics_can_be_changed_for_all() {
     for key in TOPIC_CONFIGS {
         let Some(synonym) = key.synonym else { continue };
-        let mut world = World::new();
+        let mut world = Configs::new();
         world.cluster.insert(synonym.to_owned(), "changed".to_owned());
         let value =
             world.layers().topic_value(key, &ConfigMap::new()).map(|(value, _)| value.to_owned());
@@ -74,7 +74,7 @@ fn defaults_are_those_of_the_log() {
         compaction_backoff_ms: 1_000,
         ..LogConfig::default()
     };
-    assert_eq!(World::new().layers().log_config(&ConfigMap::new()), expected);
+    assert_eq!(Configs::new().layers().log_config(&ConfigMap::new()), expected);
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn values_reach_the_log() {
         ("compression.zstd.level", "7"),
         ("min.cleanable.dirty.ratio", "0.25"),
     ]);
-    let config = World::new().layers().log_config(&overrides);
+    let config = Configs::new().layers().log_config(&overrides);
     assert_eq!(config.cleanup, CleanupPolicy::COMPACT);
     assert_eq!(config.message_timestamp_type, TimestampType::LogAppendTime);
     assert_eq!(config.retention_ms, -1);
@@ -157,7 +157,7 @@ fn values_are_validated_as_in_kafka() {
 
 #[test]
 fn the_source_with_the_highest_priority_wins() {
-    let mut world = World::new();
+    let mut world = Configs::new();
     let overrides = map(&[("retention.ms", "1")]);
     world.broker = map(&[("log.retention.ms", "2")]);
     world.cluster = map(&[("log.retention.ms", "3")]);
@@ -181,7 +181,7 @@ fn the_source_with_the_highest_priority_wins() {
         ]
     );
     let definition = topic_config("retention.ms").unwrap();
-    let value = |world: &World| {
+    let value = |world: &Configs| {
         let none = ConfigMap::new();
         let (value, source) = world.layers().topic_value(definition, &none).unwrap();
         (value.to_owned(), source)
@@ -199,7 +199,7 @@ fn the_source_with_the_highest_priority_wins() {
 /// had.
 #[test]
 fn three_replicas_need_two_copies_unless_another_minimum_is_set() {
-    let check = |world: &World, overrides: &[(&str, &str)], expected: [usize; 4]| {
+    let check = |world: &Configs, overrides: &[(&str, &str)], expected: [usize; 4]| {
         let (layers, overrides) = (world.layers(), map(overrides));
         for (factor, expected) in (1..).zip(expected) {
             assert_eq!(layers.topic_values(&overrides).min_in_sync().replicas(factor), expected);
@@ -208,7 +208,7 @@ fn three_replicas_need_two_copies_unless_another_minimum_is_set() {
             assert_eq!(entry.unwrap().value, Some(expected.to_string()));
         }
     };
-    let mut world = World::new();
+    let mut world = Configs::new();
     check(&world, &[], [1, 1, 2, 2]);
     check(&world, &[(MIN_INSYNC_REPLICAS, "1")], [1; 4]);
     world.fixed.set(MIN_INSYNC_REPLICAS, "1");
@@ -219,12 +219,12 @@ fn three_replicas_need_two_copies_unless_another_minimum_is_set() {
 
 #[test]
 fn a_file_that_disagrees_with_the_cluster_is_reported() {
-    let check = |world: &World, expected: &[&str]| {
+    let check = |world: &Configs, expected: &[&str]| {
         let ignored = world.layers().ignored_settings().into_iter();
-        let shown = |it: IgnoredSetting| format!("{} {:?} {:?}", it.name, it.file, it.cluster);
-        assert_eq!(ignored.map(shown).collect::<Vec<_>>(), expected);
+        let describe = |it: IgnoredSetting| format!("{} {:?} {:?}", it.name, it.file, it.cluster);
+        assert_eq!(ignored.map(describe).collect::<Vec<_>>(), expected);
     };
-    let mut world = World::new();
+    let mut world = Configs::new();
     world.fixed.set("log.retention.ms", "-1");
     world.fixed.set("max.connections", "5");
     world.stored = Some(world.fixed.cluster_settings());
@@ -241,7 +241,7 @@ fn a_file_that_disagrees_with_the_cluster_is_reported() {
 #[test]
 fn replication_factors_follow_the_voters_unless_they_are_set() {
     let check = |set: &[(&str, &str)], voter_count, expected: [&str; 3]| {
-        let world = World { cluster: map(set), ..World::new() };
+        let world = Configs { cluster: map(set), ..Configs::new() };
         let entries = world.layers().describe_broker(voter_count);
         let value = |name: &str| {
             let entry = entries.iter().find(|entry| entry.definition.name == name);
@@ -260,7 +260,7 @@ fn replication_factors_follow_the_voters_unless_they_are_set() {
 
 #[test]
 fn a_broker_describes_every_key() {
-    let world = World::new();
+    let world = Configs::new();
     let entries = world.layers().describe_broker(1);
     assert_eq!(entries.len(), BROKER_CONFIGS.len());
     for name in [
@@ -284,7 +284,7 @@ fn a_broker_describes_every_key() {
 
 #[track_caller]
 fn check_edit(current: &[(&str, &str)], edit: ConfigEdit, expected: Result<Option<&str>, &str>) {
-    let world = World::new();
+    let world = Configs::new();
     let name = edit.name.clone();
     let found = alter_topic_configs(&map(current), std::slice::from_ref(&edit), &world.layers());
     let found = found.map_err(|error| error.to_string()).map(|changes| {
@@ -383,7 +383,7 @@ fn brokers_change_only_what_is_dynamic() {
 #[test]
 fn one_key_twice_is_refused() {
     let edits = [ConfigEdit::set("retention.ms", "1"), ConfigEdit::delete("retention.ms")];
-    let world = World::new();
+    let world = Configs::new();
     let refused = alter_topic_configs(&ConfigMap::new(), &edits, &world.layers());
     assert_eq!(refused, Err(AlterError::DuplicateName));
 }

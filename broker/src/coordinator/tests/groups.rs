@@ -60,7 +60,7 @@ enum Asked {
     EndTransaction(u64, i64),
 }
 
-struct World {
+struct GroupsOnDisk {
     disk: SimDisk,
     shard: ShardCore<SimDisk, Vec<AppendId>>,
     core: Coordinator,
@@ -101,7 +101,7 @@ fn log_config() -> LogConfig {
     }
 }
 
-impl World {
+impl GroupsOnDisk {
     fn new(seed: u64, is_sabotaged: bool) -> Self {
         let disk = SimDisk::new(seed);
         let settings =
@@ -481,7 +481,7 @@ struct Coverage {
 #[track_caller]
 fn check(seed: u64, is_sabotaged: bool) -> Coverage {
     let mut draw = Draw(seed);
-    let mut world = World::new(seed, is_sabotaged);
+    let mut world = GroupsOnDisk::new(seed, is_sabotaged);
     for _ in 0..6 {
         world.disk.power_cut_at_sync(draw.below(60));
         for _ in 0..2_000 {

@@ -36,8 +36,8 @@ pub(crate) async fn apply_changes(
     }
     let mut outcomes = Vec::with_capacity(resources.len());
     let mut changes = Vec::new();
-    let mut places = Vec::new();
-    for (place, ResourceChange { kind, name, edits }) in resources.into_iter().enumerate() {
+    let mut indexes = Vec::new();
+    for (index, ResourceChange { kind, name, edits }) in resources.into_iter().enumerate() {
         let is_repeated = counts.get(&(kind, name.clone())).is_some_and(|count| *count > 1);
         let change = if is_repeated {
             Err(ResourceError::Repeated)
@@ -49,7 +49,7 @@ pub(crate) async fn apply_changes(
         let outcome = match change {
             Ok(change) => {
                 changes.push(change);
-                places.push(place);
+                indexes.push(index);
                 ResourceOutcome { kind, name, error_code: 0, error_message: None }
             }
             Err(error) => failed(kind, name, &error),
@@ -62,13 +62,13 @@ pub(crate) async fn apply_changes(
     let results = match metadata.submit(AlterConfigs { changes, validate_only }).await {
         Ok(results) => results,
         Err(error) => {
-            places.iter().map(|_| Err(ConfigError::Unavailable(error.to_string()))).collect()
+            indexes.iter().map(|_| Err(ConfigError::Unavailable(error.to_string()))).collect()
         }
     };
-    for (place, result) in places.into_iter().zip(results) {
+    for (index, result) in indexes.into_iter().zip(results) {
         if let Err(error) = result {
-            let ResourceOutcome { kind, name, .. } = &outcomes[place];
-            outcomes[place] = failed(*kind, name.clone(), &ResourceError::Change(error));
+            let ResourceOutcome { kind, name, .. } = &outcomes[index];
+            outcomes[index] = failed(*kind, name.clone(), &ResourceError::Change(error));
         }
     }
     outcomes

@@ -3,7 +3,7 @@
 use super::*;
 use crate::quorum::report::LogMessage;
 
-impl World {
+impl Cluster {
     /// Delivers messages until `id` has received entries. It crashes when only the first of them is
     /// durable.
     fn fill_by_one(&mut self, id: BrokerId) {
@@ -40,16 +40,16 @@ impl World {
     /// Three brokers, one of which was down when the last entry was written. Returns all of them,
     /// the leader, the follower with the whole log, and the follower that is behind.
     pub(super) fn with_one_behind(seed: u64) -> (Self, BrokerId, BrokerId, BrokerId) {
-        let mut world = Self::new(&[1, 2, 3], seed);
-        let leader = world.tick_until_led();
-        world.propose(leader, "a").unwrap();
-        world.turn(3);
-        let mut others = world.voters.clone().into_iter().filter(|id| *id != leader);
+        let mut cluster = Self::new(&[1, 2, 3], seed);
+        let leader = cluster.tick_until_led();
+        cluster.propose(leader, "a").unwrap();
+        cluster.turn(3);
+        let mut others = cluster.voters.clone().into_iter().filter(|id| *id != leader);
         let (whole, behind) = (others.next().unwrap(), others.next().unwrap());
-        world.crash(behind);
-        world.propose(leader, "b").unwrap();
-        world.turn(3);
-        (world, leader, whole, behind)
+        cluster.crash(behind);
+        cluster.propose(leader, "b").unwrap();
+        cluster.turn(3);
+        (cluster, leader, whole, behind)
     }
 
     pub(super) fn turn(&mut self, ticks: usize) {
@@ -65,23 +65,23 @@ impl World {
 /// without a log must abstain from the elections of an existing cluster until it has caught up.
 #[test]
 fn a_voter_that_lost_its_disk_elects_no_shorter_log() {
-    let (mut world, leader, lost, behind) = World::with_one_behind(7);
-    assert_eq!(world.state(leader), "ab");
-    world.crash(leader);
-    world.crash(lost);
-    world.disks.insert(lost, Disk::default());
-    world.start(behind);
-    world.start(lost);
-    world.connect(behind, lost);
-    assert!(world.running[&lost].0.doubt().is_some());
-    world.turn(100);
-    assert_eq!(world.leader(), None);
-    world.start(leader);
-    world.connect(leader, lost);
-    world.tick_until_led();
-    world.turn(5);
-    assert!(world.voters.clone().into_iter().all(|id| world.state(id) == "ab"));
-    assert_eq!(world.running[&lost].0.doubt(), None);
+    let (mut cluster, leader, lost, behind) = Cluster::with_one_behind(7);
+    assert_eq!(cluster.state(leader), "ab");
+    cluster.crash(leader);
+    cluster.crash(lost);
+    cluster.disks.insert(lost, Disk::default());
+    cluster.start(behind);
+    cluster.start(lost);
+    cluster.connect(behind, lost);
+    assert!(cluster.running[&lost].0.doubt().is_some());
+    cluster.turn(100);
+    assert_eq!(cluster.leader(), None);
+    cluster.start(leader);
+    cluster.connect(leader, lost);
+    cluster.tick_until_led();
+    cluster.turn(5);
+    assert!(cluster.voters.clone().into_iter().all(|id| cluster.state(id) == "ab"));
+    assert_eq!(cluster.running[&lost].0.doubt(), None);
 }
 
 /// Regression: a follower lost its disk while the leader kept running. The leader assumed that the
@@ -89,139 +89,139 @@ fn a_voter_that_lost_its_disk_elects_no_shorter_log() {
 /// the follower's process. The leader must send the whole log again.
 #[test]
 fn a_follower_that_lost_its_disk_is_restored() {
-    let mut world = World::new(&[1, 2, 3], 8);
-    let leader = world.tick_until_led();
-    world.propose(leader, "a").unwrap();
-    world.turn(3);
-    let lost = world.voters.iter().copied().find(|id| *id != leader).unwrap();
-    world.crash(lost);
-    world.disks.insert(lost, Disk::default());
-    world.start_unconnected(lost);
-    world.turn(10);
-    assert_eq!(world.state(lost), "a");
-    assert_eq!(world.running[&lost].0.doubt(), None);
+    let mut cluster = Cluster::new(&[1, 2, 3], 8);
+    let leader = cluster.tick_until_led();
+    cluster.propose(leader, "a").unwrap();
+    cluster.turn(3);
+    let lost = cluster.voters.iter().copied().find(|id| *id != leader).unwrap();
+    cluster.crash(lost);
+    cluster.disks.insert(lost, Disk::default());
+    cluster.start_unconnected(lost);
+    cluster.turn(10);
+    assert_eq!(cluster.state(lost), "a");
+    assert_eq!(cluster.running[&lost].0.doubt(), None);
 }
 
 /// The rule for lost logs does not block a new cluster.
 #[test]
 fn brokers_that_never_had_anything_elect_each_other() {
-    let mut world = World::new(&[1, 2, 3], 9);
+    let mut cluster = Cluster::new(&[1, 2, 3], 9);
     for (one, other) in [(1, 2), (2, 3), (1, 3)] {
-        world.connect(BrokerId(one), BrokerId(other));
+        cluster.connect(BrokerId(one), BrokerId(other));
     }
-    let leader = world.tick_until_led();
-    world.propose(leader, "a").unwrap();
-    world.turn(3);
-    assert!(world.voters.clone().into_iter().all(|id| world.state(id) == "a"));
+    let leader = cluster.tick_until_led();
+    cluster.propose(leader, "a").unwrap();
+    cluster.turn(3);
+    assert!(cluster.voters.clone().into_iter().all(|id| cluster.state(id) == "a"));
 }
 
 /// Regression: two voters created the cluster while the third one was still in doubt. When one of
 /// them lost its disk, a majority was in doubt, and the cluster stopped.
 #[test]
 fn the_first_election_waits_until_no_voter_is_in_doubt() {
-    let mut world = World::new(&[1, 2, 3], 14);
+    let mut cluster = Cluster::new(&[1, 2, 3], 14);
     let (late, lost) = (BrokerId(1), BrokerId(2));
     for _ in 0..60 {
-        world.tick();
-        while let Some((_, to, bytes)) = world.wire.first() {
+        cluster.tick();
+        while let Some((_, to, bytes)) = cluster.wire.first() {
             if *to == late
                 && matches!(LogMessage::decode(bytes.clone()), Ok(Some(LogMessage::Report(_))))
             {
-                world.wire.swap_remove(0);
+                cluster.wire.swap_remove(0);
             } else {
-                world.deliver(0);
+                cluster.deliver(0);
             }
         }
     }
-    assert_eq!(world.disks[&lost].hard_state, Some(HardState::default()));
-    world.crash(lost);
-    world.disks.insert(lost, Disk::default());
-    world.start(lost);
-    let leader = world.tick_until_led();
-    world.propose(leader, "a").unwrap();
-    world.turn(10);
-    assert!(world.voters.iter().all(|id| world.state(*id) == "a"));
+    assert_eq!(cluster.disks[&lost].hard_state, Some(HardState::default()));
+    cluster.crash(lost);
+    cluster.disks.insert(lost, Disk::default());
+    cluster.start(lost);
+    let leader = cluster.tick_until_led();
+    cluster.propose(leader, "a").unwrap();
+    cluster.turn(10);
+    assert!(cluster.voters.iter().all(|id| cluster.state(*id) == "a"));
 }
 
 /// A broker joins after a snapshot has replaced the first entries. It accepts only a snapshot whose
 /// membership includes it.
 #[test]
 fn a_new_member_receives_a_snapshot_that_includes_it() {
-    let mut world = World::new(&[1, 2, 3], 10);
-    let leader = world.tick_until_led();
-    world.propose(leader, "a").unwrap();
-    world.turn(3);
-    world.take_snapshot(leader);
+    let mut cluster = Cluster::new(&[1, 2, 3], 10);
+    let leader = cluster.tick_until_led();
+    cluster.propose(leader, "a").unwrap();
+    cluster.turn(3);
+    cluster.take_snapshot(leader);
     let newcomer = BrokerId(9);
-    world.disks.insert(newcomer, Disk::default());
-    world.start(newcomer);
-    world.connect(leader, newcomer);
-    let (quorum, _) = world.running.get_mut(&leader).unwrap();
+    cluster.disks.insert(newcomer, Disk::default());
+    cluster.start(newcomer);
+    cluster.connect(leader, newcomer);
+    let (quorum, _) = cluster.running.get_mut(&leader).unwrap();
     quorum.propose_membership(MembershipChange::AddLearner(newcomer)).unwrap();
-    world.drain(leader, true);
+    cluster.drain(leader, true);
     for _ in 0..20 {
-        world.turn(1);
-        if world.running[&leader].0.is_snapshot_wanted() {
-            world.take_snapshot(leader);
+        cluster.turn(1);
+        if cluster.running[&leader].0.is_snapshot_wanted() {
+            cluster.take_snapshot(leader);
         }
     }
-    assert_eq!(world.state(newcomer), "a");
-    assert_eq!(world.running[&newcomer].0.membership().learners, [newcomer]);
+    assert_eq!(cluster.state(newcomer), "a");
+    assert_eq!(cluster.running[&newcomer].0.membership().learners, [newcomer]);
 }
 
 /// Regression: a broker that joined later had other first voters in its configuration file than the
 /// cluster. It applied the log's membership changes to them and got a different membership.
 #[test]
 fn a_new_member_adopts_the_first_voters() {
-    let mut world = World::new(&[1, 2, 3], 11);
-    let leader = world.tick_until_led();
+    let mut cluster = Cluster::new(&[1, 2, 3], 11);
+    let leader = cluster.tick_until_led();
     let newcomer = BrokerId(9);
-    world.disks.insert(newcomer, Disk::default());
-    let voters = std::mem::replace(&mut world.voters, vec![BrokerId(1), BrokerId(9)]);
-    world.start_unconnected(newcomer);
-    world.voters = voters.clone();
-    let (quorum, _) = world.running.get_mut(&newcomer).unwrap();
+    cluster.disks.insert(newcomer, Disk::default());
+    let voters = std::mem::replace(&mut cluster.voters, vec![BrokerId(1), BrokerId(9)]);
+    cluster.start_unconnected(newcomer);
+    cluster.voters = voters.clone();
+    let (quorum, _) = cluster.running.get_mut(&newcomer).unwrap();
     assert_eq!(quorum.adopt_voters(voters.clone()).doubt, Some(QuorumDoubt::Lost));
-    let (quorum, _) = world.running.get_mut(&leader).unwrap();
+    let (quorum, _) = cluster.running.get_mut(&leader).unwrap();
     quorum.propose_membership(MembershipChange::AddLearner(newcomer)).unwrap();
-    world.drain(leader, true);
-    world.turn(5);
+    cluster.drain(leader, true);
+    cluster.turn(5);
     let expected = Membership { voters, learners: vec![newcomer] };
-    assert_eq!(world.running[&newcomer].0.membership(), expected);
+    assert_eq!(cluster.running[&newcomer].0.membership(), expected);
 }
 
 /// Regression: two of three voters lost their disks and formed a new cluster while the third one
 /// was down.
 #[test]
 fn voters_that_lost_their_disks_form_no_second_cluster() {
-    let mut world = World::new(&[1, 2, 3], 12);
-    let kept = world.tick_until_led();
-    world.propose(kept, "a").unwrap();
-    world.turn(3);
-    let lost: Vec<BrokerId> = world.voters.iter().copied().filter(|id| *id != kept).collect();
+    let mut cluster = Cluster::new(&[1, 2, 3], 12);
+    let kept = cluster.tick_until_led();
+    cluster.propose(kept, "a").unwrap();
+    cluster.turn(3);
+    let lost: Vec<BrokerId> = cluster.voters.iter().copied().filter(|id| *id != kept).collect();
     for id in [kept, lost[0], lost[1]] {
-        world.crash(id);
+        cluster.crash(id);
     }
     for id in &lost {
-        world.disks.insert(*id, Disk::default());
-        world.start(*id);
+        cluster.disks.insert(*id, Disk::default());
+        cluster.start(*id);
     }
-    world.turn(200);
-    assert_eq!(world.leader(), None);
+    cluster.turn(200);
+    assert_eq!(cluster.leader(), None);
     // The third broker still has the committed entries. The two others must not overrule it either.
-    world.start(kept);
-    world.turn(200);
-    assert!(lost.iter().all(|id| world.running[id].0.doubt().is_some()));
-    assert_eq!(world.leader(), None);
+    cluster.start(kept);
+    cluster.turn(200);
+    assert!(lost.iter().all(|id| cluster.running[id].0.doubt().is_some()));
+    assert_eq!(cluster.leader(), None);
     // An operator accepts the loss.
     for id in &lost {
-        world.crash(*id);
-        world.mark_restored(*id);
-        world.start(*id);
+        cluster.crash(*id);
+        cluster.mark_restored(*id);
+        cluster.start(*id);
     }
-    assert_eq!(world.tick_until_led(), kept);
-    world.turn(10);
-    assert!(lost.iter().all(|id| world.state(*id) == "a"));
+    assert_eq!(cluster.tick_until_led(), kept);
+    cluster.turn(10);
+    assert!(lost.iter().all(|id| cluster.state(*id) == "a"));
 }
 
 /// Regression: a voter lost its disk, and was stopped when only a part of its log was restored. It
@@ -229,20 +229,20 @@ fn voters_that_lost_their_disks_form_no_second_cluster() {
 /// committed entries.
 #[test]
 fn a_partly_restored_voter_still_abstains() {
-    let (mut world, leader, lost, behind) = World::with_one_behind(13);
-    world.crash(lost);
-    world.disks.insert(lost, Disk::default());
-    world.start(lost);
-    world.fill_by_one(lost);
-    world.crash(leader);
-    world.crash(lost);
-    world.start(lost);
-    assert!(world.running[&lost].0.doubt().is_some());
-    world.start(behind);
-    world.turn(200);
-    assert_eq!(world.leader(), None);
-    world.start(leader);
-    world.tick_until_led();
-    world.turn(5);
-    assert!(world.voters.clone().into_iter().all(|id| world.state(id) == "ab"));
+    let (mut cluster, leader, lost, behind) = Cluster::with_one_behind(13);
+    cluster.crash(lost);
+    cluster.disks.insert(lost, Disk::default());
+    cluster.start(lost);
+    cluster.fill_by_one(lost);
+    cluster.crash(leader);
+    cluster.crash(lost);
+    cluster.start(lost);
+    assert!(cluster.running[&lost].0.doubt().is_some());
+    cluster.start(behind);
+    cluster.turn(200);
+    assert_eq!(cluster.leader(), None);
+    cluster.start(leader);
+    cluster.tick_until_led();
+    cluster.turn(5);
+    assert!(cluster.voters.clone().into_iter().all(|id| cluster.state(id) == "ab"));
 }

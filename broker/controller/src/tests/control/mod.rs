@@ -77,7 +77,7 @@ fn partition(image: &MetadataImage, index: i32) -> &PartitionImage {
 }
 
 /// `leader@epoch isr/elr`, as in `1@0 1,2,3/`.
-fn shown(partition: &PartitionImage) -> String {
+fn describe(partition: &PartitionImage) -> String {
     let list =
         |ids: &[BrokerId]| ids.iter().map(|id| id.0.to_string()).collect::<Vec<_>>().join(",");
     let leader = partition.leader.map_or("-".to_owned(), |leader| leader.0.to_string());
@@ -87,7 +87,7 @@ fn shown(partition: &PartitionImage) -> String {
 
 #[track_caller]
 fn check(image: &MetadataImage, index: i32, expected: &str) {
-    assert_eq!(shown(partition(image, index)), expected);
+    assert_eq!(describe(partition(image, index)), expected);
 }
 
 /// The epoch of a broker's registration.

@@ -4,7 +4,7 @@ use varve_replication::sabotage::{self, Sabotage};
 
 use super::super::group::{GENERATION_STRIDE, Group, State, SyncPhase};
 use super::super::ids::{GroupId, MemberId};
-use super::super::member::{Member, Protocol, Session};
+use super::super::member::{Member, MemberSession, Protocol};
 use super::super::records::GroupMetadata;
 use super::super::replay::ReplayedGroup;
 use super::super::step::Step;
@@ -48,7 +48,7 @@ impl Group {
                 awaiting_sync: None,
                 is_new: false,
                 seniority: 0,
-                session: Session::default(),
+                session: MemberSession::default(),
             });
             group.renew_session(step, &id);
         }

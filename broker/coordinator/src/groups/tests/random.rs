@@ -99,7 +99,7 @@ enum Asked {
     Delete(usize),
 }
 
-struct World {
+struct GroupModel {
     settings: Arc<GroupSettings>,
     core: Coordinator,
     now_ms: i64,
@@ -118,7 +118,7 @@ struct World {
     highest: BTreeMap<usize, i32>,
 }
 
-impl World {
+impl GroupModel {
     fn new(initial_delay_ms: i64) -> Self {
         let settings = Arc::new(GroupSettings {
             initial_rebalance_delay_ms: initial_delay_ms,
@@ -126,7 +126,7 @@ impl World {
             offsets_retention_ms: i64::MAX,
             ..GroupSettings::default()
         });
-        let mut world = Self {
+        let mut model = Self {
             core: Coordinator::new(settings.clone()),
             settings,
             now_ms: 0,
@@ -141,8 +141,8 @@ impl World {
             leaders: BTreeMap::new(),
             highest: BTreeMap::new(),
         };
-        world.crash();
-        world
+        model.crash();
+        model
     }
 
     fn now(&self) -> Now {
@@ -512,10 +512,10 @@ proptest! {
         delay in prop_oneof![Just(0_i64), Just(3_000)],
         ops in prop::collection::vec(op(), 1..200),
     ) {
-        let mut world = World::new(delay);
+        let mut model = GroupModel::new(delay);
         for op in &ops {
-            world.apply(op);
+            model.apply(op);
         }
-        world.heal();
+        model.heal();
     }
 }

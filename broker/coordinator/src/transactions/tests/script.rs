@@ -40,14 +40,14 @@ const EXPIRATION_MS: i64 = 1_000_000;
 /// Runs a script on a new state machine.
 #[track_caller]
 pub(super) fn check(script: &[(&str, &str)]) {
-    let mut world = World::new();
+    let mut world = Script::new();
     for (number, (command, expected)) in script.iter().enumerate() {
         world.command(command);
         assert_eq!(world.trace(), *expected, "line {}: {command}", number + 1);
     }
 }
 
-struct World {
+struct Script {
     machine: TransactionMachine,
     now_ms: i64,
     leader_epoch: i32,
@@ -62,7 +62,7 @@ struct World {
     trace: Vec<String>,
 }
 
-impl World {
+impl Script {
     fn new() -> Self {
         let settings = TransactionSettings {
             timeout_ms_max: TIMEOUT_MS,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 
-use super::{Asked, GROUPS, World, commit_request, replay};
+use super::{Asked, GROUPS, GroupModel, commit_request, replay};
 use crate::TransactionMarker;
 use crate::groups::tests::VERIFIED;
 use crate::groups::{Token, TransactionalCommit};
@@ -36,7 +36,7 @@ impl Producer {
     }
 }
 
-impl World {
+impl GroupModel {
     pub(super) fn commit_in_transaction(&mut self, producer: usize, group: usize) {
         let state = &self.producers[producer];
         if state.is_waiting || state.ending.is_some() {
