@@ -4,7 +4,7 @@
 //! ```text
 //!               propose                     on_committed (newer partition epoch)
 //!   Committed ───────────► Proposed ─────────────────────────────► Committed
-//!       ▲                     │ on_refused
+//!       ▲                     │ on_rejected
 //!       └─────────────────────┘
 //! ```
 
@@ -122,7 +122,7 @@ impl InSyncReplicas {
     }
 
     /// The controller rejected the proposal and will never commit it.
-    pub fn on_refused(&mut self) {
+    pub fn on_rejected(&mut self) {
         self.proposed = None;
     }
 }
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proposal_counts_both_ways_until_it_is_answered() {
+    fn a_proposal_counts_both_ways_until_its_response() {
         let mut isr = InSyncReplicas::committed(set(&[1, 2]), 7);
         check(&isr, &[1, 2], 2);
         let proposal = isr.propose(set(&[1, 2, 3])).unwrap();
@@ -153,12 +153,12 @@ mod tests {
         check(&isr, &[1, 2, 3], 3);
         isr.propose(set(&[1, 3])).unwrap();
         check(&isr, &[1, 2, 3], 2);
-        isr.on_refused();
+        isr.on_rejected();
         check(&isr, &[1, 2, 3], 3);
     }
 
     #[test]
-    fn an_old_answer_changes_nothing() {
+    fn an_old_response_changes_nothing() {
         let mut isr = InSyncReplicas::committed(set(&[1, 2]), 7);
         assert_eq!(isr.on_committed(set(&[1]), 7), Err(StaleIsr { given: 7, known: 7 }));
         check(&isr, &[1, 2], 2);

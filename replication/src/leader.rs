@@ -37,7 +37,7 @@ pub enum Effect {
     /// that wait for the offset, and wake readers.
     AdvanceHighWatermark(Offset),
     /// Propose these in-sync replicas to the controller, and pass the result to `on_isr_committed`
-    /// or `on_isr_refused`.
+    /// or `on_isr_rejected`.
     ProposeIsr(IsrProposal),
 }
 
@@ -135,7 +135,7 @@ pub struct LeaderReplica {
     /// The follower that was last proposed to join the ISR. Others are proposed first, so that one
     /// that the controller keeps rejecting (it may be dead and look caught up) does not block them.
     joined_last: Option<BrokerId>,
-    /// No proposal is made before this time. `None` if the controller has refused none.
+    /// No proposal is made before this time. `None` if the controller has rejected none.
     next_proposal_ms: Option<i64>,
     effects: VecDeque<Effect>,
 }
@@ -462,8 +462,8 @@ impl LeaderReplica {
     }
 
     /// The controller rejected the proposal and will never commit it.
-    pub fn on_isr_refused(&mut self, now_ms: i64) {
-        self.isr.on_refused();
+    pub fn on_isr_rejected(&mut self, now_ms: i64) {
+        self.isr.on_rejected();
         self.next_proposal_ms = Some(now_ms.saturating_add(PROPOSAL_BACKOFF_MS));
         self.advance();
     }

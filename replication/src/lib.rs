@@ -2,7 +2,7 @@
 //!
 //! Everything here is sans-IO: inputs are methods named `on_*` that take `now` where time matters,
 //! outputs are [`Effect`]s that the owner drains. A replica set of one runs the same code as one of
-//! three: appended → durable → high watermark → answer. [`Replica`] holds what a broker is to a
+//! three: appended → durable → high watermark → response. [`Replica`] holds what a broker is to a
 //! partition: a [`LeaderReplica`], a [`FollowerReplica`], or neither.
 //!
 //! Source: Kafka's replication with KIP-101 (leader epochs), KIP-497 (ISR changes committed by the

@@ -419,7 +419,7 @@ impl Model {
                 let _ = leader.on_isr_committed(isr, self.assignment.partition_epoch);
             }
         } else {
-            leader.on_isr_refused(self.now);
+            leader.on_isr_rejected(self.now);
         }
     }
 

@@ -6,7 +6,7 @@
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sabotage {
-    /// The leader answers `acks=all` as soon as it has appended the records itself.
+    /// The leader responds to `acks=all` as soon as it has appended the records itself.
     AcknowledgeBeforeReplicating,
     /// A follower truncates its log to its high watermark, as Kafka did before KIP-101.
     TruncateToHighWatermark,
@@ -56,7 +56,7 @@ pub enum Sabotage {
     LoadGroupsEarly,
     /// Generations that were assigned but not stored are assigned again.
     ForgetGenerations,
-    /// DeleteRecords is answered as soon as the leader has deleted the records. Followers that
+    /// DeleteRecords gets its response as soon as the leader has deleted the records. Followers that
     /// still have them can join the ISR.
     DeleteAlone,
     /// Only the most likely address of another broker is tried.

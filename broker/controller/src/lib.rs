@@ -29,13 +29,13 @@ pub use changes::{
     CreatedTopic, DeleteTopics, ElectLeaders, EnsureClusterId, Fencing, GrowInternalTopics,
     LivenessChange, Reassign, RegisterBroker, RegisterMember, RemoveBroker,
 };
-pub use liveness::{Heartbeat, HeartbeatAnswer, Liveness};
+pub use liveness::{Heartbeat, HeartbeatOutcome, Liveness};
 pub use plan::{
     AlteredPartition, BrokerRegistration, ConfigChange, ConfigEdits, ConfigError, ConfigResource,
-    Election, ElectionRefused, IsrChange, MetadataLimits, NewPartitions, NewTopic, PlanSettings,
-    ProducerIdBlock, Reassignment, ReassignmentRefused, RegisterRefused, RemovalRefused,
+    Election, ElectionError, IsrChange, MetadataLimits, NewPartitions, NewTopic, PlanSettings,
+    ProducerIdBlock, Reassignment, ReassignmentError, RegistrationError, RemovalError,
     ReplicaAssignment, TopicError, TopicSelector, leads_nothing_movable,
 };
 pub use planning::{IdSource, Planning};
 pub use reports::{LogReports, ReportedLog};
-pub use voters::{VoterChange, VoterRefused};
+pub use voters::{VoterChange, VoterError};

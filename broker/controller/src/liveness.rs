@@ -39,7 +39,7 @@ pub struct Heartbeat {
 
 /// The response to a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HeartbeatAnswer {
+pub struct HeartbeatOutcome {
     /// Why the heartbeat was rejected, or none.
     pub code: ErrorCode,
     /// The broker has applied its registration, or the record that fenced it.
@@ -50,9 +50,9 @@ pub struct HeartbeatAnswer {
     pub may_end: bool,
 }
 
-impl HeartbeatAnswer {
+impl HeartbeatOutcome {
     /// The response to a rejected heartbeat.
-    pub fn refused(code: ErrorCode) -> Self {
+    pub fn rejected(code: ErrorCode) -> Self {
         Self { code, is_caught_up: false, is_fenced: true, may_end: false }
     }
 }
@@ -104,14 +104,14 @@ impl Liveness {
         last: u64,
         now_ms: i64,
         image: &MetadataImage,
-    ) -> (HeartbeatAnswer, Option<LivenessChange>) {
+    ) -> (HeartbeatOutcome, Option<LivenessChange>) {
         let Heartbeat { broker: id, epoch, applied, wants_shutdown } = heartbeat;
-        let refused = HeartbeatAnswer::refused;
+        let rejected = HeartbeatOutcome::rejected;
         let Some(broker) = image.broker(id) else {
-            return (refused(ErrorCode::BrokerIdNotRegistered), None);
+            return (rejected(ErrorCode::BrokerIdNotRegistered), None);
         };
         if broker.epoch != epoch {
-            return (refused(ErrorCode::StaleBrokerEpoch), None);
+            return (rejected(ErrorCode::StaleBrokerEpoch), None);
         }
         self.last_heartbeat_ms.insert(id, now_ms);
         self.unheard.remove(&id);
@@ -121,7 +121,7 @@ impl Liveness {
             self.must_show.remove(&id);
             true
         };
-        let answer = HeartbeatAnswer {
+        let response = HeartbeatOutcome {
             code: ErrorCode::None,
             is_caught_up,
             is_fenced: broker.is_fenced,
@@ -135,7 +135,7 @@ impl Liveness {
         } else {
             None
         };
-        (answer, change)
+        (response, change)
     }
 
     /// The processes that registered with these epochs have died. Other processes of the same

@@ -30,7 +30,7 @@ pub struct VoterChange {
 
 /// Why the voters stay as they are.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum VoterRefused {
+pub enum VoterError {
     /// It is not registered.
     #[error(
         "broker {0} is not registered: start it with this cluster's cluster.voters first. If it has \
@@ -84,7 +84,7 @@ pub enum VoterRefused {
     IsController(BrokerId),
 }
 
-impl VoterRefused {
+impl VoterError {
     /// The Kafka error code.
     #[must_use]
     pub fn code(&self) -> ErrorCode {
@@ -105,7 +105,7 @@ impl VoterRefused {
 }
 
 impl Change for VoterChange {
-    type Outcome = Result<(), VoterRefused>;
+    type Outcome = Result<(), VoterError>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
         let status = planning.quorum.status();
@@ -120,55 +120,55 @@ fn plan_voter(
     image: &MetadataImage,
     status: &QuorumStatus,
     own: BrokerId,
-) -> Result<MembershipChange, VoterRefused> {
+) -> Result<MembershipChange, VoterError> {
     let id = request.broker;
     let mut voters = status.membership.voters.clone();
     let registered = image.broker(id);
     let other = |directory: u128| request.directory != 0 && directory != request.directory;
     if registered.is_some_and(|broker| other(broker.directory)) {
-        return Err(VoterRefused::OtherDirectory(id));
+        return Err(VoterError::OtherDirectory(id));
     }
     let change = if request.votes {
-        let broker = registered.ok_or(VoterRefused::Unknown(id))?;
+        let broker = registered.ok_or(VoterError::Unknown(id))?;
         if voters.contains(&id) {
-            return Err(VoterRefused::Votes(id));
+            return Err(VoterError::Votes(id));
         }
         if broker.is_fenced {
-            return Err(VoterRefused::Fenced(id));
+            return Err(VoterError::Fenced(id));
         }
         let matched = status.matched.iter().find(|(member, _)| *member == id);
         let entries = status.last - matched.map_or(0, |(_, matched)| (*matched).min(status.last));
         if matched.is_none() || entries > LAG_ENTRIES_MAX {
-            return Err(VoterRefused::Behind { broker: id, entries });
+            return Err(VoterError::Behind { broker: id, entries });
         }
         if voters.len() >= VOTERS_MAX {
-            return Err(VoterRefused::Full);
+            return Err(VoterError::Full);
         }
         voters.push(id);
         MembershipChange::AddVoter(id)
     } else {
         if !voters.contains(&id) {
-            return Err(VoterRefused::VotesNot(id));
+            return Err(VoterError::VotesNot(id));
         }
         if voters.len() == 1 {
-            return Err(VoterRefused::Last(id));
+            return Err(VoterError::Last(id));
         }
         voters.retain(|voter| *voter != id);
         // It goes on getting the log, as all brokers do.
         MembershipChange::AddLearner(id)
     };
     if voters.len().is_multiple_of(2) && !request.allow_even {
-        return Err(VoterRefused::Even(voters.len()));
+        return Err(VoterError::Even(voters.len()));
     }
     let lives = |voter: &&BrokerId| {
         **voter == own || image.broker(**voter).is_some_and(|broker| !broker.is_fenced)
     };
     let alive = voters.iter().filter(lives).count();
     if alive <= voters.len() / 2 {
-        return Err(VoterRefused::NoMajority { voters: voters.len(), alive });
+        return Err(VoterError::NoMajority { voters: voters.len(), alive });
     }
     if !request.votes && id == own {
-        return Err(VoterRefused::IsController(own));
+        return Err(VoterError::IsController(own));
     }
     Ok(change)
 }
@@ -235,7 +235,7 @@ mod tests {
             VoterChange { broker, directory: 0, votes: number.starts_with('+'), allow_even };
         let planned = match plan_voter(&request, &image(alive, dead), &status, BrokerId(1)) {
             Ok(change) => format!("{change:?}"),
-            Err(refused) => refused.to_string(),
+            Err(rejected) => rejected.to_string(),
         };
         assert!(planned.contains(expected), "{planned}");
     }
@@ -287,6 +287,6 @@ mod tests {
         let request = |directory| VoterChange { broker, directory, votes: true, allow_even: true };
         let plan = |directory| plan_voter(&request(directory), &image, &status, BrokerId(1));
         assert_eq!(plan(102), Ok(MembershipChange::AddVoter(broker)));
-        assert_eq!(plan(7), Err(VoterRefused::OtherDirectory(broker)));
+        assert_eq!(plan(7), Err(VoterError::OtherDirectory(broker)));
     }
 }

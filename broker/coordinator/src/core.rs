@@ -12,7 +12,7 @@ use super::batch::{LogAppend, Operation};
 use super::state_machine::{AppendId, Effect, StateMachine, Token};
 use super::time::Now;
 
-/// The coordinator of one partition. `R` receives the answer to a request.
+/// The coordinator of one partition. `R` receives the response to a request.
 #[derive(Debug)]
 pub struct CoordinatorCore<M: StateMachine, R> {
     machine: M,
@@ -31,8 +31,8 @@ pub struct CoordinatorCore<M: StateMachine, R> {
 /// What the owner of a [`CoordinatorCore`] has to do.
 #[derive(Debug)]
 pub enum Output<M: StateMachine, R> {
-    /// Answer a request.
-    Answer(R, M::Answer),
+    /// Respond to a request.
+    Response(R, M::Response),
     /// Handle an event of the state machine.
     Event(M::Event),
 }
@@ -129,7 +129,7 @@ impl<M: StateMachine, R> CoordinatorCore<M, R> {
         self.must_load = true;
     }
 
-    /// Passes a request that is answered later. Its answer goes to `request`.
+    /// Passes a request whose response follows later. Its response goes to `request`.
     pub fn ask(&mut self, request: R, input: impl FnOnce(&mut M, Token)) {
         let token = Token(self.next_token);
         self.next_token += 1;
@@ -142,9 +142,9 @@ impl<M: StateMachine, R> CoordinatorCore<M, R> {
     pub fn poll_output(&mut self) -> Option<Output<M, R>> {
         while let Some(effect) = self.machine.poll_effect() {
             match effect {
-                Effect::Answer { token, answer } => {
+                Effect::Response { token, response } => {
                     if let Some(request) = self.requests.remove(&token) {
-                        return Some(Output::Answer(request, answer));
+                        return Some(Output::Response(request, response));
                     }
                 }
                 Effect::Append { id, records } => {

@@ -23,16 +23,16 @@ use super::time::{Millis, Now};
 
 /// A replicated state machine.
 ///
-/// Requests are methods of the implementation, not of this trait. A request that is answered at once
-/// returns its answer. A request that must first be durable receives a [`Token`], and is answered
-/// with [`Effect::Answer`].
+/// Requests are methods of the implementation, not of this trait. A request that has an immediate response
+/// returns its response. A request that must first be durable receives a [`Token`], and its
+/// response is an [`Effect::Response`].
 pub trait StateMachine: fmt::Debug + Send + 'static {
     /// A record of the log.
     type Record: LogRecord;
     /// The state that the records of the log leave.
     type Replay: LogReplay<Record = Self::Record>;
-    /// The answer to a request that has a token.
-    type Answer: fmt::Debug + Send + 'static;
+    /// The response to a request that has a token.
+    type Response: fmt::Debug + Send + 'static;
     /// Something to log, count, or do outside of the state machine.
     type Event: fmt::Debug;
 
@@ -40,7 +40,7 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     /// overwrite it. A failed append can still be committed, so such a machine loads its log again.
     const NEEDS_ALL_RECORDS: bool = false;
 
-    /// Whether it can answer requests.
+    /// Whether it can handle requests.
     fn phase(&self) -> Phase;
 
     /// The leader epoch of the election that [`StateMachine::on_elected`] reports next.
@@ -57,7 +57,7 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
         is_live: impl Fn(&str, TopicId) -> bool,
     );
 
-    /// Another broker leads the partition. All pending requests are answered with NOT_COORDINATOR.
+    /// Another broker leads the partition. All pending requests fail with NOT_COORDINATOR.
     fn on_resigned(&mut self);
 
     /// An append is durable, or has failed with this code. Appends complete in order. Appends from
@@ -93,10 +93,10 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     fn on_entries_elsewhere(&mut self, count: usize);
 
     /// The next effect. Effects are executed in order.
-    fn poll_effect(&mut self) -> Option<Effect<Self::Answer, Self::Record, Self::Event>>;
+    fn poll_effect(&mut self) -> Option<Effect<Self::Response, Self::Record, Self::Event>>;
 }
 
-/// Whether a state machine can answer requests.
+/// Whether a state machine can handle requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// The log is being read.
@@ -107,7 +107,7 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// Whether requests are answered, or why not.
+    /// Whether requests are handled, or why not.
     ///
     /// # Errors
     /// COORDINATOR_LOAD_IN_PROGRESS and NOT_COORDINATOR.
@@ -123,8 +123,8 @@ impl Phase {
 /// What a state machine asks the runtime to do.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect<A, R, E> {
-    /// Answer the request that has this token.
-    Answer { token: Token, answer: A },
+    /// Respond to the request that has this token.
+    Response { token: Token, response: A },
     /// Append these records to the partition, all or none of them. Call `on_appended` when they are
     /// as durable as `acks=all` requires, or have failed.
     Append {
@@ -164,7 +164,7 @@ pub struct VerifiedTransaction {
     pub check: TransactionCheck,
 }
 
-/// A request that is answered by an effect. The caller chooses it. Each is answered once.
+/// Identifies a request whose response is an effect. The caller chooses it. Each gets one response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 

@@ -2,7 +2,7 @@
 //!
 //! A batch is one entry of the metadata log (which checks its CRC-32C) or a whole snapshot, and is
 //! applied whole or not at all. It contains the version of varve that wrote it, so that a broker
-//! which does not know a kind of record can report that version. It also refuses a newer version of
+//! which does not know a kind of record can report that version. It also rejects a newer version of
 //! a known kind: if it skipped a fact, its image would differ from those of other brokers.
 
 use bytes::Bytes;

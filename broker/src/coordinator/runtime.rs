@@ -41,7 +41,7 @@ struct RuntimeState<K: CoordinatorKind> {
     /// Set by [`CoordinatorRuntime::close`]. No coordinator starts after that.
     is_closed: AtomicBool,
     /// One task per coordinator, and one that follows the metadata. A panic in one ends the
-    /// process. Otherwise timers would never fire, and requests would never be answered.
+    /// process. Otherwise timers would never fire, and requests would never get a response.
     tasks: Mutex<Tasks>,
 }
 
@@ -215,7 +215,7 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
             .cloned()
     }
 
-    /// Calls the state machine of an ID with a request that is answered at once.
+    /// Calls the state machine of an ID with a request that has an immediate response.
     ///
     /// # Errors
     /// When this broker does not coordinate the ID.
@@ -249,7 +249,7 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
         }
     }
 
-    /// Calls the state machine of an ID with a request that is answered later.
+    /// Calls the state machine of an ID with a request whose response follows later.
     ///
     /// # Errors
     /// When this broker does not coordinate the ID, or stops doing so.
@@ -257,11 +257,11 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
         &self,
         id: &str,
         input: impl FnOnce(&mut K::Machine, Now, Token),
-    ) -> Result<<K::Machine as StateMachine>::Answer, ErrorCode> {
+    ) -> Result<<K::Machine as StateMachine>::Response, ErrorCode> {
         self.coordinator(id).await?.ask(input).await
     }
 
-    /// Calls the state machine of a partition with a request that is answered later.
+    /// Calls the state machine of a partition with a request whose response follows later.
     ///
     /// # Errors
     /// When this broker does not lead the partition, or stops doing so.
@@ -269,7 +269,7 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
         &self,
         partition: PartitionIndex,
         input: impl FnOnce(&mut K::Machine, Now, Token),
-    ) -> Result<<K::Machine as StateMachine>::Answer, ErrorCode> {
+    ) -> Result<<K::Machine as StateMachine>::Response, ErrorCode> {
         self.coordinator_of(partition).await?.ask(input).await
     }
 

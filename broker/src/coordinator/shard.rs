@@ -1,6 +1,6 @@
 //! The coordinator of one partition of an internal topic, with its clock, pending requests and log.
 //!
-//! Handlers call the state machine under a short lock, so requests that are answered at once, such as
+//! Handlers call the state machine under a short lock, so requests with an immediate response, such as
 //! heartbeats, need no task switch. A panic in the state machine ends the process, since its state may
 //! be inconsistent. One task per partition does the rest: it advances the clock, appends records in
 //! batches, one append at a time, and reports durable appends to the state machine. The number of
@@ -67,7 +67,7 @@ pub(super) struct CoordinatorShard<K: CoordinatorKind> {
 
 #[derive(Debug)]
 struct Inner<M: StateMachine> {
-    core: CoordinatorCore<M, oneshot::Sender<M::Answer>>,
+    core: CoordinatorCore<M, oneshot::Sender<M::Response>>,
     /// How many of its entries are included in the shared count.
     counted: usize,
     expiry_checked_at: Millis,
@@ -202,7 +202,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         self.wake.notify_one();
     }
 
-    /// Calls the state machine with a request that it answers at once.
+    /// Calls the state machine with a request that has an immediate response.
     pub(super) fn step<T>(&self, input: impl FnOnce(&mut K::Machine, Now) -> T) -> T {
         let mut inner = self.lock();
         let before = inner.next_deadline();
@@ -211,24 +211,24 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         result
     }
 
-    /// Calls the state machine with a request that it answers later. The error means that the broker
+    /// Calls the state machine with a request whose response follows later. The error means that the broker
     /// is shutting down.
     pub(super) async fn ask(
         &self,
         input: impl FnOnce(&mut K::Machine, Now, Token),
-    ) -> Result<<K::Machine as StateMachine>::Answer, ErrorCode> {
-        let answered = {
+    ) -> Result<<K::Machine as StateMachine>::Response, ErrorCode> {
+        let receiver = {
             let mut inner = self.lock();
-            let (answer, answered) = oneshot::channel();
+            let (response, receiver) = oneshot::channel();
             let all = self.context.entry_count.load(Ordering::Relaxed);
             let elsewhere = all.saturating_sub(inner.counted);
             inner.core.machine_mut().on_entries_elsewhere(elsewhere);
             let before = inner.next_deadline();
-            inner.core.ask(answer, |machine, token| input(machine, now(), token));
+            inner.core.ask(response, |machine, token| input(machine, now(), token));
             self.after_step(&mut inner, before);
-            answered
+            receiver
         };
-        answered.await.map_err(|_| ErrorCode::NotCoordinator)
+        receiver.await.map_err(|_| ErrorCode::NotCoordinator)
     }
 
     fn after_step(&self, inner: &mut Inner<K::Machine>, deadline_before: Millis) {
@@ -244,9 +244,9 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
     fn drain(&self, inner: &mut Inner<K::Machine>) {
         while let Some(output) = inner.core.poll_output() {
             match output {
-                Output::Answer(request, answer) => {
+                Output::Response(request, response) => {
                     // The receiver may be gone.
-                    let _ = request.send(answer);
+                    let _ = request.send(response);
                 }
                 Output::Event(event) => self.context.kind.on_event(event),
             }

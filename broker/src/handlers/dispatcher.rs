@@ -30,7 +30,7 @@ const HANDLED_FACTOR: u64 = 4;
 /// Less memory than this is not counted separately from the request.
 const DECODED_BYTES_FREE: u64 = 2 << 10;
 
-/// How long a request that only reads waits for a controller that does not answer. Later requests of the same
+/// How long a request that only reads waits for a controller that does not respond. Later requests of the same
 /// connection wait as long.
 const CONTROLLER_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -127,7 +127,7 @@ impl Dispatcher {
         let announced = api.announced();
         let is_announced = (announced.min_version..=announced.max_version).contains(&api_version);
         if api == ApiKey::ApiVersions && !is_announced {
-            return self.answer_now(incoming, 0, &api_versions::unsupported_version());
+            return self.respond_now(incoming, 0, &api_versions::unsupported_version());
         }
         if !is_announced || !api.codec_versions().contains(&api_version) {
             return Reply::Close(format!("{} v{api_version} is not supported", api.name()));
@@ -189,11 +189,11 @@ impl Dispatcher {
                 Err(error) => {
                     tracing::debug!(
                         api = incoming.api.name(), %error,
-                        "failed to forward request to the controller, answering it here"
+                        "failed to forward request to the controller, handling it here"
                     );
                     match (route.serve)(&dispatcher, incoming) {
-                        Reply::Ready(answer) => Some(Response::from(answer)),
-                        Reply::Later(answer) | Reply::Blocking(answer) => answer.await,
+                        Reply::Ready(response) => Some(Response::from(response)),
+                        Reply::Later(response) | Reply::Blocking(response) => response.await,
                         Reply::NoResponse | Reply::Close(_) => None,
                     }
                 }
@@ -309,7 +309,7 @@ impl Dispatcher {
             let software = &self.broker.metrics.connections.software;
             session.software = Some(software.connected(name, version));
         }
-        self.answer_now(incoming, version, &response)
+        self.respond_now(incoming, version, &response)
     }
 
     /// Sends the batches to their shards before the next request of the connection is read, which keeps their
@@ -323,7 +323,7 @@ impl Dispatcher {
         if let Err(denied) = self.authorize(&incoming.context, produce::accesses(&request)) {
             return denied;
         }
-        let is_answered = request.acks != 0;
+        let has_response = request.acks != 0;
         let decoded = self.hold_decoded(&incoming.body);
         let IncomingRequest { api, correlation_id, context, began, body } = incoming;
         drop(body);
@@ -334,7 +334,7 @@ impl Dispatcher {
             let _decoded = decoded;
             let mut response = started.finish(&broker, &context).await;
             let request = CompletedRequest { api, correlation_id, context: &context, began };
-            if is_answered {
+            if has_response {
                 return request.encode(&broker, version, &mut response);
             }
             request.observe(&broker);
@@ -346,7 +346,7 @@ impl Dispatcher {
         if is_blocked { Reply::Blocking(reply) } else { Reply::Later(reply) }
     }
 
-    fn answer_now<M: Message>(
+    fn respond_now<M: Message>(
         &self,
         incoming: IncomingRequest,
         version: i16,

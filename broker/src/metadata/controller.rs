@@ -9,7 +9,7 @@ use varve_replication::quorum::QuorumStatus;
 
 use super::gateway::ControllerGateway;
 use super::handle::{Command, MetadataHandle, PriorityInput};
-use crate::controller::{ChangeError, Heartbeat, HeartbeatAnswer};
+use crate::controller::{ChangeError, Heartbeat, HeartbeatOutcome};
 use crate::peers::LogExtent;
 
 impl MetadataHandle {
@@ -119,7 +119,7 @@ impl MetadataHandle {
     ///
     /// # Errors
     /// [`ChangeError::ShuttingDown`].
-    pub async fn heartbeat(&self, heartbeat: Heartbeat) -> Result<HeartbeatAnswer, ChangeError> {
+    pub async fn heartbeat(&self, heartbeat: Heartbeat) -> Result<HeartbeatOutcome, ChangeError> {
         let (answer, answered) = oneshot::channel();
         let sent = self.commands.send(Command::Heartbeat(heartbeat, answer)).await;
         sent.map_err(|_| ChangeError::ShuttingDown)?;

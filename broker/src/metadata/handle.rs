@@ -25,7 +25,7 @@ use crate::cluster_clock::ClusterClock;
 use crate::controller::plan::{NewTopic, ProducerIdBlock, TopicError};
 use crate::controller::{
     AllocateProducerIds, Change, ChangeError, CreateTopics, CreatedTopic, Heartbeat,
-    HeartbeatAnswer,
+    HeartbeatOutcome,
 };
 use crate::peers::LogExtent;
 use crate::topic_config::{ConfigLayers, StaticConfig};
@@ -84,7 +84,7 @@ pub(super) enum Command {
     Messages(BrokerId, Vec<Bytes>),
     /// There is new input in [`PriorityInput`].
     Wake,
-    Heartbeat(Heartbeat, oneshot::Sender<HeartbeatAnswer>),
+    Heartbeat(Heartbeat, oneshot::Sender<HeartbeatOutcome>),
     TransferLeadership(BrokerId),
     /// Transfer leadership of the quorum to the most suitable voter.
     ResignLeadership,

@@ -10,13 +10,13 @@
 use std::collections::VecDeque;
 
 use tokio::sync::oneshot;
-use varve_controller::HeartbeatAnswer;
+use varve_controller::HeartbeatOutcome;
 use varve_protocol::error_code::ErrorCode;
 
 /// Responses that wait. Beyond this, and after a rejection, brokers send another heartbeat.
 const WAITING_MAX: usize = 1_024;
 
-type ResponseSender = oneshot::Sender<HeartbeatAnswer>;
+type ResponseSender = oneshot::Sender<HeartbeatOutcome>;
 
 /// A question to the quorum: does this broker still lead?
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub(crate) struct Round {
 /// for the next one.
 #[derive(Debug)]
 pub(crate) struct PendingHeartbeats {
-    waiting: VecDeque<(u64, HeartbeatAnswer, ResponseSender)>,
+    waiting: VecDeque<(u64, HeartbeatOutcome, ResponseSender)>,
     /// No round has started since this broker became the controller.
     is_new: bool,
     /// The last round that was started.
@@ -50,7 +50,7 @@ impl PendingHeartbeats {
     /// that grant no lease (errors, fenced brokers, shutdowns) are sent at once.
     pub(crate) fn push(
         &mut self,
-        answer: HeartbeatAnswer,
+        answer: HeartbeatOutcome,
         wants_shutdown: bool,
         to: ResponseSender,
     ) {
@@ -59,7 +59,7 @@ impl PendingHeartbeats {
         } else if self.waiting.len() < WAITING_MAX {
             self.waiting.push_back((self.begun + 1, answer, to));
         } else {
-            send(to, HeartbeatAnswer::refused(ErrorCode::NotController));
+            send(to, HeartbeatOutcome::rejected(ErrorCode::NotController));
         }
     }
 
@@ -88,12 +88,12 @@ impl PendingHeartbeats {
         self.done = self.begun;
         self.is_new = true;
         for (_, _, to) in self.waiting.drain(..) {
-            send(to, HeartbeatAnswer::refused(ErrorCode::NotController));
+            send(to, HeartbeatOutcome::rejected(ErrorCode::NotController));
         }
     }
 }
 
-fn send(to: ResponseSender, answer: HeartbeatAnswer) {
+fn send(to: ResponseSender, answer: HeartbeatOutcome) {
     // The receiver may be gone.
     let _ = to.send(answer);
 }
@@ -102,12 +102,12 @@ fn send(to: ResponseSender, answer: HeartbeatAnswer) {
 mod tests {
     use super::*;
 
-    fn good() -> HeartbeatAnswer {
+    fn good() -> HeartbeatOutcome {
         let code = ErrorCode::None;
-        HeartbeatAnswer { code, is_caught_up: true, is_fenced: false, may_end: false }
+        HeartbeatOutcome { code, is_caught_up: true, is_fenced: false, may_end: false }
     }
 
-    fn ask(pending_heartbeats: &mut PendingHeartbeats) -> oneshot::Receiver<HeartbeatAnswer> {
+    fn ask(pending_heartbeats: &mut PendingHeartbeats) -> oneshot::Receiver<HeartbeatOutcome> {
         let (to, answered) = oneshot::channel();
         pending_heartbeats.push(good(), false, to);
         answered
@@ -149,8 +149,8 @@ mod tests {
     #[test]
     fn responses_that_grant_no_lease_are_sent_at_once() {
         let mut pending_heartbeats = PendingHeartbeats::default();
-        let refused = HeartbeatAnswer::refused(ErrorCode::StaleBrokerEpoch);
-        let fenced = HeartbeatAnswer { is_fenced: true, ..good() };
+        let refused = HeartbeatOutcome::rejected(ErrorCode::StaleBrokerEpoch);
+        let fenced = HeartbeatOutcome { is_fenced: true, ..good() };
         for (answer, wants_shutdown) in [(refused, false), (fenced, false), (good(), true)] {
             let (to, mut answered) = oneshot::channel();
             pending_heartbeats.push(answer, wants_shutdown, to);

@@ -92,7 +92,7 @@ mod tests {
         let mut image = image_with(2, &[("t", 1)]);
         let name = TopicIdPartition { topic_id: TopicId(1), partition: PartitionIndex(0) };
         let mut record = PartitionChangeRecord::new(name.topic_id, name.partition);
-        record.replicas = Some(vec![(BrokerId(1), 0), (BrokerId(2), 0)]);
+        record.replicas = Some(vec![BrokerId(1), BrokerId(2)]);
         record.isr = Some(vec![BrokerId(1), BrokerId(2)]);
         record.leader = Some(Some(BrokerId(1)));
         apply(&mut image, &[MetadataRecord::PartitionChange(record)]);

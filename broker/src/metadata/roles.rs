@@ -117,7 +117,7 @@ mod tests {
         let mut image = image_with(3, &[("t", 1)]);
         let mut minimum_after = |adding: &[i32]| {
             let mut record = PartitionChangeRecord::new(TopicId(1), PartitionIndex(0));
-            record.replicas = Some((1..=3).map(|id| (BrokerId(id), 0)).collect());
+            record.replicas = Some((1..=3).map(BrokerId).collect());
             record.adding = Some(adding.iter().copied().map(BrokerId).collect());
             let delta = apply(&mut image, &[MetadataRecord::PartitionChange(record)]);
             let roles = changed_roles(&image, &delta, BrokerId(1), &StaticConfig::default());
@@ -134,11 +134,11 @@ mod tests {
         let fixed = StaticConfig::default();
         let mut image = image_with(3, &[("t", 2)]);
         let mut record = PartitionChangeRecord::new(TopicId(1), PartitionIndex(0));
-        record.replicas = Some(vec![(BrokerId(1), 0), (BrokerId(2), 0)]);
+        record.replicas = Some(vec![BrokerId(1), BrokerId(2)]);
         record.isr = Some(vec![BrokerId(1)]);
         record.leader = Some(Some(BrokerId(1)));
         let mut alone = PartitionChangeRecord::new(TopicId(1), PartitionIndex(1));
-        alone.replicas = Some(vec![(BrokerId(1), 0)]);
+        alone.replicas = Some(vec![BrokerId(1)]);
         alone.isr = Some(vec![BrokerId(1)]);
         alone.leader = Some(Some(BrokerId(1)));
         let records = [record, alone].map(MetadataRecord::PartitionChange);

@@ -18,8 +18,8 @@ use varve_metadata::record::{ClusterIdRecord, MetadataRecord};
 use varve_metadata::{ApplyError, DecodeError, MetadataImage, decode_batch};
 use varve_protocol::vocabulary::{BrokerId, TimestampMs};
 use varve_replication::quorum::{
-    HardState, LogEntry, MalformedBytes, Membership, MembershipChange, Payload, Persist,
-    QuorumDoubt, QuorumSnapshot, RecoveredQuorum,
+    HardState, LogEntry, MalformedBytes, MembershipChange, Payload, Persist, QuorumDoubt,
+    QuorumSnapshot, RecoveredQuorum,
 };
 use varve_replication::sabotage::{self, Sabotage};
 use varve_storage::{

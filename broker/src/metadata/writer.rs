@@ -21,7 +21,7 @@ use super::queued_change::{QueuedChange, queued_by_controller};
 use crate::clock;
 use crate::controller::plan::plan_internal_replicas;
 use crate::controller::{
-    EnsureClusterId, GrowInternalTopics, Heartbeat, HeartbeatAnswer, Liveness, LivenessChange,
+    EnsureClusterId, GrowInternalTopics, Heartbeat, HeartbeatOutcome, Liveness, LivenessChange,
 };
 use crate::ticker::{Ticker, Woken};
 
@@ -223,12 +223,12 @@ impl MetadataWriter {
         &mut self,
         heartbeat: Heartbeat,
         now_ms: i64,
-    ) -> (HeartbeatAnswer, Option<LivenessChange>) {
+    ) -> (HeartbeatOutcome, Option<LivenessChange>) {
         if let Some(image) = self.node.planned_image() {
             let last = self.node.last_index();
             return self.liveness.on_heartbeat(heartbeat, last, now_ms, image);
         }
-        (HeartbeatAnswer::refused(ErrorCode::NotController), None)
+        (HeartbeatOutcome::rejected(ErrorCode::NotController), None)
     }
 
     /// Passes batches to the publisher. Returns whether the publisher still runs. With several

@@ -152,7 +152,7 @@ mod tests {
     fn image(configs: &[MetadataRecord]) -> MetadataImage {
         let mut image = image_with(2, &[("t", 1)]);
         let mut record = PartitionChangeRecord::new(TIP.topic_id, TIP.partition);
-        record.replicas = Some(vec![(BrokerId(1), 0), (BrokerId(2), 0)]);
+        record.replicas = Some(vec![BrokerId(1), BrokerId(2)]);
         record.isr = Some(vec![BrokerId(1)]);
         apply(&mut image, &[MetadataRecord::PartitionChange(record)]);
         apply(&mut image, configs);

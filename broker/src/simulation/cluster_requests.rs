@@ -44,25 +44,25 @@ pub enum ClusterResponse {
 pub(super) async fn answer(handle: &MetadataHandle, request: ClusterRequest) -> ClusterResponse {
     match request {
         ClusterRequest::Metadata(version, request) => ClusterResponse::Metadata(
-            metadata::answer(handle, KAFKA_LISTENER, version, request).await,
+            metadata::respond(handle, KAFKA_LISTENER, version, request).await,
         ),
         ClusterRequest::CreateTopics(request) => {
-            ClusterResponse::CreateTopics(create_topics::answer(handle, request).await)
+            ClusterResponse::CreateTopics(create_topics::respond(handle, request).await)
         }
         ClusterRequest::DeleteTopics(request) => {
-            ClusterResponse::DeleteTopics(delete_topics::answer(handle, request).await)
+            ClusterResponse::DeleteTopics(delete_topics::respond(handle, request).await)
         }
         ClusterRequest::CreatePartitions(request) => {
-            ClusterResponse::CreatePartitions(create_partitions::answer(handle, request).await)
+            ClusterResponse::CreatePartitions(create_partitions::respond(handle, request).await)
         }
         ClusterRequest::DescribeCluster(request) => ClusterResponse::DescribeCluster(
-            describe_cluster::answer(handle, KAFKA_LISTENER, &request),
+            describe_cluster::respond(handle, KAFKA_LISTENER, &request),
         ),
         ClusterRequest::DescribeConfigs(request) => {
-            ClusterResponse::DescribeConfigs(describe_configs::answer(handle, request))
+            ClusterResponse::DescribeConfigs(describe_configs::respond(handle, request))
         }
         ClusterRequest::IncrementalAlterConfigs(request) => {
-            let answer = incremental_alter_configs::answer(handle, request).await;
+            let answer = incremental_alter_configs::respond(handle, request).await;
             ClusterResponse::IncrementalAlterConfigs(answer)
         }
     }

@@ -11,8 +11,8 @@ use super::coordinator_set::{CoordinatorSet, SteppedCoordinator};
 use super::shard::{SteppedShard, Token};
 use super::view::{CoordinatorView, GroupView};
 use crate::coordinator::groups::{
-    Answer, Commit, Coordinator, Group, GroupSettings, Heartbeat, Join, JoinAnswer, LeavingMember,
-    Sync, SyncAnswer, TransactionalCommit,
+    Commit, Coordinator, Group, GroupSettings, Heartbeat, Join, JoinResponse, LeavingMember,
+    Response, Sync, SyncResponse, TransactionalCommit,
 };
 use crate::coordinator::{AppendId, Now, Output, TransactionMarker};
 use crate::metadata::{CONSUMER_OFFSETS, MetadataImage};
@@ -70,8 +70,8 @@ impl GroupRequest {
     #[must_use]
     pub fn refused(&self, error: ErrorCode) -> GroupResponse {
         match self {
-            Self::Join(join) => GroupResponse::Join(JoinAnswer::error(error, &join.member_id)),
-            Self::Sync(_) => GroupResponse::Sync(SyncAnswer::error(error)),
+            Self::Join(join) => GroupResponse::Join(JoinResponse::error(error, &join.member_id)),
+            Self::Sync(_) => GroupResponse::Sync(SyncResponse::error(error)),
             Self::Heartbeat { .. } => GroupResponse::Heartbeat(error),
             Self::Leave { .. } => GroupResponse::Left(error),
             Self::Commit(_) => GroupResponse::Commit(error),
@@ -84,9 +84,9 @@ impl GroupRequest {
 #[derive(Clone, Debug)]
 pub enum GroupResponse {
     /// To JoinGroup.
-    Join(JoinAnswer),
+    Join(JoinResponse),
     /// To SyncGroup.
-    Sync(SyncAnswer),
+    Sync(SyncResponse),
     /// To Heartbeat.
     Heartbeat(ErrorCode),
     /// To LeaveGroup.
@@ -290,18 +290,18 @@ impl SteppedCoordinator<Coordinator, Requester> {
 
     fn drain(&mut self, answers: &mut Vec<(u64, GroupResponse)>) {
         while let Some(output) = self.core.poll_output() {
-            let Output::Answer(requester, answer) = output else { continue };
+            let Output::Response(requester, answer) = output else { continue };
             match (requester, answer) {
-                (Requester::Client(number), Answer::Join(answer)) => {
+                (Requester::Client(number), Response::Join(answer)) => {
                     answers.push((number, GroupResponse::Join(answer)));
                 }
-                (Requester::Client(number), Answer::Sync(answer)) => {
+                (Requester::Client(number), Response::Sync(answer)) => {
                     answers.push((number, GroupResponse::Sync(answer)));
                 }
-                (Requester::Client(number), Answer::Commit(code)) => {
+                (Requester::Client(number), Response::Commit(code)) => {
                     answers.push((number, GroupResponse::Commit(code)));
                 }
-                (Requester::Task(task), Answer::Commit(code)) => {
+                (Requester::Task(task), Response::Commit(code)) => {
                     // The task may have ended.
                     let _ = task.send(code);
                 }

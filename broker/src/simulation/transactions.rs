@@ -12,7 +12,7 @@ use super::shard::{SteppedShard, Token};
 use crate::config::BrokerConfig;
 use crate::coordinator::groups::TransactionalCommit;
 use crate::coordinator::transactions::{
-    Answer, MarkerWork, ProducerIdentity, Request, TransactionEvent, TransactionListing,
+    MarkerWork, ProducerIdentity, Request, Response, TransactionEvent, TransactionListing,
     TransactionMachine, TransactionSettings,
 };
 use crate::coordinator::{AppendId, Now, Output, Phase, StateMachine};
@@ -91,7 +91,7 @@ pub enum TransactionResponse {
 /// The transaction coordinators of one broker.
 #[derive(Debug)]
 pub(super) struct TransactionCoordinators {
-    coordinators: CoordinatorSet<TransactionMachine, oneshot::Sender<Answer>>,
+    coordinators: CoordinatorSet<TransactionMachine, oneshot::Sender<Response>>,
     settings: Arc<TransactionSettings>,
 }
 
@@ -116,7 +116,7 @@ impl TransactionCoordinators {
         id: &str,
         request: Request,
         now: Now,
-    ) -> Result<oneshot::Receiver<Answer>, ErrorCode> {
+    ) -> Result<oneshot::Receiver<Response>, ErrorCode> {
         let (answer, answered) = oneshot::channel();
         let coordinator = self.coordinators.coordinator(id)?;
         coordinator.core.ask(answer, |machine, token| machine.on_request(now, id, request, token));
@@ -157,7 +157,7 @@ impl TransactionCoordinators {
             coordinator.advance(shard, image, now);
             while let Some(output) = coordinator.core.poll_output() {
                 match output {
-                    Output::Answer(request, answer) => {
+                    Output::Response(request, answer) => {
                         // The task that sent the request may have ended.
                         let _ = request.send(answer);
                     }

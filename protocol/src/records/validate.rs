@@ -67,7 +67,7 @@ impl ValidatedBatch {
 
     /// The codec with which the records are compressed.
     pub fn compression(&self) -> Compression {
-        self.header.compression().expect("validation refuses unknown codecs")
+        self.header.compression().expect("validation rejects unknown codecs")
     }
 
     /// The header to write before [`Self::records_bytes`] at this position of a log; see

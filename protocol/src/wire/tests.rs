@@ -38,7 +38,7 @@ fn unknown_tagged_fields_are_skipped() {
 }
 
 #[test]
-fn the_answer_to_api_versions_has_the_oldest_header() {
+fn the_response_to_api_versions_has_the_oldest_header() {
     assert_eq!(ApiKey::ApiVersions.response_header_version(3), 0);
     assert_eq!(ApiKey::ApiVersions.request_header_version(3), 2);
     assert_eq!(ApiKey::Metadata.response_header_version(9), 1);
@@ -49,8 +49,8 @@ fn announced_versions_can_be_read() {
     for &api in ApiKey::ALL.iter().chain(ApiKey::INTERNAL) {
         let announced = api.announced();
         assert!(api.codec_versions().contains(&announced.max_version), "{api:?}");
-        let refused_below = if api == ApiKey::Produce { 3 } else { announced.min_version };
-        assert!(api.codec_versions().contains(&refused_below), "{api:?}");
+        let rejected_below = if api == ApiKey::Produce { 3 } else { announced.min_version };
+        assert!(api.codec_versions().contains(&rejected_below), "{api:?}");
     }
 }
 

@@ -47,7 +47,7 @@ pub(crate) fn samples(bytes_max: usize) -> Vec<(Codec, i16, Bytes)> {
 }
 
 #[test]
-fn a_message_that_ends_early_is_refused() {
+fn a_message_that_ends_early_is_rejected() {
     for (codec, version, body) in samples(SMALL) {
         let whole = (codec.recode)(body.clone(), version).unwrap();
         for end in 0..body.len() - whole.unread {
@@ -90,7 +90,7 @@ fn a_corrupt_message_is_an_error_or_another_message() {
 }
 
 #[test]
-fn versions_out_of_range_are_refused() {
+fn versions_out_of_range_are_rejected() {
     for codec in crate::codec::ALL {
         let versions = codec.api.codec_versions();
         for version in [versions.start() - 1, versions.end() + 1, i16::MIN, i16::MAX] {

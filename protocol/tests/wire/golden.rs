@@ -20,7 +20,7 @@ fn every_recorded_frame_returns_to_its_bytes() {
     for pair in pairs() {
         let api = ApiKey::from_code(pair.api).unwrap();
         if api == ApiKey::Produce && pair.version < 3 {
-            check_refused(&pair);
+            check_rejected(&pair);
             continue;
         }
         check_request(api, &pair);
@@ -64,7 +64,7 @@ fn check_request(api: ApiKey, pair: &Pair) {
 fn check_response(api: ApiKey, pair: &Pair, frame: &Bytes) {
     let what = format!("{} {api:?} response v{}", pair.client, pair.version);
     let mut reader = Reader::new(body(frame));
-    // Kafka answers an ApiVersions request that is too new in version 0, with error 35.
+    // Kafka responds to an ApiVersions request that is too new in version 0, with error 35.
     let version = match api {
         ApiKey::ApiVersions if frame[8..10] == [0, 35] => 0,
         _ => pair.version,
@@ -81,7 +81,7 @@ fn check_response(api: ApiKey, pair: &Pair, frame: &Bytes) {
 }
 
 /// Produce 0 to 2 carries message sets of an older format. Kafka 4 closes the connection.
-fn check_refused(pair: &Pair) {
+fn check_rejected(pair: &Pair) {
     assert!(pair.response.is_none());
     let result = (codec(ApiKey::Produce, Side::Request).recode)(body(&pair.request), pair.version);
     assert!(matches!(result, Err(DecodeError::UnsupportedVersion { .. })));

@@ -122,10 +122,10 @@ fn other_epochs_and_positions_change_nothing() {
         high_watermark: Offset(10),
         log_start: Offset(0),
     };
-    let refused = follower.on_leader_response(LeaderEpoch(8), Offset(10), response, |_| None);
-    assert!(matches!(refused, Err(LeaderResponseError::EpochMismatch { .. })));
-    let refused = follower.on_leader_response(LeaderEpoch(9), Offset(9), response, |_| None);
-    assert!(matches!(refused, Err(LeaderResponseError::OffsetMismatch { .. })));
+    let rejected = follower.on_leader_response(LeaderEpoch(8), Offset(10), response, |_| None);
+    assert!(matches!(rejected, Err(LeaderResponseError::EpochMismatch { .. })));
+    let rejected = follower.on_leader_response(LeaderEpoch(9), Offset(9), response, |_| None);
+    assert!(matches!(rejected, Err(LeaderResponseError::OffsetMismatch { .. })));
     assert!(!follower.is_reconciled());
     assert_eq!(follower.poll_high_watermark(), None);
 }

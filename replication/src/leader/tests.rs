@@ -66,7 +66,7 @@ fn step(leader: &mut LeaderReplica, input: &str, now: &mut i64) -> Result<(), St
             let epoch = epoch.parse().unwrap();
             leader.on_isr_committed(isr, epoch).map_err(|error| error.to_string())?;
         }
-        "r" => leader.on_isr_refused(*now),
+        "r" => leader.on_isr_rejected(*now),
         "w" => leader.leave_isr(*now),
         other => panic!("unknown input {other}"),
     }
@@ -95,7 +95,7 @@ fn check(mut leader: LeaderReplica, script: &str) {
         let (input, expected) = line.split_once("->").unwrap();
         let found = match step(&mut leader, input.trim(), &mut now) {
             Ok(()) => drain(&mut leader),
-            Err(error) => format!("refused: {error} {}", drain(&mut leader)).trim().to_owned(),
+            Err(error) => format!("rejected: {error} {}", drain(&mut leader)).trim().to_owned(),
         };
         assert_eq!(found, expected.trim(), "after {input}");
     }
@@ -177,7 +177,7 @@ fn a_follower_with_deleted_records_does_not_join() {
     );
 }
 
-/// A leader with a corrupt log leaves the ISR once another replica is in it. After a refusal, it
+/// A leader with a corrupt log leaves the ISR once another replica is in it. After a rejection, it
 /// waits before it proposes this again.
 #[test]
 fn a_leader_leaves_the_isr_if_others_are_in_sync() {
@@ -298,20 +298,20 @@ fn progress_that_comes_late_changes_nothing() {
 }
 
 #[test]
-fn a_member_that_lost_what_was_committed_is_refused() {
+fn a_member_that_lost_what_was_committed_is_rejected() {
     check(
         leader(&[1, 2], &[1, 2], Durability::Disk),
         "a5 ->
          d5 ->
          f2:5/5 -> hw=5
-         f2e1:5/3 -> refused: the follower is in sync, but its durable end 3 is below the high watermark 5 isr=1@10
-         f3:1/1 -> refused: broker 3 is not a replica of the partition
-         f2:9/9 -> refused: invalid follower position: log end 9, durable end 9, but the leader's log ends at 5",
+         f2e1:5/3 -> rejected: the follower is in sync, but its durable end 3 is below the high watermark 5 isr=1@10
+         f3:1/1 -> rejected: broker 3 is not a replica of the partition
+         f2:9/9 -> rejected: invalid follower position: log end 9, durable end 9, but the leader's log ends at 5",
     );
 }
 
 #[test]
-fn a_refused_proposal_is_made_again_after_a_while() {
+fn a_rejected_proposal_is_made_again_after_a_while() {
     check(
         leader(&[1, 2], &[1], Durability::Disk),
         "a5 ->
@@ -322,7 +322,7 @@ fn a_refused_proposal_is_made_again_after_a_while() {
          t199 ->
          t200 -> isr=1,2@10
          c1,2@11 ->
-         c1@11 -> refused: stale partition epoch 11: the ISR has epoch 11",
+         c1@11 -> rejected: stale partition epoch 11: the ISR has epoch 11",
     );
 }
 
@@ -333,7 +333,7 @@ fn progress_of_an_earlier_broker_epoch_is_ignored() {
         "a5 ->
          d5 ->
          f2e7:3/3 -> hw=3
-         f2e6:5/5 -> refused: stale broker epoch 6, the current one is 7
+         f2e6:5/5 -> rejected: stale broker epoch 6, the current one is 7
          f2e8:5/4 -> hw=4",
     );
 }
@@ -395,7 +395,7 @@ fn a_reassigned_follower_is_forgotten() {
         leader,
         "a2 ->
          d2 -> hw=2
-         f2:2/2 -> refused: broker 2 is not a replica of the partition
+         f2:2/2 -> rejected: broker 2 is not a replica of the partition
          f3:2/2 -> isr=1,3@11",
     );
 }
@@ -407,7 +407,7 @@ enum Step {
     Fetch { follower: i32, log_back: i64, durable_back: i64 },
     Tick(i64),
     Commit,
-    Refuse,
+    Reject,
 }
 
 fn steps() -> impl Strategy<Value = Vec<Step>> {
@@ -419,7 +419,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         }),
         (1..80_i64).prop_map(Step::Tick),
         Just(Step::Commit),
-        Just(Step::Refuse),
+        Just(Step::Reject),
     ];
     prop::collection::vec(step, 1..120)
 }
@@ -472,9 +472,9 @@ proptest! {
                         leader.on_isr_committed(isr, partition_epoch).unwrap();
                     }
                 }
-                Step::Refuse => {
+                Step::Reject => {
                     if proposal.take().is_some() {
-                        leader.on_isr_refused(now);
+                        leader.on_isr_rejected(now);
                     }
                 }
             }

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! start ─► no bound: follows a leader, but does not vote or count
-//!            │ without doubt: the other voters have reported, or do not answer
+//!            │ without doubt: the other voters have reported, or do not respond
 //!            │ in doubt: all other voters have reported
 //!            ▼
 //!          bound: counts; votes only in later terms, and for logs that reach the bound

@@ -95,7 +95,7 @@ impl Quorum {
                 && entry.index > self.members_as_of
             {
                 let applied = self.node.apply_conf_change(&conf_change(change));
-                let state = applied.expect("a change of one member is never refused");
+                let state = applied.expect("a change of one member is never rejected");
                 self.node.mut_store().set_conf_state(state);
                 self.has_unsaved_state = true;
             }

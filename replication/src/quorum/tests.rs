@@ -437,7 +437,7 @@ fn members_come_and_go_one_at_a_time() {
 }
 
 #[test]
-fn foreign_messages_are_refused() {
+fn foreign_messages_are_rejected() {
     let mut cluster = Cluster::new(&[1, 2, 3], 6);
     cluster.tick_until_led();
     cluster.turn(4);

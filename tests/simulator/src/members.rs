@@ -5,7 +5,7 @@ mod requests;
 
 use std::collections::BTreeMap;
 
-use varve_broker::coordinator::groups::JoinAnswer;
+use varve_broker::coordinator::groups::JoinResponse;
 use varve_broker::simulation::GroupRequest;
 use varve_client::simulation::SteppedConsumer;
 use varve_protocol::error_code::ErrorCode;
@@ -141,7 +141,7 @@ impl Members {
 }
 
 impl Member {
-    fn on_joined(&mut self, answer: JoinAnswer) {
+    fn on_joined(&mut self, answer: JoinResponse) {
         match answer.error {
             ErrorCode::None => {
                 let is_leader = answer.leader == answer.member_id;

@@ -6,7 +6,7 @@ use varve_replication::sabotage::{self, Sabotage};
 
 use crate::change::{Change, ChangeError};
 use crate::plan::{
-    BrokerRegistration, RegisterRefused, RemovalRefused, check_registration, plan_fence,
+    BrokerRegistration, RegistrationError, RemovalError, check_registration, plan_fence,
     plan_preferred_leaders, plan_register_broker, plan_register_member, plan_remove_broker,
     plan_shutdown, plan_unfence,
 };
@@ -45,12 +45,12 @@ pub struct RegisterMember(pub BrokerRegistration);
 
 impl Change for RegisterMember {
     /// The epoch of the registration.
-    type Outcome = Result<i64, RegisterRefused>;
+    type Outcome = Result<i64, RegistrationError>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
         let Self(registration) = self;
-        if let Err(refused) = check_registration(planning.image, &registration) {
-            return Ok(Err(refused));
+        if let Err(rejected) = check_registration(planning.image, &registration) {
+            return Ok(Err(rejected));
         }
         // The former process is fenced first, together with all others that ended with it.
         let former = planning.image.broker(registration.id);
@@ -73,7 +73,7 @@ impl Change for RegisterMember {
 pub struct RemoveBroker(pub BrokerId);
 
 impl Change for RemoveBroker {
-    type Outcome = Result<(), RemovalRefused>;
+    type Outcome = Result<(), RemovalError>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
         let voters = planning.quorum.membership().voters;

@@ -5,7 +5,7 @@ use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
 use crate::change::{Change, ChangeError};
 use crate::plan::{
-    AlteredPartition, Election, ElectionRefused, IsrChange, Reassignment, ReassignmentRefused,
+    AlteredPartition, Election, ElectionError, IsrChange, Reassignment, ReassignmentError,
     plan_alter_partition, plan_election, plan_reassignment,
 };
 use crate::planning::Planning;
@@ -65,7 +65,7 @@ pub struct ElectLeaders {
 }
 
 impl Change for ElectLeaders {
-    type Outcome = Vec<Result<(), ElectionRefused>>;
+    type Outcome = Vec<Result<(), ElectionError>>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
         let mut elect = |name: &TopicIdPartition| {
@@ -94,7 +94,7 @@ impl Change for ElectLeaders {
 pub struct Reassign(pub Vec<Reassignment>);
 
 impl Change for Reassign {
-    type Outcome = Vec<Result<(), ReassignmentRefused>>;
+    type Outcome = Vec<Result<(), ReassignmentError>>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
         let mut reassign = |request: &Reassignment| {

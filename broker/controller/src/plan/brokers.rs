@@ -116,9 +116,9 @@ fn register_record(
     })
 }
 
-/// Why a registration is refused.
+/// Why a registration is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RegisterRefused {
+pub enum RegistrationError {
     /// Another process with the same broker id is alive.
     #[error(
         "broker {0} is already registered and alive: another process has the same node.id, or the \
@@ -136,11 +136,11 @@ pub enum RegisterRefused {
 /// Whether a broker may register.
 ///
 /// # Errors
-/// [`RegisterRefused`].
+/// [`RegistrationError`].
 pub fn check_registration(
     image: &MetadataImage,
     registration: &BrokerRegistration,
-) -> Result<(), RegisterRefused> {
+) -> Result<(), RegistrationError> {
     let id = registration.id;
     for broker in image.brokers().filter(|broker| !broker.is_fenced) {
         // With the same directory, the broker has restarted before its previous process was fenced.
@@ -148,10 +148,10 @@ pub fn check_registration(
             && broker.incarnation != registration.incarnation
             && broker.directory != registration.directory
         {
-            return Err(RegisterRefused::IdInUse(id));
+            return Err(RegistrationError::IdInUse(id));
         }
         if broker.id != id && broker.directory == registration.directory && broker.directory != 0 {
-            return Err(RegisterRefused::CopiedDirectory(id, broker.id));
+            return Err(RegistrationError::CopiedDirectory(id, broker.id));
         }
     }
     Ok(())
@@ -160,20 +160,20 @@ pub fn check_registration(
 /// Plans the removal of a broker that does not return.
 ///
 /// # Errors
-/// [`RemovalRefused`] while it is alive, holds replicas that others could take over first, or is
+/// [`RemovalError`] while it is alive, holds replicas that others could take over first, or is
 /// one of the quorum's `voters`.
 pub fn plan_remove_broker(
     image: &MetadataImage,
     voters: &[BrokerId],
     id: BrokerId,
-) -> Result<Vec<MetadataRecord>, RemovalRefused> {
-    let broker = image.broker(id).ok_or(RemovalRefused::Unknown(id))?;
+) -> Result<Vec<MetadataRecord>, RemovalError> {
+    let broker = image.broker(id).ok_or(RemovalError::Unknown(id))?;
     if !broker.is_fenced {
-        return Err(RemovalRefused::Alive(id));
+        return Err(RemovalError::Alive(id));
     }
     let partitions = image.topics().flat_map(|topic| &topic.partitions);
     match partitions.filter(|partition| partition.replicas.contains(&id)).count() {
-        0 if voters.contains(&id) => Err(RemovalRefused::Votes(id)),
+        0 if voters.contains(&id) => Err(RemovalError::Votes(id)),
         0 => {
             let configs = image.broker_configs(id).into_iter().flatten();
             let target = ConfigTarget::Broker(id);
@@ -183,13 +183,13 @@ pub fn plan_remove_broker(
             records.push(RemoveBrokerRecord { id }.into());
             Ok(records)
         }
-        replicas => Err(RemovalRefused::HoldsReplicas { broker: id, replicas }),
+        replicas => Err(RemovalError::HoldsReplicas { broker: id, replicas }),
     }
 }
 
-/// Why the removal of a broker is refused.
+/// Why the removal of a broker is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum RemovalRefused {
+pub enum RemovalError {
     /// The broker is not registered.
     #[error("Broker ID {0} is not currently registered")]
     Unknown(BrokerId),
@@ -214,7 +214,7 @@ pub enum RemovalRefused {
     Votes(BrokerId),
 }
 
-impl RemovalRefused {
+impl RemovalError {
     /// The Kafka error code.
     #[must_use]
     pub fn code(&self) -> ErrorCode {

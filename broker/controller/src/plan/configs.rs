@@ -34,7 +34,7 @@ pub struct ConfigChange {
 pub enum ConfigEdits {
     /// These keys; all others stay (KIP-339).
     Incremental(Vec<ConfigEdit>),
-    /// These keys and values; all others return to their defaults. A null value is refused.
+    /// These keys and values; all others return to their defaults. A null value is rejected.
     Replace(Vec<(String, Option<String>)>),
 }
 
@@ -59,9 +59,9 @@ pub enum ConfigError {
     /// All brokers must use the same value.
     #[error("{0} cannot be set for one broker. Set it for all brokers.")]
     NotForOneBroker(String),
-    /// An edit is refused.
+    /// An edit is rejected.
     #[error(transparent)]
-    Refused(#[from] AlterError),
+    Rejected(#[from] AlterError),
     /// The metadata log did not take the change.
     #[error("{0}")]
     Unavailable(String),
@@ -78,7 +78,7 @@ impl ConfigError {
             | Self::DefaultTopic
             | Self::MaintenanceOfAll
             | Self::NotForOneBroker(_) => ErrorCode::InvalidRequest,
-            Self::Refused(error) => error.code(),
+            Self::Rejected(error) => error.code(),
             Self::Unavailable(_) => ErrorCode::KafkaStorageError,
         }
     }
@@ -87,7 +87,7 @@ impl ConfigError {
 /// Plans a change of one resource's configuration.
 ///
 /// # Errors
-/// [`ConfigError`] when the resource does not exist or an edit is refused.
+/// [`ConfigError`] when the resource does not exist or an edit is rejected.
 pub fn plan_config_change(
     image: &MetadataImage,
     fixed: &StaticConfig,
@@ -110,10 +110,10 @@ pub fn plan_config_change(
             image.broker(*id).ok_or(ConfigError::UnknownBroker(*id))?;
             let current = image.broker_configs(*id).unwrap_or(&empty);
             let changes = alter_broker_configs(current, &edits_of(&change.edits, current))?;
-            let is_refused = |(name, value): &&(String, Option<String>)| {
+            let is_rejected = |(name, value): &&(String, Option<String>)| {
                 value.is_some() && is_same_on_all_brokers(name)
             };
-            if let Some((name, _)) = changes.iter().find(is_refused) {
+            if let Some((name, _)) = changes.iter().find(is_rejected) {
                 return Err(ConfigError::NotForOneBroker(name.clone()));
             }
             (ConfigTarget::Broker(*id), changes)

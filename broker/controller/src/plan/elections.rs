@@ -32,7 +32,7 @@ pub enum Election {
 
 /// Why the leader stays.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ElectionRefused {
+pub enum ElectionError {
     /// There is no such partition.
     #[error("No such topic as {topic}-{partition}")]
     UnknownPartition { topic: String, partition: i32 },
@@ -47,7 +47,7 @@ pub enum ElectionRefused {
     NoReplicaAlive,
 }
 
-impl ElectionRefused {
+impl ElectionError {
     /// The Kafka error code.
     #[must_use]
     pub fn code(&self) -> ErrorCode {
@@ -63,16 +63,16 @@ impl ElectionRefused {
 /// Plans an election that a client requests.
 ///
 /// # Errors
-/// [`ElectionRefused`].
+/// [`ElectionError`].
 pub fn plan_election(
     image: &MetadataImage,
     fixed: &StaticConfig,
     reports: &LogReports,
     election: Election,
     name: TopicIdPartition,
-) -> Result<Vec<MetadataRecord>, ElectionRefused> {
+) -> Result<Vec<MetadataRecord>, ElectionError> {
     let topic = image.topic_by_id(name.topic_id);
-    let unknown = || ElectionRefused::UnknownPartition {
+    let unknown = || ElectionError::UnknownPartition {
         topic: topic.map_or(String::new(), |topic| topic.name.to_string()),
         partition: name.partition.0,
     };
@@ -80,18 +80,18 @@ pub fn plan_election(
     let mut next = old.clone();
     match election {
         Election::Preferred => {
-            let preferred = *old.replicas.first().ok_or(ElectionRefused::NoReplicaAlive)?;
+            let preferred = *old.replicas.first().ok_or(ElectionError::NoReplicaAlive)?;
             if old.leader == Some(preferred) {
-                return Err(ElectionRefused::NotNeeded);
+                return Err(ElectionError::NotNeeded);
             }
             if !is_preferred_possible(old, &BrokerStates::of(image)) {
-                return Err(ElectionRefused::PreferredNotAvailable(preferred));
+                return Err(ElectionError::PreferredNotAvailable(preferred));
             }
             next.leader = Some(preferred);
         }
         Election::Unclean => {
             if old.leader.is_some() {
-                return Err(ElectionRefused::NotNeeded);
+                return Err(ElectionError::NotNeeded);
             }
             let planner = PartitionChangePlanner::new(image, fixed);
             let is_alive = |broker| planner.broker_state(broker) > BrokerState::Unavailable;
@@ -100,7 +100,7 @@ pub fn plan_election(
             let leader = choose_reported_leader(&logs, &old.elr, old.recovery, at_once)
                 .or_else(|| choose_leader(&old.replicas, &old.elr, is_alive))
                 .or_else(|| choose_leader(&old.replicas, &old.replicas, is_alive))
-                .ok_or(ElectionRefused::NoReplicaAlive)?;
+                .ok_or(ElectionError::NoReplicaAlive)?;
             lead(&planner, &mut next, leader, &logs, planner.rule(topic));
         }
     }

@@ -1,4 +1,4 @@
-//! Why a request for a topic is refused. The messages are Kafka's where it has one.
+//! Why a request for a topic is rejected. The messages are Kafka's where it has one.
 
 use varve_metadata::InvalidTopicName;
 use varve_metadata::topic_config::AlterError;
@@ -131,7 +131,7 @@ pub enum TopicError {
     /// A configuration value without a value.
     #[error("Null value not supported for topic configs: {0}")]
     NullConfig(String),
-    /// A configuration that is refused.
+    /// A configuration that is rejected.
     #[error(transparent)]
     Config(AlterError),
     /// No topic has this name.
@@ -152,7 +152,7 @@ pub enum TopicError {
     /// The metadata log did not take the change.
     #[error("{0}")]
     Unavailable(String),
-    /// The controller, another broker, refused it.
+    /// The controller, another broker, rejected it.
     #[error("{message}")]
     ByController {
         /// Its word for it.

@@ -30,7 +30,7 @@ pub fn plan_internal_replicas(
                 replicas: Some(choose_more_replicas(image, &partition.replicas, wanted, index)),
                 may_change_factor: true,
             };
-            // It is refused only if a replica is on an unregistered broker, which cannot happen.
+            // It is rejected only if a replica is on an unregistered broker, which cannot happen.
             records.extend(plan_reassignment(image, fixed, &request).unwrap_or_default());
         }
     }

@@ -1,7 +1,7 @@
 //! The controller's decisions: each function turns a request and the image into records, or an
 //! error.
 //!
-//! Pure: ids and limits come in, records go out, nothing is applied here. Each function answers
+//! Pure: ids and limits come in, records go out, nothing is applied here. Each function handles
 //! one request, so that a batch of requests is planned one after the other on an image that already
 //! holds what was decided before.
 
@@ -23,7 +23,7 @@ pub use broker_state::{
     leads_nothing_movable, plan_fence, plan_maintenance, plan_shutdown, plan_unfence,
 };
 pub use brokers::{
-    BrokerRegistration, RegisterRefused, RemovalRefused, check_registration, plan_register_broker,
+    BrokerRegistration, RegistrationError, RemovalError, check_registration, plan_register_broker,
     plan_register_member, plan_remove_broker,
 };
 pub use configs::{
@@ -31,7 +31,7 @@ pub use configs::{
     plan_config_change, plan_config_effects,
 };
 pub use elections::{
-    Election, ElectionRefused, plan_election, plan_preferred_leaders, plan_reported_election,
+    Election, ElectionError, plan_election, plan_preferred_leaders, plan_reported_election,
     plan_skipped_epochs, unbalanced,
 };
 pub use error::TopicError;
@@ -39,7 +39,7 @@ pub use in_sync::{AlteredPartition, IsrChange, plan_alter_partition};
 pub use internal_topics::plan_internal_replicas;
 pub use partitions::{NewPartitions, plan_create_partitions};
 pub use producer_ids::{PRODUCER_ID_BLOCK_SIZE, ProducerIdBlock, plan_producer_ids};
-pub use reassign::{Reassignment, ReassignmentRefused, plan_reassignment};
+pub use reassign::{Reassignment, ReassignmentError, plan_reassignment};
 pub use topics::{
     NewTopic, PlannedTopic, ReplicaAssignment, TopicSelector, plan_create_topic, plan_delete_topic,
 };

@@ -27,9 +27,9 @@ pub struct Reassignment {
     pub may_change_factor: bool,
 }
 
-/// Why a reassignment is refused.
+/// Why a reassignment is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReassignmentRefused {
+pub enum ReassignmentError {
     /// There is no such topic.
     #[error("Unable to find a topic named {0}.")]
     UnknownTopic(String),
@@ -80,7 +80,7 @@ pub enum ReassignmentRefused {
     TooFewInSync,
 }
 
-impl ReassignmentRefused {
+impl ReassignmentError {
     /// The Kafka error code.
     #[must_use]
     pub fn code(&self) -> ErrorCode {
@@ -102,17 +102,17 @@ impl ReassignmentRefused {
 /// Plans the start or the cancellation of a reassignment.
 ///
 /// # Errors
-/// [`ReassignmentRefused`].
+/// [`ReassignmentError`].
 pub fn plan_reassignment(
     image: &MetadataImage,
     fixed: &StaticConfig,
     request: &Reassignment,
-) -> Result<Vec<MetadataRecord>, ReassignmentRefused> {
+) -> Result<Vec<MetadataRecord>, ReassignmentError> {
     let Reassignment { topic: name, partition, replicas, may_change_factor } = request;
-    let unknown = || ReassignmentRefused::UnknownTopic(name.clone());
+    let unknown = || ReassignmentError::UnknownTopic(name.clone());
     let topic = image.topic(name).ok_or_else(unknown)?;
     let partition = PartitionIndex(*partition);
-    let old = topic.partition(partition).ok_or_else(|| ReassignmentRefused::UnknownPartition {
+    let old = topic.partition(partition).ok_or_else(|| ReassignmentError::UnknownPartition {
         topic: name.clone(),
         partition: partition.0,
     })?;
@@ -125,12 +125,12 @@ pub fn plan_reassignment(
             let current = old.replication_factor();
             let wanted = target.len();
             if !may_change_factor && current != wanted {
-                return Err(ReassignmentRefused::FactorChange { current, wanted });
+                return Err(ReassignmentError::FactorChange { current, wanted });
             }
             begin(image, &mut next, target)?;
             let min = rule.min_in_sync.replicas(wanted);
             if wanted < min.min(current) {
-                return Err(ReassignmentRefused::BelowMinimum { wanted, min });
+                return Err(ReassignmentError::BelowMinimum { wanted, min });
             }
         }
     }
@@ -148,16 +148,16 @@ fn begin(
     image: &MetadataImage,
     next: &mut PartitionImage,
     target: &[i32],
-) -> Result<(), ReassignmentRefused> {
+) -> Result<(), ReassignmentError> {
     if target.is_empty() {
-        return Err(ReassignmentRefused::Empty);
+        return Err(ReassignmentError::Empty);
     }
     for (index, broker) in target.iter().enumerate() {
         if image.broker(BrokerId(*broker)).is_none() {
-            return Err(ReassignmentRefused::UnknownBroker(*broker));
+            return Err(ReassignmentError::UnknownBroker(*broker));
         }
         if target[..index].contains(broker) {
-            return Err(ReassignmentRefused::BrokerTwice(*broker));
+            return Err(ReassignmentError::BrokerTwice(*broker));
         }
     }
     let target: Vec<BrokerId> = target.iter().copied().map(BrokerId).collect();
@@ -178,12 +178,12 @@ fn cancel(
     image: &MetadataImage,
     next: &mut PartitionImage,
     min: MinInSync,
-) -> Result<(), ReassignmentRefused> {
+) -> Result<(), ReassignmentError> {
     if !next.is_reassigning() {
-        return Err(ReassignmentRefused::NotInProgress);
+        return Err(ReassignmentError::NotInProgress);
     }
     if !may_cancel(image, next, min) {
-        return Err(ReassignmentRefused::TooFewInSync);
+        return Err(ReassignmentError::TooFewInSync);
     }
     let added = std::mem::take(&mut next.adding);
     next.removing.clear();

@@ -115,7 +115,7 @@ pub fn plan_create_topic(
     Ok(PlannedTopic { records, id, partition_count, replication_factor, configs })
 }
 
-/// Plans the end of a topic; answers it as it is.
+/// Plans the end of a topic. Returns its last state.
 ///
 /// # Errors
 /// [`TopicError::UnknownTopic`] or [`TopicError::UnknownTopicId`]; [`TopicError::Internal`] for
@@ -134,7 +134,7 @@ pub fn plan_delete_topic(
     Ok((vec![RemoveTopicRecord { id: topic.id }.into()], topic.clone()))
 }
 
-/// Refuses more partitions than a request, a topic or the cluster may have.
+/// Rejects more partitions than a request, a topic or the cluster may have.
 pub(super) fn check_limits(
     image: &MetadataImage,
     settings: &PlanSettings,

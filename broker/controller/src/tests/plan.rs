@@ -41,17 +41,18 @@ fn configured(name: &str, value: Option<&str>) -> NewTopic {
 }
 
 #[track_caller]
-fn check_refused(request: &NewTopic, code: ErrorCode, message: &str) {
+fn check_rejected(request: &NewTopic, code: ErrorCode, message: &str) {
     let image = image_with(3, &[("odd-a", 2), ("t.z", 1)]);
-    let refused = plan_create_topic(&image, &PlanSettings::default(), request, TopicId(9));
-    let error = refused.expect_err("the request is refused");
+    let rejected = plan_create_topic(&image, &PlanSettings::default(), request, TopicId(9));
+    let error = rejected.expect_err("the request is rejected");
     assert_eq!((error.code(), error.to_string().as_str()), (code, message));
 }
 
 #[test]
 fn invalid_topic_names() {
     use ErrorCode::InvalidTopicException as Invalid;
-    let check = |name: &str, message: &str| check_refused(&NewTopic::named(name), Invalid, message);
+    let check =
+        |name: &str, message: &str| check_rejected(&NewTopic::named(name), Invalid, message);
     check("", "Topic name is invalid: the empty string is not allowed");
     check(".", "Topic name is invalid: '.' is not allowed");
     check("..", "Topic name is invalid: '..' is not allowed");
@@ -73,9 +74,9 @@ fn invalid_topic_names() {
 #[test]
 fn names_that_are_taken_or_prohibited() {
     let exists = ErrorCode::TopicAlreadyExists;
-    check_refused(&NewTopic::named("odd-a"), exists, "Topic 'odd-a' already exists.");
-    check_refused(&NewTopic::named("t.z"), exists, "Topic 't.z' already exists.");
-    check_refused(
+    check_rejected(&NewTopic::named("odd-a"), exists, "Topic 'odd-a' already exists.");
+    check_rejected(&NewTopic::named("t.z"), exists, "Topic 't.z' already exists.");
+    check_rejected(
         &NewTopic::named("__cluster_metadata"),
         ErrorCode::InvalidRequest,
         "Creation of internal topic __cluster_metadata is prohibited.",
@@ -85,27 +86,27 @@ fn names_that_are_taken_or_prohibited() {
 #[test]
 fn invalid_partition_counts() {
     for partitions in [0, -2, i32::MIN] {
-        check_refused(
+        check_rejected(
             &counts(partitions, 1),
             ErrorCode::InvalidPartitions,
             "Number of partitions was set to an invalid non-positive value.",
         );
     }
     for replicas in [0, -2] {
-        check_refused(
+        check_rejected(
             &counts(1, replicas),
             ErrorCode::InvalidReplicationFactor,
             "Replication factor must be larger than 0, or -1 to use the default value.",
         );
     }
-    check_refused(
+    check_rejected(
         &counts(1, 4),
         ErrorCode::InvalidReplicationFactor,
         "Unable to replicate the partition 4 time(s): The target replication factor of 4 cannot be \
          reached because only 3 broker(s) are registered.",
     );
     for partitions in [10_001, i32::MAX] {
-        check_refused(
+        check_rejected(
             &counts(partitions, 1),
             ErrorCode::PolicyViolation,
             "Excessively large number of partitions per request.",
@@ -116,18 +117,18 @@ fn invalid_partition_counts() {
 #[test]
 fn invalid_manual_assignments() {
     use ErrorCode::{InvalidReplicaAssignment as Invalid, InvalidRequest};
-    check_refused(
+    check_rejected(
         &NewTopic { replication_factor: Some(1), ..manual(&[(0, &[1])]) },
         InvalidRequest,
         "A manual partition assignment was specified, but replication factor was not set to -1.",
     );
-    check_refused(
+    check_rejected(
         &NewTopic { partition_count: Some(1), ..manual(&[(0, &[1])]) },
         InvalidRequest,
         "A manual partition assignment was specified, but numPartitions was not set to -1.",
     );
     let check = |assignments: &[(i32, &[i32])], message| {
-        check_refused(&manual(assignments), Invalid, message);
+        check_rejected(&manual(assignments), Invalid, message);
     };
     check(&[(1, &[1])], "partitions should be a consecutive 0-based integer sequence");
     check(&[(-1, &[1]), (0, &[1])], "partitions should be a consecutive 0-based integer sequence");
@@ -148,7 +149,7 @@ fn invalid_manual_assignments() {
 #[test]
 fn invalid_topic_configurations() {
     let check = |name, value, message| {
-        check_refused(&configured(name, value), ErrorCode::InvalidConfig, message);
+        check_rejected(&configured(name, value), ErrorCode::InvalidConfig, message);
     };
     check("retention.ms", None, "Null value not supported for topic configs: retention.ms");
     check("nosuch", Some("1"), "Unknown topic config name: nosuch");
@@ -229,7 +230,7 @@ fn the_number_of_partitions_is_limited() {
 }
 
 #[track_caller]
-fn check_partitions_refused(
+fn check_partitions_rejected(
     count: i32,
     assignments: Option<&[&[i32]]>,
     code: ErrorCode,
@@ -246,7 +247,7 @@ fn check_partitions_refused(
 #[test]
 fn partitions_that_cannot_be_added() {
     let few = ErrorCode::InvalidPartitions;
-    let check = check_partitions_refused;
+    let check = check_partitions_rejected;
     check(
         1,
         None,

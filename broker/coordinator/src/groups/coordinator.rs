@@ -10,7 +10,7 @@ use varve_metadata::topic_config::ConfigLayers;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{ProducerId, TopicId};
 
-use super::effect::{Answer, Effect, GroupEvent, JoinAnswer, SyncAnswer};
+use super::effect::{Effect, GroupEvent, JoinResponse, Response, SyncResponse};
 use super::group::{Group, State, StateName};
 use super::ids::GroupId;
 use super::pending::{Pending, commit_error, metadata_error};
@@ -56,7 +56,7 @@ impl Coordinator {
         }
     }
 
-    /// Whether requests are answered, or why not.
+    /// Whether requests are handled, or why not.
     ///
     /// # Errors
     /// COORDINATOR_LOAD_IN_PROGRESS and NOT_COORDINATOR.
@@ -128,7 +128,7 @@ impl Coordinator {
 impl StateMachine for Coordinator {
     type Record = CoordinatorRecord;
     type Replay = Replay;
-    type Answer = Answer;
+    type Response = Response;
     type Event = GroupEvent;
 
     /// A deletion writes tombstones only for the offsets that the coordinator has.
@@ -152,15 +152,15 @@ impl StateMachine for Coordinator {
     fn on_resigned(&mut self) {
         self.phase = Phase::Resigned;
         let error = ErrorCode::NotCoordinator;
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for pending in std::mem::take(&mut self.out.appends).into_values() {
             match pending {
                 Pending::Commit { token, .. } | Pending::Marker { token, .. } => {
-                    answers.push((token, Answer::Commit(error)));
+                    responses.push((token, Response::Commit(error)));
                 }
                 Pending::DeleteGroup { token: Some(token), .. }
                 | Pending::RemoveOffsets { token: Some(token), .. } => {
-                    answers.push((token, Answer::Delete(error)));
+                    responses.push((token, Response::Delete(error)));
                 }
                 _ => {}
             }
@@ -168,18 +168,18 @@ impl StateMachine for Coordinator {
         for group in std::mem::take(&mut self.groups).into_values() {
             for member in group.members.into_values() {
                 if let Some(token) = member.awaiting_join {
-                    let answer = JoinAnswer::error(error, &member.id);
-                    answers.push((token, Answer::Join(answer)));
+                    let response = JoinResponse::error(error, &member.id);
+                    responses.push((token, Response::Join(response)));
                 }
                 if let Some(token) = member.awaiting_sync {
-                    answers.push((token, Answer::Sync(SyncAnswer::error(error))));
+                    responses.push((token, Response::Sync(SyncResponse::error(error))));
                 }
             }
         }
         self.transactions.clear();
         self.out.timers.clear();
-        for (token, answer) in answers {
-            self.out.effects.push_back(Effect::Answer { token, answer });
+        for (token, response) in responses {
+            self.out.effects.push_back(Effect::Response { token, response });
         }
     }
 
@@ -191,7 +191,7 @@ impl StateMachine for Coordinator {
         match pending {
             Pending::Commit { group, producer_id, offsets, token } => {
                 let error = result.map_or_else(commit_error, |()| ErrorCode::None);
-                step.answer(token, Answer::Commit(error));
+                step.respond(token, Response::Commit(error));
                 match (result, producer_id) {
                     (Ok(()), None) => self.on_committed(now, group, offsets),
                     (Ok(()), Some(producer_id)) => {
@@ -202,7 +202,7 @@ impl StateMachine for Coordinator {
             }
             Pending::Marker { marker, token } => {
                 let error = result.map_or_else(commit_error, |()| ErrorCode::None);
-                step.answer(token, Answer::Commit(error));
+                step.respond(token, Response::Commit(error));
                 if result.is_ok() {
                     self.on_marker_durable(marker);
                 }
@@ -241,7 +241,7 @@ impl StateMachine for Coordinator {
                 }
                 if let Some(token) = token {
                     let error = result.map_or_else(metadata_error, |()| ErrorCode::None);
-                    step.answer(token, Answer::Delete(error));
+                    step.respond(token, Response::Delete(error));
                 }
             }
             Pending::RemoveOffsets { group, offsets, token } => {
@@ -253,7 +253,7 @@ impl StateMachine for Coordinator {
                 }
                 if let Some(token) = token {
                     let error = result.map_or_else(metadata_error, |()| ErrorCode::None);
-                    step.answer(token, Answer::Delete(error));
+                    step.respond(token, Response::Delete(error));
                 }
             }
         }

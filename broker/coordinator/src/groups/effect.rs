@@ -1,4 +1,4 @@
-//! What a coordinator asks of the world, and the answers that it gives late.
+//! What a coordinator asks of the world, and the responses that it gives late.
 
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
@@ -8,13 +8,13 @@ use super::records::CoordinatorRecord;
 use crate::state_machine;
 
 /// One thing that the core asks for. Effects are carried out in their order.
-pub type Effect = state_machine::Effect<Answer, CoordinatorRecord, GroupEvent>;
+pub type Effect = state_machine::Effect<Response, CoordinatorRecord, GroupEvent>;
 
-/// A late answer, by kind of request.
+/// A late response, by kind of request.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
-    Join(JoinAnswer),
-    Sync(SyncAnswer),
+pub enum Response {
+    Join(JoinResponse),
+    Sync(SyncResponse),
     /// To OffsetCommit and TxnOffsetCommit, for all partitions that the core was given, and to the
     /// end of a transaction.
     Commit(ErrorCode),
@@ -22,9 +22,9 @@ pub enum Answer {
     Delete(ErrorCode),
 }
 
-/// What JoinGroup is answered.
+/// The response to JoinGroup.
 #[derive(Clone, Debug, PartialEq)]
-pub struct JoinAnswer {
+pub struct JoinResponse {
     /// Success or reason.
     pub error: ErrorCode,
     /// The generation, or −1.
@@ -43,7 +43,7 @@ pub struct JoinAnswer {
     pub members: Vec<JoinedMember>,
 }
 
-impl JoinAnswer {
+impl JoinResponse {
     #[must_use]
     pub fn error(error: ErrorCode, member_id: &str) -> Self {
         Self {
@@ -69,9 +69,9 @@ pub struct JoinedMember {
     pub metadata: Bytes,
 }
 
-/// What SyncGroup is answered.
+/// The response to SyncGroup.
 #[derive(Clone, Debug, PartialEq)]
-pub struct SyncAnswer {
+pub struct SyncResponse {
     /// Success or reason.
     pub error: ErrorCode,
     /// The kind of group.
@@ -82,7 +82,7 @@ pub struct SyncAnswer {
     pub assignment: Bytes,
 }
 
-impl SyncAnswer {
+impl SyncResponse {
     #[must_use]
     pub fn error(error: ErrorCode) -> Self {
         Self { error, protocol_type: None, protocol_name: None, assignment: Bytes::new() }

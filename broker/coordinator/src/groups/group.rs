@@ -9,7 +9,7 @@ use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::TimestampMs;
 
-use super::effect::{JoinAnswer, JoinedMember, RebalanceCause, SyncAnswer};
+use super::effect::{JoinResponse, JoinedMember, RebalanceCause, SyncResponse};
 use super::ids::{GroupId, MemberId};
 use super::member::{Member, MemberSession, Protocol};
 use super::offsets::Offsets;
@@ -344,10 +344,10 @@ impl Group {
         self.pending_members.remove(member_id);
         let Some(member) = self.take_member(member_id) else { return false };
         if let Some(token) = member.awaiting_join {
-            step.join(token, JoinAnswer::error(ErrorCode::UnknownMemberId, ""));
+            step.join(token, JoinResponse::error(ErrorCode::UnknownMemberId, ""));
         }
         if let Some(token) = member.awaiting_sync {
-            step.sync(token, SyncAnswer::error(ErrorCode::UnknownMemberId));
+            step.sync(token, SyncResponse::error(ErrorCode::UnknownMemberId));
         }
         if let State::CompletingRebalance { sync, .. } | State::Stable(sync) = &mut self.state {
             sync.unsynced.remove(&member.id);
@@ -355,7 +355,7 @@ impl Group {
         true
     }
 
-    /// Removes and returns a member, without answering its waiting requests.
+    /// Removes and returns a member, without responding to its waiting requests.
     pub(super) fn take_member(&mut self, member_id: &str) -> Option<Member> {
         let member = self.members.remove(member_id)?;
         self.forget_protocols(&member.protocols);
@@ -404,7 +404,7 @@ impl Group {
     pub(super) fn await_join(&mut self, step: &mut Step<'_>, member_id: &str, token: Token) {
         let member = self.members.get_mut(member_id).expect("the caller has found the member");
         if let Some(earlier) = member.awaiting_join.replace(token) {
-            step.join(earlier, JoinAnswer::error(ErrorCode::RebalanceInProgress, member_id));
+            step.join(earlier, JoinResponse::error(ErrorCode::RebalanceInProgress, member_id));
         }
     }
 
@@ -412,7 +412,7 @@ impl Group {
     pub(super) fn await_sync(&mut self, step: &mut Step<'_>, member_id: &str, token: Token) {
         let member = self.members.get_mut(member_id).expect("the caller has found the member");
         if let Some(earlier) = member.awaiting_sync.replace(token) {
-            step.sync(earlier, SyncAnswer::error(ErrorCode::RebalanceInProgress));
+            step.sync(earlier, SyncResponse::error(ErrorCode::RebalanceInProgress));
         }
     }
 
@@ -447,8 +447,8 @@ impl Group {
     }
 
     /// The response for a member of the current generation. Only the leader gets the member list.
-    pub(super) fn join_answer(&self, member_id: &str) -> JoinAnswer {
-        JoinAnswer {
+    pub(super) fn join_response(&self, member_id: &str) -> JoinResponse {
+        JoinResponse {
             error: ErrorCode::None,
             generation: self.generation,
             protocol_type: self.protocol_type.clone(),
@@ -460,8 +460,8 @@ impl Group {
         }
     }
 
-    pub(super) fn sync_answer(&self, assignment: Bytes) -> SyncAnswer {
-        SyncAnswer {
+    pub(super) fn sync_response(&self, assignment: Bytes) -> SyncResponse {
+        SyncResponse {
             error: ErrorCode::None,
             protocol_type: self.protocol_type.clone(),
             protocol_name: self.protocol_name.clone(),

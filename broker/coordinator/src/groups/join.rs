@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
 
-use super::effect::{GroupEvent, JoinAnswer, RebalanceCause};
+use super::effect::{GroupEvent, JoinResponse, RebalanceCause};
 use super::group::{GENERATION_STRIDE, Group, InitialDelay, JoinPhase, State, SyncPhase};
 use super::ids::MemberId;
 use super::member::{Member, MemberSession, Protocol};
@@ -52,14 +52,14 @@ impl Group {
     pub(super) fn on_join(&mut self, step: &mut Step<'_>, join: Join, token: Token) {
         if !self.accepts(&join.member_id, step.settings.members_max) {
             self.remove_member(step, &join.member_id);
-            step.join(token, JoinAnswer::error(ErrorCode::GroupMaxSizeReached, ""));
+            step.join(token, JoinResponse::error(ErrorCode::GroupMaxSizeReached, ""));
             self.maybe_complete_join(step);
         } else if self.is_dead() {
             let error = ErrorCode::CoordinatorNotAvailable;
-            step.join(token, JoinAnswer::error(error, &join.member_id));
+            step.join(token, JoinResponse::error(error, &join.member_id));
         } else if !self.supports(&join.protocol_type, &join.protocols) {
             let error = ErrorCode::InconsistentGroupProtocol;
-            step.join(token, JoinAnswer::error(error, &join.member_id));
+            step.join(token, JoinResponse::error(error, &join.member_id));
         } else if join.member_id.is_empty() {
             self.join_new(step, join, token);
         } else if self.pending_members.contains_key(join.member_id.as_str()) {
@@ -95,7 +95,7 @@ impl Group {
         } else if join.instance_id.is_some() || !join.requires_known_member_id {
             self.add_and_rebalance(step, join, new_id, token);
         } else if self.pending_members.len() >= step.settings.members_max {
-            step.join(token, JoinAnswer::error(ErrorCode::GroupMaxSizeReached, ""));
+            step.join(token, JoinResponse::error(ErrorCode::GroupMaxSizeReached, ""));
         } else {
             let deadline = step.now.monotonic.after(i64::from(join.session_timeout_ms));
             let id: MemberId = new_id.as_str().into();
@@ -103,14 +103,14 @@ impl Group {
             if let Some(at) = pending.session.extend(deadline) {
                 step.out.timers.arm(at, Timer::Session(self.id.clone(), id));
             }
-            step.join(token, JoinAnswer::error(ErrorCode::MemberIdRequired, &new_id));
+            step.join(token, JoinResponse::error(ErrorCode::MemberIdRequired, &new_id));
         }
     }
 
     fn join_known(&mut self, step: &mut Step<'_>, join: Join, token: Token) {
         let member_id = join.member_id.as_str();
         if let Err(error) = self.validate_member(member_id, join.instance_id.as_deref()) {
-            step.join(token, JoinAnswer::error(error, member_id));
+            step.join(token, JoinResponse::error(error, member_id));
             return;
         }
         let is_unchanged = self.members[member_id].matches(&join.protocols);
@@ -118,19 +118,19 @@ impl Group {
             State::PreparingRebalance(_) => self.update_and_rebalance(step, join, token),
             // The response to its first join may have been lost.
             State::CompletingRebalance { .. } if is_unchanged => {
-                let answer = self.join_answer(member_id);
-                step.join(token, answer);
+                let response = self.join_response(member_id);
+                step.join(token, response);
             }
             // A leader joins again when something has changed that only it can see.
             State::Stable(_) if is_unchanged && !self.is_leader(member_id) => {
-                let answer = self.join_answer(member_id);
-                step.join(token, answer);
+                let response = self.join_response(member_id);
+                step.join(token, response);
             }
             State::CompletingRebalance { .. } | State::Stable(_) => {
                 self.update_and_rebalance(step, join, token);
             }
             State::Empty | State::Dead => {
-                step.join(token, JoinAnswer::error(ErrorCode::UnknownMemberId, member_id));
+                step.join(token, JoinResponse::error(ErrorCode::UnknownMemberId, member_id));
             }
         }
     }
@@ -287,11 +287,11 @@ impl Group {
         step.out.timers.arm(deadline, Timer::Sync(self.id.clone()));
         let ids: Vec<MemberId> = self.members.keys().cloned().collect();
         for id in ids {
-            let answer = self.join_answer(&id);
+            let response = self.join_response(&id);
             let member = self.members.get_mut(&id).expect("listed above");
             member.is_new = false;
             if let Some(token) = member.awaiting_join.take() {
-                step.join(token, answer);
+                step.join(token, response);
             }
             self.renew_session(step, &id);
         }
@@ -384,7 +384,7 @@ impl Group {
             let member = self.members.get_mut(&id).expect("listed above");
             if let Some(token) = member.awaiting_join.take() {
                 let id = if is_new { "" } else { &id };
-                step.join(token, JoinAnswer::error(error, id));
+                step.join(token, JoinResponse::error(error, id));
             }
             if is_new {
                 self.take_member(&id);
@@ -476,10 +476,10 @@ impl Group {
         let was_leader = self.is_leader(old_id);
         let mut old = self.take_member(old_id).expect("a static id names a member");
         if let Some(token) = old.awaiting_join.take() {
-            step.join(token, JoinAnswer::error(ErrorCode::FencedInstanceId, old_id));
+            step.join(token, JoinResponse::error(ErrorCode::FencedInstanceId, old_id));
         }
         if let Some(token) = old.awaiting_sync.take() {
-            step.sync(token, super::effect::SyncAnswer::error(ErrorCode::FencedInstanceId));
+            step.sync(token, super::effect::SyncResponse::error(ErrorCode::FencedInstanceId));
         }
         let mut renamed = old.clone();
         renamed.id = new_id.clone();
@@ -506,7 +506,7 @@ impl Group {
         let Replacement { generation, old, new_id, token, old_leader, .. } = replacement;
         let is_waiting =
             self.members.get(&new_id).is_some_and(|member| member.awaiting_join == Some(token));
-        // A rebalance has started in the meantime, and will answer the request.
+        // A rebalance has started in the meantime, and will respond to the request.
         if !matches!(self.state, State::Stable(_)) || self.generation != generation || !is_waiting {
             return;
         }
@@ -515,20 +515,20 @@ impl Group {
         match result {
             Ok(()) => {
                 let is_leader = self.is_leader(&new_id);
-                let mut answer = self.join_answer(&new_id);
+                let mut response = self.join_response(&new_id);
                 if replacement.supports_skipping_assignment {
-                    answer.skip_assignment = is_leader;
+                    response.skip_assignment = is_leader;
                 } else {
-                    answer.members = Vec::new();
-                    answer.leader = old_leader;
+                    response.members = Vec::new();
+                    response.leader = old_leader;
                 }
-                step.join(token, answer);
+                step.join(token, response);
             }
             Err(error) => {
-                let mut answer = JoinAnswer::error(metadata_error(error), "");
-                answer.generation = self.generation;
-                answer.leader = old_leader;
-                step.join(token, answer);
+                let mut response = JoinResponse::error(metadata_error(error), "");
+                response.generation = self.generation;
+                response.leader = old_leader;
+                step.join(token, response);
                 let old_id = old.id.clone();
                 self.rename_static(step, &new_id, &old_id);
                 let (rebalance_ms, session_ms) = (old.rebalance_timeout_ms, old.session_timeout_ms);

@@ -30,7 +30,7 @@ mod timer;
 pub use commit::{Commit, CommitOffset, TransactionalCommit};
 pub use coordinator::Coordinator;
 pub use effect::{
-    Answer, Effect, GroupEvent, JoinAnswer, JoinedMember, RebalanceCause, SyncAnswer,
+    Effect, GroupEvent, JoinResponse, JoinedMember, RebalanceCause, Response, SyncResponse,
 };
 pub use group::{Group, StateName};
 pub use ids::{GroupId, MemberId};

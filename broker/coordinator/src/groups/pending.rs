@@ -16,7 +16,7 @@ use crate::state_machine::Token;
 #[derive(Debug)]
 pub(super) enum Pending {
     /// Offsets become visible, or pending if they belong to the transaction of a producer. The
-    /// request is answered.
+    /// request has its response.
     Commit {
         group: GroupId,
         producer_id: Option<ProducerId>,

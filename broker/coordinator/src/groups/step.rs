@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::effect::{Answer, Effect, GroupEvent, JoinAnswer, SyncAnswer};
+use super::effect::{Effect, GroupEvent, JoinResponse, Response, SyncResponse};
 use super::pending::Pending;
 use super::records::CoordinatorRecord;
 use super::settings::GroupSettings;
@@ -29,16 +29,16 @@ pub(super) struct Step<'a> {
 }
 
 impl Step<'_> {
-    pub(super) fn join(&mut self, token: Token, answer: JoinAnswer) {
-        self.answer(token, Answer::Join(answer));
+    pub(super) fn join(&mut self, token: Token, response: JoinResponse) {
+        self.respond(token, Response::Join(response));
     }
 
-    pub(super) fn sync(&mut self, token: Token, answer: SyncAnswer) {
-        self.answer(token, Answer::Sync(answer));
+    pub(super) fn sync(&mut self, token: Token, response: SyncResponse) {
+        self.respond(token, Response::Sync(response));
     }
 
-    pub(super) fn answer(&mut self, token: Token, answer: Answer) {
-        self.out.effects.push_back(Effect::Answer { token, answer });
+    pub(super) fn respond(&mut self, token: Token, response: Response) {
+        self.out.effects.push_back(Effect::Response { token, response });
     }
 
     pub(super) fn event(&mut self, event: GroupEvent) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
 
-use super::effect::{GroupEvent, RebalanceCause, SyncAnswer};
+use super::effect::{GroupEvent, RebalanceCause, SyncResponse};
 use super::group::{Group, State};
 use super::ids::MemberId;
 use super::pending::{Pending, metadata_error};
@@ -36,21 +36,21 @@ impl Group {
     /// Handles SyncGroup. The leader's request contains the assignments of all members.
     pub(super) fn on_sync(&mut self, step: &mut Step<'_>, sync: Sync, token: Token) {
         if let Err(error) = self.validate_sync(&sync) {
-            step.sync(token, SyncAnswer::error(error));
+            step.sync(token, SyncResponse::error(error));
             return;
         }
         let id = sync.member_id.as_str();
         match &mut self.state {
             State::Empty | State::Dead => {
-                step.sync(token, SyncAnswer::error(ErrorCode::UnknownMemberId));
+                step.sync(token, SyncResponse::error(ErrorCode::UnknownMemberId));
             }
             State::PreparingRebalance(_) => {
-                step.sync(token, SyncAnswer::error(ErrorCode::RebalanceInProgress));
+                step.sync(token, SyncResponse::error(ErrorCode::RebalanceInProgress));
             }
             State::Stable(phase) => {
                 phase.unsynced.remove(id);
-                let answer = self.sync_answer(self.members[id].assignment.clone());
-                step.sync(token, answer);
+                let response = self.sync_response(self.members[id].assignment.clone());
+                step.sync(token, response);
             }
             State::CompletingRebalance { sync: phase, .. } => {
                 phase.unsynced.remove(id);
@@ -128,7 +128,7 @@ impl Group {
             member.assignment = assignments.remove(id).unwrap_or_default();
         }
         self.transition(State::Stable(sync), step.now);
-        self.answer_syncs(step, ErrorCode::None);
+        self.respond_to_syncs(step, ErrorCode::None);
         step.event(GroupEvent::RebalanceCompleted {
             group: self.id.clone(),
             generation,
@@ -141,23 +141,23 @@ impl Group {
         for member in self.members.values_mut() {
             member.assignment = Bytes::new();
         }
-        self.answer_syncs(step, error);
+        self.respond_to_syncs(step, error);
     }
 
-    /// Answers all waiting members. Their session timers restart, because members do not send
+    /// Responds to all waiting members. Their session timers restart, because members do not send
     /// heartbeats while they wait.
-    fn answer_syncs(&mut self, step: &mut Step<'_>, error: ErrorCode) {
+    fn respond_to_syncs(&mut self, step: &mut Step<'_>, error: ErrorCode) {
         let ids: Vec<MemberId> = self.members.keys().cloned().collect();
         for id in ids {
             let member = self.members.get_mut(&id).expect("listed above");
             let Some(token) = member.awaiting_sync.take() else { continue };
-            let answer = if error == ErrorCode::None {
+            let response = if error == ErrorCode::None {
                 let assignment = member.assignment.clone();
-                self.sync_answer(assignment)
+                self.sync_response(assignment)
             } else {
-                SyncAnswer::error(error)
+                SyncResponse::error(error)
             };
-            step.sync(token, answer);
+            step.sync(token, response);
             self.renew_session(step, &id);
         }
     }

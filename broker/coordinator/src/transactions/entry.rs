@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::TimestampMs;
 
-use super::request::{Answer, Request};
+use super::request::{Request, Response};
 use super::state::TransactionState;
 use super::transaction::Transaction;
 use crate::state_machine::Token;
@@ -20,7 +20,7 @@ pub(super) struct Entry {
     pub(super) transaction: Option<Transaction>,
     /// The running append. There is at most one.
     pub(super) pending: Option<Pending>,
-    /// Requests that arrived during the append, with the clients that wait for the answer.
+    /// Requests that arrived during the append, with the clients that wait for the response.
     waiting: VecDeque<(Request, Vec<Token>)>,
     /// When the coordinator has to abort the transaction, or to repeat its own failed append.
     pub(super) deadline: Option<Millis>,
@@ -37,8 +37,8 @@ pub(super) struct Pending {
     pub(super) next: Option<Transaction>,
     /// The clients that wait for it. None if the coordinator itself has decided.
     pub(super) tokens: Vec<Token>,
-    /// Their answer when the change is durable.
-    pub(super) answer: Answer,
+    /// Their response when the change is durable.
+    pub(super) response: Response,
 }
 
 impl Entry {
@@ -87,7 +87,7 @@ impl Entry {
         std::mem::take(&mut self.waiting)
     }
 
-    /// Returns all clients that wait for an answer.
+    /// Returns all clients that wait for a response.
     pub(super) fn into_tokens(self) -> impl Iterator<Item = Token> {
         let pending = self.pending.into_iter().flat_map(|pending| pending.tokens);
         pending.chain(self.waiting.into_iter().flat_map(|(_, tokens)| tokens))

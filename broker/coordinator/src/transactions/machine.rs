@@ -16,7 +16,7 @@ use super::entry::{Entry, Pending};
 use super::event::{MarkerWork, TransactionEvent, TransactionalId};
 use super::records::TransactionRecord;
 use super::replay::Replay;
-use super::request::{Answer, Request};
+use super::request::{Request, Response};
 use super::settings::{TRANSACTIONAL_ID_BYTES_MAX, TransactionSettings};
 use super::state::TransactionState;
 use super::transaction::{Decision, Transaction};
@@ -28,7 +28,7 @@ mod queries;
 /// The backoff before the coordinator repeats its own append that failed.
 const RETRY_MS: i64 = 1_000;
 
-pub(super) type Effect = state_machine::Effect<Answer, TransactionRecord, TransactionEvent>;
+pub(super) type Effect = state_machine::Effect<Response, TransactionRecord, TransactionEvent>;
 
 /// The transactional IDs of one partition.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ impl TransactionMachine {
     pub fn on_request(&mut self, now: Now, id: &str, request: Request, token: Token) {
         match self.validate(id, &request) {
             Ok(()) => self.handle(now, &id.into(), request, vec![token]),
-            Err(error) => self.answer([token], Answer::Failed(error)),
+            Err(error) => self.respond([token], Response::Failed(error)),
         }
     }
 
@@ -92,7 +92,7 @@ impl TransactionMachine {
             && entry.pending.is_some()
         {
             if let Err(error) = entry.wait(request, &mut tokens) {
-                self.answer(tokens, Answer::Failed(error));
+                self.respond(tokens, Response::Failed(error));
             }
             return;
         }
@@ -103,16 +103,16 @@ impl TransactionMachine {
         };
         match decision {
             Ok(Decision::Change(next)) => {
-                let answer = Answer::Done(next.current_producer());
-                self.change(id, Pending { next: Some(next), tokens, answer });
+                let response = Response::Done(next.current_producer());
+                self.change(id, Pending { next: Some(next), tokens, response });
             }
             Ok(Decision::AbortFirst(next)) => {
-                let answer = Answer::Failed(ErrorCode::ConcurrentTransactions);
-                self.change(id, Pending { next: Some(next), tokens, answer });
+                let response = Response::Failed(ErrorCode::ConcurrentTransactions);
+                self.change(id, Pending { next: Some(next), tokens, response });
             }
-            Ok(Decision::Done(producer)) => self.answer(tokens, Answer::Done(producer)),
-            Ok(Decision::NeedsProducerId) => self.answer(tokens, Answer::NeedsProducerId),
-            Err(error) => self.answer(tokens, Answer::Failed(error)),
+            Ok(Decision::Done(producer)) => self.respond(tokens, Response::Done(producer)),
+            Ok(Decision::NeedsProducerId) => self.respond(tokens, Response::NeedsProducerId),
+            Err(error) => self.respond(tokens, Response::Failed(error)),
         }
     }
 
@@ -168,9 +168,9 @@ impl TransactionMachine {
 
     /// Appends a change that the coordinator itself has decided. `None` removes the ID.
     fn change_unasked(&mut self, id: &TransactionalId, next: Option<Transaction>) {
-        // Nobody receives the answer.
-        let answer = Answer::Failed(ErrorCode::None);
-        self.change(id, Pending { next, tokens: Vec::new(), answer });
+        // Nobody receives the response.
+        let response = Response::Failed(ErrorCode::None);
+        self.change(id, Pending { next, tokens: Vec::new(), response });
     }
 
     fn change(&mut self, id: &TransactionalId, pending: Pending) {
@@ -287,16 +287,16 @@ impl TransactionMachine {
         }
     }
 
-    fn answer(&mut self, tokens: impl IntoIterator<Item = Token>, answer: Answer) {
-        let answers = tokens.into_iter().map(|token| Effect::Answer { token, answer });
-        self.effects.extend(answers);
+    fn respond(&mut self, tokens: impl IntoIterator<Item = Token>, response: Response) {
+        let responses = tokens.into_iter().map(|token| Effect::Response { token, response });
+        self.effects.extend(responses);
     }
 }
 
 impl StateMachine for TransactionMachine {
     type Record = TransactionRecord;
     type Replay = Replay;
-    type Answer = Answer;
+    type Response = Response;
     type Event = TransactionEvent;
 
     fn phase(&self) -> Phase {
@@ -329,7 +329,7 @@ impl StateMachine for TransactionMachine {
         self.appends.clear();
         self.timers.clear();
         for entry in std::mem::take(&mut self.entries).into_values() {
-            self.answer(entry.into_tokens(), Answer::Failed(ErrorCode::NotCoordinator));
+            self.respond(entry.into_tokens(), Response::Failed(ErrorCode::NotCoordinator));
         }
     }
 
@@ -342,11 +342,11 @@ impl StateMachine for TransactionMachine {
         let is_unasked = pending.tokens.is_empty();
         match result {
             Ok(()) => {
-                self.answer(pending.tokens, pending.answer);
+                self.respond(pending.tokens, pending.response);
                 self.on_change_durable(now, &id, pending.next, is_unasked);
             }
             Err(error) => {
-                self.answer(pending.tokens, Answer::Failed(coordinator_error(error)));
+                self.respond(pending.tokens, Response::Failed(coordinator_error(error)));
                 self.on_change_failed(now, &id, is_unasked);
             }
         }

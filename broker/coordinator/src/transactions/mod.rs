@@ -5,7 +5,7 @@
 //! rules.
 //!
 //! ```text
-//! EndTxn ─► PrepareCommit or PrepareAbort is durable ─► answer
+//! EndTxn ─► PrepareCommit or PrepareAbort is durable ─► response
 //!                        └─► markers: WriteTxnMarkers to all leaders ─► CompleteCommit or CompleteAbort
 //! ```
 //!
@@ -27,10 +27,10 @@ mod tests;
 mod transaction;
 
 pub use description::{PartitionCodes, TransactionDescription, TransactionListing};
-pub use event::{MarkerWork, TransactionEvent};
+pub use event::{MarkerWork, TransactionEvent, TransactionalId};
 pub use machine::TransactionMachine;
 pub use producer_identity::ProducerIdentity;
-pub use request::{AddPartitions, Answer, End, Init, Request};
+pub use request::{AddPartitions, End, Init, Request, Response};
 pub use settings::TransactionSettings;
 pub use state::TransactionState;
 

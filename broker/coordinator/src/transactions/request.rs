@@ -1,4 +1,4 @@
-//! The requests of transactional producers, and their answers.
+//! The requests of transactional producers, and their responses.
 
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::ProducerId;
@@ -40,9 +40,9 @@ pub struct End {
     pub fresh: Option<ProducerId>,
 }
 
-/// The answer to a [`Request`].
+/// The response to a [`Request`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum Response {
     /// The request has succeeded. The producer has to use this identity from now on.
     Done(ProducerIdentity),
     /// The request has failed.

@@ -14,7 +14,7 @@ pub struct TransactionSettings {
     /// the setting of the cluster.
     pub(super) id_expiration_ms: i64,
     /// Transactional IDs of all coordinators of a broker.
-    pub(super) ids_max: usize,
+    pub ids_max: usize,
     pub(super) transaction_partitions_max: usize,
 }
 

@@ -136,7 +136,7 @@ fn the_bytes_of_each_record_stay_what_they_are() {
 }
 
 #[test]
-fn a_record_of_a_later_version_is_refused_by_name() {
+fn a_record_of_a_later_version_is_rejected_by_name() {
     let mut bytes = vec![2, 0, 5];
     bytes.extend_from_slice(b"9.1.0");
     bytes.extend_from_slice(&[0, 0, 0, 1, 0, 200, 0, 0, 0, 0, 0, 0]);
@@ -295,7 +295,7 @@ proptest! {
 
     /// Neither a cut nor foreign bytes panic or decode to something.
     #[test]
-    fn a_cut_batch_is_refused(records in prop::collection::vec(records(), 1..4), cut in any::<prop::sample::Index>()) {
+    fn a_cut_batch_is_rejected(records in prop::collection::vec(records(), 1..4), cut in any::<prop::sample::Index>()) {
         let bytes = encode_batch(&records).unwrap();
         let cut = cut.index(bytes.len());
         prop_assert!(decode_batch(&bytes[..cut]).is_err());

@@ -67,7 +67,7 @@ fn image_with(brokers: i32, topics: &[(&str, i32)]) -> MetadataImage {
 }
 
 proptest! {
-    /// Records in any order, also such as no controller writes, are applied or refused, never a
+    /// Records in any order, also such as no controller writes, are applied or rejected, never a
     /// panic.
     #[test]
     fn arbitrary_records_are_rejected(records in prop::collection::vec(records(), 0..30)) {
@@ -91,7 +91,7 @@ fn a_topic_that_comes_and_goes_in_one_batch_leaves_no_delta() {
 }
 
 #[test]
-fn records_that_contradict_the_image_are_refused() {
+fn records_that_contradict_the_image_are_rejected() {
     let mut image = image_with(1, &[("a", 1)]);
     let mut delta = Delta::default();
     let unknown = image.apply(&RemoveTopicRecord { id: TopicId(9) }.into(), &mut delta);

@@ -150,7 +150,7 @@ pub fn alter_topic_configs(
     edits: &[ConfigEdit],
     layers: &ConfigLayers<'_>,
 ) -> Result<Vec<(String, Option<String>)>, AlterError> {
-    refuse_duplicates(edits)?;
+    reject_duplicates(edits)?;
     // Check for unknown names before all other errors, as Kafka does.
     let is_unknown = |edit: &&ConfigEdit| {
         edit.operation == AlterOperation::Set && topic_config(&edit.name).is_none()
@@ -176,7 +176,7 @@ pub fn alter_topic_configs(
         }
         next.insert(edit.name.clone(), value);
     }
-    refuse_conflicts(&next, layers)?;
+    reject_conflicts(&next, layers)?;
     Ok(differences(current, &next))
 }
 
@@ -188,7 +188,7 @@ pub fn alter_broker_configs(
     current: &ConfigMap,
     edits: &[ConfigEdit],
 ) -> Result<Vec<(String, Option<String>)>, AlterError> {
-    refuse_duplicates(edits)?;
+    reject_duplicates(edits)?;
     let read_only: Vec<_> = edits
         .iter()
         .map(|edit| edit.name.as_str())
@@ -266,7 +266,7 @@ fn list_items(text: &str) -> Vec<String> {
     items.map(str::to_owned).collect()
 }
 
-fn refuse_duplicates(edits: &[ConfigEdit]) -> Result<(), AlterError> {
+fn reject_duplicates(edits: &[ConfigEdit]) -> Result<(), AlterError> {
     let mut names = std::collections::BTreeSet::new();
     if edits.iter().all(|edit| names.insert(edit.name.as_str())) {
         Ok(())
@@ -275,7 +275,7 @@ fn refuse_duplicates(edits: &[ConfigEdit]) -> Result<(), AlterError> {
     }
 }
 
-fn refuse_conflicts(next: &ConfigMap, layers: &ConfigLayers<'_>) -> Result<(), AlterError> {
+fn reject_conflicts(next: &ConfigMap, layers: &ConfigLayers<'_>) -> Result<(), AlterError> {
     let integer = |name: &str| {
         let definition = topic_config(name)?;
         let (text, _) = layers.topic_value(definition, next)?;

@@ -322,25 +322,25 @@ fn edits_change_values() {
 }
 
 #[test]
-fn edits_that_are_refused() {
+fn edits_that_are_rejected() {
     use AlterOperation::{Append, Set};
-    let refused = |edit, message| check_edit(&[], edit, Err(message));
-    refused(edit("nosuch", Set, Some("1")), "Unknown topic config name: nosuch");
-    refused(
+    let rejected = |edit, message| check_edit(&[], edit, Err(message));
+    rejected(edit("nosuch", Set, Some("1")), "Unknown topic config name: nosuch");
+    rejected(
         edit("nosuch", Append, Some("1")),
         "Can't APPEND to key nosuch because its type is not LIST.",
     );
-    refused(
+    rejected(
         edit("retention.ms", Append, Some("5")),
         "Can't APPEND to key retention.ms because its type is not LIST.",
     );
-    refused(edit("retention.ms", Set, None), "Null value not supported for : retention.ms");
-    refused(
+    rejected(edit("retention.ms", Set, None), "Null value not supported for : retention.ms");
+    rejected(
         edit("cleanup.policy", Append, Some("x")),
         "Invalid value x for configuration cleanup.policy: String must be one of: compact, delete",
     );
     let long = "x".repeat(40_000);
-    refused(
+    rejected(
         edit("cleanup.policy", Set, Some(&long)),
         "The configuration value cannot be added because it exceeds the maximum value size of \
          32767 bytes.",
@@ -360,14 +360,14 @@ fn brokers_change_only_what_is_dynamic() {
     };
     assert!(alter("log.retention.ms", "1000").is_ok());
     assert!(alter("sasl.kerberos.min.time.before.relogin", "58000").is_ok());
-    let refused = |name, value| alter(name, value).unwrap_err();
+    let rejected = |name, value| alter(name, value).unwrap_err();
     use varve_protocol::error_code::ErrorCode::InvalidRequest;
     assert_eq!(
-        refused("node.id", "3"),
+        rejected("node.id", "3"),
         (InvalidRequest, "Cannot update these configs dynamically: [node.id]".to_owned())
     );
     assert_eq!(
-        refused("log.segment.bytes", "5"),
+        rejected("log.segment.bytes", "5"),
         (
             InvalidRequest,
             "Invalid value 5 for configuration log.segment.bytes: Value must be at least 1048576"
@@ -375,15 +375,15 @@ fn brokers_change_only_what_is_dynamic() {
         )
     );
     assert_eq!(
-        refused("nosuch", "5"),
+        rejected("nosuch", "5"),
         (InvalidRequest, "Unknown broker config name: nosuch".to_owned())
     );
 }
 
 #[test]
-fn one_key_twice_is_refused() {
+fn one_key_twice_is_rejected() {
     let edits = [ConfigEdit::set("retention.ms", "1"), ConfigEdit::delete("retention.ms")];
     let world = Configs::new();
-    let refused = alter_topic_configs(&ConfigMap::new(), &edits, &world.layers());
-    assert_eq!(refused, Err(AlterError::DuplicateName));
+    let rejected = alter_topic_configs(&ConfigMap::new(), &edits, &world.layers());
+    assert_eq!(rejected, Err(AlterError::DuplicateName));
 }

@@ -100,27 +100,27 @@ impl ConfigDefinition {
     }
 
     fn validate(&self, value: &ConfigValue) -> Result<(), InvalidValue> {
-        let refuse = |reason: String| Err(self.invalid(&value.to_string(), reason));
+        let reject = |reason: String| Err(self.invalid(&value.to_string(), reason));
         match (self.validator, value) {
             (Validator::AtLeast(least), ConfigValue::Integer(found)) if *found < least => {
-                refuse(format!("Value must be at least {least}"))
+                reject(format!("Value must be at least {least}"))
             }
             (Validator::Between(least, _), ConfigValue::Integer(found)) if *found < least => {
-                refuse(format!("Value must be at least {least}"))
+                reject(format!("Value must be at least {least}"))
             }
             (Validator::Between(_, most), ConfigValue::Integer(found)) if *found > most => {
-                refuse(format!("Value must be no more than {most}"))
+                reject(format!("Value must be no more than {most}"))
             }
             (Validator::Ratio, ConfigValue::Double(found)) if *found < 0.0 => {
-                refuse("Value must be at least 0".to_owned())
+                reject("Value must be at least 0".to_owned())
             }
             (Validator::Ratio, ConfigValue::Double(found)) if *found > 1.0 => {
-                refuse("Value must be no more than 1".to_owned())
+                reject("Value must be no more than 1".to_owned())
             }
             (Validator::OneOf(words), ConfigValue::Text(found))
                 if !words.contains(&found.as_str()) =>
             {
-                refuse(format!("String must be one of: {}", words.join(", ")))
+                reject(format!("String must be one of: {}", words.join(", ")))
             }
             (Validator::EachOf(words), ConfigValue::List(items)) => {
                 self.validate_items(items, words)
@@ -128,12 +128,12 @@ impl ConfigDefinition {
             (Validator::GzipLevel, ConfigValue::Integer(found))
                 if *found != -1 && !(1..=9).contains(found) =>
             {
-                refuse("Value must be between 1 and 9 or equal to -1".to_owned())
+                reject("Value must be between 1 and 9 or equal to -1".to_owned())
             }
             (Validator::ThrottledReplicas, ConfigValue::List(items))
                 if !are_throttled_replicas(items) =>
             {
-                refuse(format!(
+                reject(format!(
                     "{} must be the literal '*' or a list of replicas in the following format: \
                      [partitionId]:[brokerId],[partitionId]:[brokerId],...",
                     self.name

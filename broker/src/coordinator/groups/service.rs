@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use varve_coordinator::groups::{
-    Answer, Commit, Coordinator, GroupSettings, Join, JoinAnswer, RebalanceCause, StateName, Sync,
-    SyncAnswer, TEXT_BYTES_MAX, TransactionalCommit,
+    Commit, Coordinator, GroupSettings, Join, JoinResponse, RebalanceCause, Response, StateName,
+    Sync, SyncResponse, TEXT_BYTES_MAX, TransactionalCommit,
 };
 use varve_coordinator::{Millis, Now, Token, TransactionMarker};
 use varve_protocol::error_code::ErrorCode;
@@ -63,9 +63,9 @@ pub struct OffsetSnapshot {
     pub behind_ms: Option<u64>,
 }
 
-typed_answers!(Answer {
-    Join => JoinAnswer,
-    Sync => SyncAnswer,
+typed_answers!(Response {
+    Join => JoinResponse,
+    Sync => SyncResponse,
     Commit | Delete => ErrorCode,
 });
 
@@ -116,7 +116,7 @@ impl GroupCoordinator {
         self.runtime.ensure().await
     }
 
-    /// Calls the group's coordinator with a request that is answered at once.
+    /// Calls the group's coordinator with a request that has an immediate response.
     ///
     /// # Errors
     /// When this broker does not coordinate the group.
@@ -128,20 +128,20 @@ impl GroupCoordinator {
         self.runtime.step(group_id, input).await
     }
 
-    /// JoinGroup: returns when the join phase ends, or when the group refuses the member.
+    /// JoinGroup: returns when the join phase ends, or when the group rejects the member.
     ///
     /// # Errors
     /// When this broker does not coordinate the group, or stops doing so.
-    pub(crate) async fn join(&self, join: Join) -> Result<JoinAnswer, ErrorCode> {
+    pub(crate) async fn join(&self, join: Join) -> Result<JoinResponse, ErrorCode> {
         let group_id = join.group_id.clone();
         self.ask(&group_id, |core, now, token| core.on_join(now, join, token)).await
     }
 
-    /// SyncGroup: returns when the assignment is durable, or when the group refuses the member.
+    /// SyncGroup: returns when the assignment is durable, or when the group rejects the member.
     ///
     /// # Errors
     /// When this broker does not coordinate the group, or stops doing so.
-    pub(crate) async fn sync(&self, sync: Sync) -> Result<SyncAnswer, ErrorCode> {
+    pub(crate) async fn sync(&self, sync: Sync) -> Result<SyncResponse, ErrorCode> {
         let group_id = sync.group_id.clone();
         self.ask(&group_id, |core, now, token| core.on_sync(now, sync, token)).await
     }
@@ -284,8 +284,8 @@ impl GroupCoordinator {
         self.runtime.close();
     }
 
-    /// Calls the group's coordinator with a request that is answered later.
-    async fn ask<T: TypedAnswer<Answer>>(
+    /// Calls the group's coordinator with a request whose response follows later.
+    async fn ask<T: TypedAnswer<Response>>(
         &self,
         group_id: &str,
         input: impl FnOnce(&mut Coordinator, Now, Token),

@@ -52,7 +52,7 @@ impl Counter {
     pub(super) fn on_add(&mut self, number: i64, token: Token) {
         match self.phase.require_active() {
             Ok(()) => self.append(number, Some(token)),
-            Err(error) => self.effects.push_back(Effect::Answer { token, answer: Err(error) }),
+            Err(error) => self.effects.push_back(Effect::Response { token, response: Err(error) }),
         }
     }
 
@@ -71,7 +71,7 @@ impl Counter {
 impl StateMachine for Counter {
     type Record = Added;
     type Replay = Sum;
-    type Answer = Total;
+    type Response = Total;
     /// The total after each addition.
     type Event = i64;
 
@@ -95,8 +95,8 @@ impl StateMachine for Counter {
         self.phase = Phase::Resigned;
         self.timers.clear();
         for (_, token) in std::mem::take(&mut self.pending).into_values() {
-            let answer = Err(ErrorCode::NotCoordinator);
-            self.effects.extend(token.map(|token| Effect::Answer { token, answer }));
+            let response = Err(ErrorCode::NotCoordinator);
+            self.effects.extend(token.map(|token| Effect::Response { token, response }));
         }
     }
 
@@ -106,8 +106,8 @@ impl StateMachine for Counter {
             self.total += number;
             self.effects.push_back(Effect::Event(self.total));
         }
-        let answer = result.map(|()| self.total);
-        self.effects.extend(token.map(|token| Effect::Answer { token, answer }));
+        let response = result.map(|()| self.total);
+        self.effects.extend(token.map(|token| Effect::Response { token, response }));
     }
 
     fn next_deadline(&self) -> Option<Millis> {

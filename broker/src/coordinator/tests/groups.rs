@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use varve_coordinator::groups::{
-    Answer, AppendId, Commit, CommitOffset, Coordinator, Effect, GroupSettings, Join, Millis, Now,
-    Protocol, StateName, Sync, Token, TransactionalCommit,
+    AppendId, Commit, CommitOffset, Coordinator, Effect, GroupSettings, Join, Millis, Now,
+    Protocol, Response, StateName, Sync, Token, TransactionalCommit,
 };
 use varve_coordinator::{LogAppend, Operation, StateMachine, TransactionMarker};
 use varve_protocol::error_code::ErrorCode;
@@ -46,7 +46,7 @@ impl Draw {
 /// The value of a register, and the values that it may have after a power cut.
 #[derive(Debug, Default)]
 struct Register {
-    answered: Option<i64>,
+    acknowledged: Option<i64>,
     under_way: Vec<Option<i64>>,
 }
 
@@ -258,7 +258,7 @@ impl GroupsOnDisk {
                     Effect::AppendMarker { id, marker } => {
                         self.queue.push_back(Operation::marker(id, marker));
                     }
-                    Effect::Answer { token, answer } => self.on_answer(token, answer),
+                    Effect::Response { token, response } => self.on_response(token, response),
                     Effect::Event(_) => {}
                 }
             }
@@ -325,34 +325,34 @@ impl GroupsOnDisk {
         }
     }
 
-    fn on_answer(&mut self, token: Token, answer: Answer) {
+    fn on_response(&mut self, token: Token, response: Response) {
         // Responses after a power cut are lost.
         let Some(asked) = self.asked.remove(&token) else { return };
-        match (asked, answer) {
-            (Asked::Commit(group, offset), Answer::Commit(ErrorCode::None)) => {
+        match (asked, response) {
+            (Asked::Commit(group, offset), Response::Commit(ErrorCode::None)) => {
                 self.coverage.commits += 1;
                 self.settle(group, Some(offset));
             }
-            (Asked::Delete(group), Answer::Delete(ErrorCode::None)) => {
+            (Asked::Delete(group), Response::Delete(ErrorCode::None)) => {
                 self.coverage.deletions += 1;
                 self.settle(group, None);
             }
-            (Asked::Join(group), Answer::Join(answer)) if answer.error == ErrorCode::None => {
+            (Asked::Join(group), Response::Join(response)) if response.error == ErrorCode::None => {
                 let synced = self.synced.get(&group).copied().unwrap_or(0);
-                assert!(answer.generation > synced, "{} then {}", synced, answer.generation);
-                self.joined.insert(group, (answer.member_id, answer.generation));
+                assert!(response.generation > synced, "{} then {}", synced, response.generation);
+                self.joined.insert(group, (response.member_id, response.generation));
             }
-            (Asked::Sync(group, generation), Answer::Sync(answer))
-                if answer.error == ErrorCode::None =>
+            (Asked::Sync(group, generation), Response::Sync(response))
+                if response.error == ErrorCode::None =>
             {
-                assert_eq!(answer.assignment, generation.to_string());
+                assert_eq!(response.assignment, generation.to_string());
                 self.coverage.syncs += 1;
                 self.synced.insert(group, generation);
             }
-            (Asked::CommitInTransaction(group, offset), Answer::Commit(ErrorCode::None)) => {
+            (Asked::CommitInTransaction(group, offset), Response::Commit(ErrorCode::None)) => {
                 self.pending.insert(group, offset);
             }
-            (Asked::EndTransaction(group, offset), Answer::Commit(ErrorCode::None)) => {
+            (Asked::EndTransaction(group, offset), Response::Commit(ErrorCode::None)) => {
                 self.coverage.transactions += 1;
                 self.pending.remove(&group);
                 self.settle(group, Some(offset));
@@ -364,7 +364,7 @@ impl GroupsOnDisk {
     /// An operation was acknowledged, so earlier states are no longer valid.
     fn settle(&mut self, group: u64, value: Option<i64>) {
         let register = self.registers.get_mut(&group).unwrap();
-        register.answered = value;
+        register.acknowledged = value;
         let at = register.under_way.iter().position(|other| *other == value);
         register.under_way.drain(..=at.expect("it was under way"));
     }
@@ -394,14 +394,15 @@ impl GroupsOnDisk {
         for (group, register) in &mut self.registers {
             let found = self.core.group(&name(*group)).unwrap();
             let offset = found.and_then(|group| group.offsets().get("t", 0)).map(|it| it.offset);
-            let is_allowed = offset == register.answered || register.under_way.contains(&offset);
+            let is_allowed =
+                offset == register.acknowledged || register.under_way.contains(&offset);
             assert!(is_allowed, "group {group}: found {offset:?}, expected {register:?}");
             if !register.under_way.is_empty() {
-                let is_lost = offset == register.answered;
+                let is_lost = offset == register.acknowledged;
                 self.coverage.lost += u64::from(is_lost);
                 self.coverage.kept += u64::from(!is_lost);
             }
-            *register = Register { answered: offset, under_way: Vec::new() };
+            *register = Register { acknowledged: offset, under_way: Vec::new() };
         }
         let pending = self.pending.iter().filter(|_| !self.is_sabotaged);
         for (group, offset) in pending {
@@ -496,7 +497,7 @@ fn check(seed: u64, is_sabotaged: bool) -> Coverage {
 }
 
 #[test]
-fn answered_requests_survive_power_cuts() {
+fn acknowledged_requests_survive_power_cuts() {
     let (from, count) = match std::env::var("GROUPS_SEED") {
         Ok(seed) => (seed.parse().unwrap(), 1),
         Err(_) => (0, 60),
@@ -523,7 +524,7 @@ fn answered_requests_survive_power_cuts() {
 
 #[test]
 #[should_panic(expected = "expected Register")]
-fn answering_before_the_sync_is_detected() {
+fn responding_before_the_sync_is_detected() {
     for seed in 0..20 {
         check(seed, true);
     }

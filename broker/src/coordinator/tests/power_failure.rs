@@ -63,7 +63,7 @@ impl Broker {
 
     /// Writes the next append to the log, without a sync.
     fn write(&mut self) -> Vec<AppendId> {
-        assert!(self.answers().is_empty());
+        assert!(self.responses().is_empty());
         let (epoch, append) = self.core.start_append().expect("records are queued");
         let ids = append.ids();
         let (batch, _) = append.build(NOW.wall).unwrap().remove(0);
@@ -89,7 +89,7 @@ impl Broker {
         }
     }
 
-    fn answers(&mut self) -> Vec<(u32, Total)> {
+    fn responses(&mut self) -> Vec<(u32, Total)> {
         let effects: Vec<_> = self.shard.take_effects().collect();
         for effect in effects {
             if let Effect::Answer { to, outcome: Outcome::Appended(results) } = effect {
@@ -98,13 +98,13 @@ impl Broker {
                 self.core.on_appended(NOW, &to, &[result]);
             }
         }
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         while let Some(output) = self.core.poll_output() {
-            if let Output::Answer(request, answer) = output {
-                answers.push((request, answer));
+            if let Output::Response(request, response) = output {
+                responses.push((request, response));
             }
         }
-        answers
+        responses
     }
 }
 
@@ -114,16 +114,16 @@ fn additions_are_acknowledged_once_they_are_durable() {
     broker.add(1, 3);
     broker.add(2, 4);
     broker.write();
-    assert_eq!(broker.answers(), []);
+    assert_eq!(broker.responses(), []);
     // The next append waits for the first.
     broker.add(3, 5);
-    assert_eq!(broker.answers(), []);
+    assert_eq!(broker.responses(), []);
     assert!(broker.core.start_append().is_none());
     broker.sync();
-    assert_eq!(broker.answers(), [(1, Ok(3)), (2, Ok(7))]);
+    assert_eq!(broker.responses(), [(1, Ok(3)), (2, Ok(7))]);
     broker.write();
     broker.sync();
-    assert_eq!(broker.answers(), [(3, Ok(12))]);
+    assert_eq!(broker.responses(), [(3, Ok(12))]);
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn acknowledged_additions_survive_a_power_failure() {
     broker.add(1, 3);
     broker.write();
     broker.sync();
-    assert_eq!(broker.answers(), [(1, Ok(3))]);
+    assert_eq!(broker.responses(), [(1, Ok(3))]);
     let disk = broker.disk.after_power_cut(1);
     let broker = Broker::start(disk, LeaderEpoch(1));
     assert_eq!(broker.core.machine().total(), 3);
@@ -144,14 +144,14 @@ fn an_append_of_an_earlier_election_is_not_counted_twice() {
     broker.add(1, 3);
     broker.write();
     broker.add(2, 4);
-    assert_eq!(broker.answers(), []);
+    assert_eq!(broker.responses(), []);
     assert!(broker.core.on_resigned());
-    let refused = Err(ErrorCode::NotCoordinator);
-    assert_eq!(broker.answers(), [(1, refused), (2, refused)]);
+    let rejected = Err(ErrorCode::NotCoordinator);
+    assert_eq!(broker.responses(), [(1, rejected), (2, rejected)]);
     // The first addition has reached the log. Its result arrives after the log has been loaded.
     broker.elect(LeaderEpoch(1));
     assert_eq!(broker.core.machine().total(), 3);
-    assert_eq!(broker.answers(), []);
+    assert_eq!(broker.responses(), []);
     assert_eq!(broker.core.machine().total(), 3);
     assert!(broker.core.start_append().is_none());
 }
@@ -165,7 +165,7 @@ fn an_append_with_an_unknown_outcome_is_loaded_from_the_log() {
         broker.add(1, 3);
         let ids = broker.write();
         broker.core.on_appended(NOW, &ids, &[Err(error)]);
-        assert_eq!(broker.answers(), [(1, Err(ErrorCode::NotCoordinator))]);
+        assert_eq!(broker.responses(), [(1, Err(ErrorCode::NotCoordinator))]);
         broker.load(LeaderEpoch(0));
         assert_eq!(broker.core.machine().total(), 3);
     }

@@ -70,7 +70,7 @@ impl Broker {
 
     async fn add(&self, number: i64) -> Total {
         let asked = self.runtime.ask(ID, |counter, _, token| counter.on_add(number, token));
-        tokio::time::timeout(TEST_TIMEOUT, asked).await.expect("it is answered").unwrap()
+        tokio::time::timeout(TEST_TIMEOUT, asked).await.expect("it gets a response").unwrap()
     }
 
     async fn report(&mut self) -> Report {

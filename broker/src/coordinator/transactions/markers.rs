@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use varve_protocol::backoff::{Backoff, Jitter};
 use varve_coordinator::TransactionMarker;
 use varve_coordinator::transactions::MarkerWork;
+use varve_protocol::backoff::{Backoff, Jitter};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::WriteTxnMarkersRequest;
 use varve_protocol::messages::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic};
@@ -70,7 +70,7 @@ impl MarkerSender {
         partitions
     }
 
-    /// Returns no results if the broker does not answer.
+    /// Returns no results if the broker does not respond.
     async fn send(
         &self,
         leader: BrokerId,

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use varve_coordinator::StateMachine;
 use varve_coordinator::transactions::{
-    AddPartitions, Answer, End, Init, PartitionCodes, ProducerIdentity, Request,
+    AddPartitions, End, Init, PartitionCodes, ProducerIdentity, Request, Response,
     TransactionDescription, TransactionListing, TransactionSettings,
 };
 use varve_protocol::error_code::ErrorCode;
@@ -122,9 +122,9 @@ impl TransactionCoordinator {
     ) -> Result<ProducerIdentity, ErrorCode> {
         let init = Request::Init(Init { timeout_ms, expected, fresh });
         for _ in 0..INIT_ATTEMPTS_MAX {
-            let answer = self.ask(id, init.clone()).await?;
-            if answer != Answer::Failed(ErrorCode::PolicyViolation) || !self.make_room().await {
-                return done(answer);
+            let response = self.ask(id, init.clone()).await?;
+            if response != Response::Failed(ErrorCode::PolicyViolation) || !self.make_room().await {
+                return done(response);
             }
         }
         // Other requests have taken the room each time. The client repeats this one.
@@ -212,9 +212,9 @@ impl TransactionCoordinator {
         bumps_epoch: bool,
     ) -> Result<ProducerIdentity, ErrorCode> {
         let end = End { producer, is_commit, bumps_epoch, fresh: None };
-        let answer = self.ask(id, Request::End(end.clone())).await?;
-        if answer != Answer::NeedsProducerId {
-            return done(answer);
+        let response = self.ask(id, Request::End(end.clone())).await?;
+        if response != Response::NeedsProducerId {
+            return done(response);
         }
         let fresh = self.allocate_producer_id().await?;
         done(self.ask(id, Request::End(End { fresh: Some(fresh), ..end })).await?)
@@ -254,17 +254,17 @@ impl TransactionCoordinator {
         *self.tasks.lock() = Tasks::new();
     }
 
-    async fn ask(&self, id: &str, request: Request) -> Result<Answer, ErrorCode> {
+    async fn ask(&self, id: &str, request: Request) -> Result<Response, ErrorCode> {
         self.runtime
             .ask(id, |machine, now, token| machine.on_request(now, id, request, token))
             .await
     }
 }
 
-fn done(answer: Answer) -> Result<ProducerIdentity, ErrorCode> {
-    match answer {
-        Answer::Done(producer) => Ok(producer),
-        Answer::Failed(error) => Err(error),
-        Answer::NeedsProducerId => Err(ErrorCode::CoordinatorNotAvailable),
+fn done(response: Response) -> Result<ProducerIdentity, ErrorCode> {
+    match response {
+        Response::Done(producer) => Ok(producer),
+        Response::Failed(error) => Err(error),
+        Response::NeedsProducerId => Err(ErrorCode::CoordinatorNotAvailable),
     }
 }

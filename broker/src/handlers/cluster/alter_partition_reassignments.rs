@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use varve_controller::{Reassign, Reassignment, ReassignmentRefused};
+use varve_controller::{Reassign, Reassignment, ReassignmentError};
 use varve_protocol::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
     ReassignablePartitionResponse, ReassignableTopicResponse,
@@ -26,7 +26,7 @@ impl Handler for AlterPartitionReassignmentsRequest {
         context: &RequestContext,
         request: Self,
     ) -> AlterPartitionReassignmentsResponse {
-        let response = context.remotely(answer(&broker.metadata, request)).await;
+        let response = context.remotely(respond(&broker.metadata, request)).await;
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         let codes = partitions.map(|partition| partition.error_code);
         context.note_codes(std::iter::once(response.error_code).chain(codes));
@@ -34,7 +34,7 @@ impl Handler for AlterPartitionReassignmentsRequest {
     }
 }
 
-pub(crate) async fn answer(
+pub(crate) async fn respond(
     metadata: &MetadataHandle,
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
@@ -52,12 +52,12 @@ pub(crate) async fn answer(
         .iter()
         .map(|reassignment| (reassignment.topic.clone(), reassignment.partition))
         .collect();
-    let answered = AlterPartitionReassignmentsResponse {
+    let empty = AlterPartitionReassignmentsResponse {
         allow_replication_factor_change,
         ..AlterPartitionReassignmentsResponse::default()
     };
     if names.is_empty() {
-        return answered;
+        return empty;
     }
     let outcomes = match metadata.submit(Reassign(reassignments)).await {
         Ok(outcomes) => outcomes,
@@ -65,7 +65,7 @@ pub(crate) async fn answer(
             return AlterPartitionReassignmentsResponse {
                 error_code: error.code().code(),
                 error_message: Some(error.to_string()),
-                ..answered
+                ..empty
             };
         }
     };
@@ -77,12 +77,12 @@ pub(crate) async fn answer(
             None => responses.push(ReassignableTopicResponse { name, partitions: vec![reported] }),
         }
     }
-    AlterPartitionReassignmentsResponse { responses, ..answered }
+    AlterPartitionReassignmentsResponse { responses, ..empty }
 }
 
 fn result(
     partition_index: i32,
-    outcome: Result<(), ReassignmentRefused>,
+    outcome: Result<(), ReassignmentError>,
 ) -> ReassignablePartitionResponse {
     let done = ReassignablePartitionResponse {
         partition_index,

@@ -29,13 +29,13 @@ impl Handler for DescribeClusterRequest {
         context: &RequestContext,
         request: Self,
     ) -> DescribeClusterResponse {
-        let response = answer(&broker.metadata, context.listener, &request);
+        let response = respond(&broker.metadata, context.listener, &request);
         context.note_codes([response.error_code]);
         response
     }
 }
 
-pub(crate) fn answer(
+pub(crate) fn respond(
     metadata: &MetadataHandle,
     listener: &str,
     request: &DescribeClusterRequest,
@@ -43,7 +43,7 @@ pub(crate) fn answer(
     match request.endpoint_type {
         BROKERS => {}
         CONTROLLERS => {
-            return refuse(
+            return reject(
                 ErrorCode::MismatchedEndpointType,
                 "The request was sent to an endpoint of type BROKER, but we wanted an endpoint of \
                  type CONTROLLER"
@@ -52,7 +52,7 @@ pub(crate) fn answer(
         }
         other => {
             let message = format!("Unsupported endpoint type {other}");
-            return refuse(ErrorCode::UnsupportedEndpointType, message);
+            return reject(ErrorCode::UnsupportedEndpointType, message);
         }
     }
     let image = metadata.load();
@@ -79,7 +79,7 @@ pub(crate) fn answer(
     }
 }
 
-fn refuse(error: ErrorCode, message: String) -> DescribeClusterResponse {
+fn reject(error: ErrorCode, message: String) -> DescribeClusterResponse {
     DescribeClusterResponse {
         error_code: error.code(),
         error_message: Some(message),

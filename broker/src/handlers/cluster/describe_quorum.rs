@@ -34,14 +34,14 @@ impl Handler for DescribeQuorumRequest {
         context: &RequestContext,
         request: Self,
     ) -> DescribeQuorumResponse {
-        let response = answer(&broker.metadata, clock::wall().0, &request);
+        let response = respond(&broker.metadata, clock::wall().0, &request);
         let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         context.note_codes(partitions.map(|partition| partition.error_code));
         response
     }
 }
 
-pub(crate) fn answer(
+pub(crate) fn respond(
     metadata: &MetadataHandle,
     now_ms: i64,
     request: &DescribeQuorumRequest,

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use varve_controller::{ChangeError, ElectLeaders, Election, ElectionRefused};
+use varve_controller::{ChangeError, ElectLeaders, Election, ElectionError};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
@@ -28,7 +28,7 @@ impl Handler for ElectLeadersRequest {
         context: &RequestContext,
         request: Self,
     ) -> ElectLeadersResponse {
-        let response = context.remotely(answer(&broker.metadata, request)).await;
+        let response = context.remotely(respond(&broker.metadata, request)).await;
         let results = response.replica_election_results.iter();
         let codes = results.flat_map(|topic| &topic.partition_result).map(|one| one.error_code);
         context.note_codes(std::iter::once(response.error_code).chain(codes));
@@ -36,14 +36,14 @@ impl Handler for ElectLeadersRequest {
     }
 }
 
-pub(crate) async fn answer(
+pub(crate) async fn respond(
     metadata: &MetadataHandle,
     request: ElectLeadersRequest,
 ) -> ElectLeadersResponse {
     let election = match request.election_type {
         0 => Election::Preferred,
         1 => Election::Unclean,
-        _ => return refused(&request, ErrorCode::InvalidRequest, "Unknown election type."),
+        _ => return rejected(&request, ErrorCode::InvalidRequest, "Unknown election type."),
     };
     let image = metadata.image();
     let wanted: Vec<(String, Vec<i32>)> = match &request.topic_partitions {
@@ -61,7 +61,7 @@ pub(crate) async fn answer(
     let is_of_all = request.topic_partitions.is_none();
     match elect(metadata, &image, election, wanted, is_of_all).await {
         Ok(response) => response,
-        Err(error) => refused(&request, error.code(), &error.to_string()),
+        Err(error) => rejected(&request, error.code(), &error.to_string()),
     }
 }
 
@@ -95,9 +95,9 @@ async fn elect(
         for partition in partitions {
             let is_known = names.next().flatten().is_some();
             let unknown =
-                || Err(ElectionRefused::UnknownPartition { topic: topic.clone(), partition });
+                || Err(ElectionError::UnknownPartition { topic: topic.clone(), partition });
             let outcome = if is_known { outcomes.next() } else { None }.unwrap_or_else(unknown);
-            if !(is_of_all && outcome == Err(ElectionRefused::NotNeeded)) {
+            if !(is_of_all && outcome == Err(ElectionError::NotNeeded)) {
                 partition_result.push(result(partition, outcome));
             }
         }
@@ -111,7 +111,7 @@ async fn elect(
     })
 }
 
-fn result(partition_id: i32, outcome: Result<(), ElectionRefused>) -> PartitionResult {
+fn result(partition_id: i32, outcome: Result<(), ElectionError>) -> PartitionResult {
     let done = PartitionResult { partition_id, ..PartitionResult::default() };
     match outcome {
         Ok(()) => done,
@@ -125,7 +125,7 @@ fn result(partition_id: i32, outcome: Result<(), ElectionRefused>) -> PartitionR
 
 /// Rejects the whole request. Version 0 has no error for the whole response, so every partition has
 /// one too.
-fn refused(request: &ElectLeadersRequest, code: ErrorCode, words: &str) -> ElectLeadersResponse {
+fn rejected(request: &ElectLeadersRequest, code: ErrorCode, words: &str) -> ElectLeadersResponse {
     let partition = |partition_id: &i32| PartitionResult {
         partition_id: *partition_id,
         error_code: code.code(),

@@ -25,12 +25,12 @@ impl Handler for ListPartitionReassignmentsRequest {
         _context: &RequestContext,
         request: Self,
     ) -> ListPartitionReassignmentsResponse {
-        answer(&broker.metadata.load(), &request)
+        respond(&broker.metadata.load(), &request)
     }
 }
 
 /// Omits partitions that are not being reassigned or do not exist.
-pub(crate) fn answer(
+pub(crate) fn respond(
     image: &MetadataImage,
     request: &ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {

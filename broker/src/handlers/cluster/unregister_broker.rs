@@ -29,24 +29,24 @@ impl Handler for UnregisterBrokerRequest {
         context: &RequestContext,
         request: Self,
     ) -> UnregisterBrokerResponse {
-        let response = context.remotely(answer(&broker.metadata, &request)).await;
+        let response = context.remotely(respond(&broker.metadata, &request)).await;
         context.note_codes([response.error_code]);
         response
     }
 }
 
-pub(crate) async fn answer(
+pub(crate) async fn respond(
     metadata: &MetadataHandle,
     request: &UnregisterBrokerRequest,
 ) -> UnregisterBrokerResponse {
-    let refused = |code: i16, words| UnregisterBrokerResponse {
+    let rejected = |code: i16, words| UnregisterBrokerResponse {
         error_code: code,
         error_message: words,
         ..UnregisterBrokerResponse::default()
     };
     match metadata.submit(RemoveBroker(BrokerId(request.broker_id))).await {
         Ok(Ok(())) => UnregisterBrokerResponse::default(),
-        Ok(Err(error)) => refused(error.code().code(), message(&error)),
-        Err(error) => refused(error.code().code(), Some(error.to_string())),
+        Ok(Err(error)) => rejected(error.code().code(), message(&error)),
+        Err(error) => rejected(error.code().code(), Some(error.to_string())),
     }
 }

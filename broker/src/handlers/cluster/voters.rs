@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use varve_controller::{VoterChange, VoterRefused};
+use varve_controller::{VoterChange, VoterError};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
@@ -79,11 +79,11 @@ async fn change(
     }
     match metadata.submit(voter_change).await {
         Ok(Ok(())) => (ErrorCode::None, None),
-        Ok(Err(refused)) => {
-            if let VoterRefused::IsController(_) = refused {
+        Ok(Err(rejected)) => {
+            if let VoterError::IsController(_) = rejected {
                 metadata.resign_leadership();
             }
-            (refused.code(), Some(refused.to_string()))
+            (rejected.code(), Some(rejected.to_string()))
         }
         Err(error) => (error.code(), Some(error.to_string())),
     }

@@ -30,13 +30,13 @@ impl Handler for AlterConfigsRequest {
         context: &RequestContext,
         request: Self,
     ) -> AlterConfigsResponse {
-        let response = context.remotely(answer(&broker.metadata, request)).await;
+        let response = context.remotely(respond(&broker.metadata, request)).await;
         context.note_codes(response.responses.iter().map(|resource| resource.error_code));
         response
     }
 }
 
-pub(crate) async fn answer(
+pub(crate) async fn respond(
     metadata: &MetadataHandle,
     request: AlterConfigsRequest,
 ) -> AlterConfigsResponse {

@@ -42,7 +42,7 @@ impl Handler for DescribeConfigsRequest {
                 && (keys.is_empty() || keys.iter().any(|key| key == WARNINGS))
         };
         let wanted: Vec<bool> = request.resources.iter().map(wants_warnings).collect();
-        let mut response = answer(&broker.metadata, request);
+        let mut response = respond(&broker.metadata, request);
         for (result, is_wanted) in response.results.iter_mut().zip(wanted) {
             if is_wanted && result.error_code == 0 {
                 result.configs.extend(warnings(broker));
@@ -53,7 +53,7 @@ impl Handler for DescribeConfigsRequest {
     }
 }
 
-pub(crate) fn answer(
+pub(crate) fn respond(
     metadata: &MetadataHandle,
     request: DescribeConfigsRequest,
 ) -> DescribeConfigsResponse {

@@ -28,13 +28,13 @@ impl Handler for ListConfigResourcesRequest {
         context: &RequestContext,
         request: Self,
     ) -> ListConfigResourcesResponse {
-        let response = answer(&broker.metadata, context.api_version, &request);
+        let response = respond(&broker.metadata, context.api_version, &request);
         context.note_codes([response.error_code]);
         response
     }
 }
 
-pub(crate) fn answer(
+pub(crate) fn respond(
     metadata: &MetadataHandle,
     version: i16,
     request: &ListConfigResourcesRequest,

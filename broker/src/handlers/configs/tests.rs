@@ -25,7 +25,7 @@ fn describe(
         include_synonyms: true,
         include_documentation: true,
     };
-    describe_configs::answer(handle, request).results.remove(0)
+    describe_configs::respond(handle, request).results.remove(0)
 }
 
 #[test]
@@ -63,7 +63,7 @@ fn a_resource_is_described_once() {
             resources: vec![resource(), resource()],
             ..DescribeConfigsRequest::default()
         };
-        let response = describe_configs::answer(&handle, request);
+        let response = describe_configs::respond(&handle, request);
         let reported =
             response.results.iter().map(|reported| (reported.error_code, reported.configs.len()));
         assert_eq!(reported.collect::<Vec<_>>(), [(0, 36), (42, 0)]);
@@ -78,7 +78,7 @@ fn messages_fit_every_version() {
             resources: vec![replace(2, "odd-a", &[(&long, Some("1"))])],
             validate_only: false,
         };
-        let response = alter_configs::answer(&handle, request).await;
+        let response = alter_configs::respond(&handle, request).await;
         let message = response.responses[0].error_message.clone().unwrap();
         assert!(message.starts_with("Unknown topic config name: ä") && message.len() < 2_100);
     });
@@ -133,10 +133,10 @@ fn replace(kind: i8, name: &str, configs: &[(&str, Option<&str>)]) -> alter::Alt
 #[test]
 fn configurations_are_replaced() {
     with_topic(async |handle| {
-        let answer = async |resource| {
+        let respond = async |resource| {
             let request =
                 alter::AlterConfigsRequest { resources: vec![resource], validate_only: false };
-            let response = alter_configs::answer(&handle, request).await;
+            let response = alter_configs::respond(&handle, request).await;
             let reported = &response.responses[0];
             (reported.error_code, reported.error_message.clone())
         };
@@ -145,26 +145,26 @@ fn configurations_are_replaced() {
             (found.configs[0].value.clone().unwrap(), found.configs[0].config_source)
         };
         let set = replace(2, "odd-a", &[("retention.ms", Some("86400000"))]);
-        assert_eq!(answer(set).await, (0, None));
+        assert_eq!(respond(set).await, (0, None));
         assert_eq!(value(), ("86400000".to_owned(), 1));
         let reported = |code: i16, message: &str| (code, Some(message.to_owned()));
         assert_eq!(
-            answer(replace(2, "odd-a", &[("retention.ms", Some("x"))])).await,
+            respond(replace(2, "odd-a", &[("retention.ms", Some("x"))])).await,
             reported(
                 40,
                 "Invalid value x for configuration retention.ms: Not a number of type LONG"
             )
         );
         assert_eq!(
-            answer(replace(2, "odd-a", &[("no.such", Some("x"))])).await,
+            respond(replace(2, "odd-a", &[("no.such", Some("x"))])).await,
             reported(40, "Unknown topic config name: no.such")
         );
         assert_eq!(
-            answer(replace(2, "odd-a", &[("retention.ms", None)])).await,
+            respond(replace(2, "odd-a", &[("retention.ms", None)])).await,
             reported(42, "Null value not supported for : retention.ms")
         );
         assert_eq!(
-            answer(replace(
+            respond(replace(
                 2,
                 "odd-a",
                 &[("retention.ms", Some("1")), ("retention.ms", Some("2"))]
@@ -173,11 +173,11 @@ fn configurations_are_replaced() {
             reported(42, "Error due to duplicate config keys")
         );
         assert_eq!(
-            answer(replace(2, "odd-unknown", &[("retention.ms", Some("1"))])).await,
+            respond(replace(2, "odd-unknown", &[("retention.ms", Some("1"))])).await,
             reported(3, "The topic 'odd-unknown' does not exist.")
         );
-        assert_eq!(answer(replace(99, "x", &[])).await, reported(42, "Unknown resource type 99"));
-        assert_eq!(answer(replace(2, "odd-a", &[])).await, (0, None));
+        assert_eq!(respond(replace(99, "x", &[])).await, reported(42, "Unknown resource type 99"));
+        assert_eq!(respond(replace(2, "odd-a", &[])).await, (0, None));
         assert_eq!(value(), ("604800000".to_owned(), 5));
     });
 }
@@ -197,9 +197,9 @@ fn configurations_are_edited() {
                 })
                 .collect(),
         };
-        let answer = async |resources, validate_only| {
+        let respond = async |resources, validate_only| {
             let request = incremental::IncrementalAlterConfigsRequest { resources, validate_only };
-            let response = incremental_alter_configs::answer(&handle, request).await;
+            let response = incremental_alter_configs::respond(&handle, request).await;
             let reported = response.responses.into_iter();
             reported
                 .map(|reported| (reported.error_code, reported.error_message))
@@ -208,30 +208,36 @@ fn configurations_are_edited() {
         let value =
             |key| describe(&handle, 2, "odd-a", Some(&[key])).configs[0].value.clone().unwrap();
         let one = |configs| vec![resource(configs)];
-        assert_eq!(answer(one(&[("cleanup.policy", 2, Some("compact"))]), true).await, [(0, None)]);
+        assert_eq!(
+            respond(one(&[("cleanup.policy", 2, Some("compact"))]), true).await,
+            [(0, None)]
+        );
         assert_eq!(value("cleanup.policy"), "delete", "only validated");
         assert_eq!(
-            answer(one(&[("cleanup.policy", 2, Some("compact"))]), false).await,
+            respond(one(&[("cleanup.policy", 2, Some("compact"))]), false).await,
             [(0, None)]
         );
         assert_eq!(value("cleanup.policy"), "delete,compact");
-        assert_eq!(answer(one(&[("cleanup.policy", 3, Some("delete"))]), false).await, [(0, None)]);
+        assert_eq!(
+            respond(one(&[("cleanup.policy", 3, Some("delete"))]), false).await,
+            [(0, None)]
+        );
         assert_eq!(value("cleanup.policy"), "compact");
-        assert_eq!(answer(one(&[("cleanup.policy", 1, None)]), false).await, [(0, None)]);
+        assert_eq!(respond(one(&[("cleanup.policy", 1, None)]), false).await, [(0, None)]);
         assert_eq!(value("cleanup.policy"), "delete");
-        assert_eq!(answer(one(&[]), false).await, [(0, None)]);
-        assert_eq!(answer(one(&[("retention.ms", 9, Some("1"))]), false).await[0].0, -1);
+        assert_eq!(respond(one(&[]), false).await, [(0, None)]);
+        assert_eq!(respond(one(&[("retention.ms", 9, Some("1"))]), false).await[0].0, -1);
         let null = "Null value not supported for : retention.ms";
         assert_eq!(
-            answer(one(&[("retention.ms", 0, None)]), false).await,
+            respond(one(&[("retention.ms", 0, None)]), false).await,
             [(42, Some(null.to_owned()))]
         );
         let twice = [("retention.ms", 0, Some("5000")), ("retention.ms", 1, None)];
         let duplicate = "Error due to duplicate config keys";
-        assert_eq!(answer(one(&twice), false).await, [(42, Some(duplicate.to_owned()))]);
+        assert_eq!(respond(one(&twice), false).await, [(42, Some(duplicate.to_owned()))]);
         let set = resource(&[("retention.ms", 0, Some("7777777"))]);
         let once = (42, Some("Each resource must appear at most once.".to_owned()));
-        assert_eq!(answer(vec![set.clone(), set], false).await, [once.clone(), once]);
+        assert_eq!(respond(vec![set.clone(), set], false).await, [once.clone(), once]);
         assert_eq!(value("retention.ms"), "604800000");
     });
 }

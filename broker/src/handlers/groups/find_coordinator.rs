@@ -64,14 +64,14 @@ impl Handler for FindCoordinatorRequest {
             },
         );
         context.remotely(settled).await;
-        let found = answer(broker, context.listener, context.api_version, request).await;
+        let found = respond(broker, context.listener, context.api_version, request).await;
         let several = found.coordinators.iter().map(|coordinator| coordinator.error_code);
         context.note_codes(std::iter::once(found.error_code).chain(several));
         found
     }
 }
 
-async fn answer(
+async fn respond(
     broker: &Broker,
     listener: &str,
     version: i16,
@@ -106,7 +106,7 @@ async fn find(broker: &Broker, listener: &str, key_type: i8, key: String) -> Coo
     let topic = match key_type {
         GROUP => CONSUMER_OFFSETS,
         TRANSACTION => TRANSACTION_STATE,
-        _ => return refuse(key, ErrorCode::InvalidRequest, MALFORMED),
+        _ => return reject(key, ErrorCode::InvalidRequest, MALFORMED),
     };
     let found = tokio::time::timeout(LEADER_WAIT, leader_of(broker, topic, &key)).await.ok();
     match found.and_then(|leader| address(&broker.metadata.load(), leader, listener)) {
@@ -119,7 +119,7 @@ async fn find(broker: &Broker, listener: &str, key_type: i8, key: String) -> Coo
         },
         None => {
             let error = ErrorCode::CoordinatorNotAvailable;
-            refuse(key, error, "The coordinator is not available.")
+            reject(key, error, "The coordinator is not available.")
         }
     }
 }
@@ -161,7 +161,7 @@ fn address(
     Some((broker.id, broker.endpoint(listener)?.clone()))
 }
 
-fn refuse(key: String, error: ErrorCode, message: &str) -> Coordinator {
+fn reject(key: String, error: ErrorCode, message: &str) -> Coordinator {
     Coordinator {
         key,
         node_id: -1,

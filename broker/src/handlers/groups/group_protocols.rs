@@ -20,7 +20,7 @@ use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::security::{Access, Operation, Resource};
 
-fn refuse(context: &RequestContext) -> i16 {
+fn reject(context: &RequestContext) -> i16 {
     context.note_error(ErrorCode::UnsupportedVersion);
     ErrorCode::UnsupportedVersion.code()
 }
@@ -40,7 +40,7 @@ impl Handler for ConsumerGroupHeartbeatRequest {
         let message = "the consumer group protocol of KIP-848 is not supported yet: set \
                        group.protocol=classic";
         ConsumerGroupHeartbeatResponse {
-            error_code: refuse(context),
+            error_code: reject(context),
             error_message: Some(message.to_owned()),
             ..ConsumerGroupHeartbeatResponse::default()
         }
@@ -60,13 +60,13 @@ impl Handler for ConsumerGroupDescribeRequest {
         context: &RequestContext,
         request: Self,
     ) -> ConsumerGroupDescribeResponse {
-        let refused = |group_id| DescribedConsumerGroup {
-            error_code: refuse(context),
+        let rejected = |group_id| DescribedConsumerGroup {
+            error_code: reject(context),
             group_id,
             ..DescribedConsumerGroup::default()
         };
         ConsumerGroupDescribeResponse {
-            groups: request.group_ids.into_iter().map(refused).collect(),
+            groups: request.group_ids.into_iter().map(rejected).collect(),
             ..ConsumerGroupDescribeResponse::default()
         }
     }
@@ -86,7 +86,7 @@ impl Handler for ShareGroupHeartbeatRequest {
     ) -> ShareGroupHeartbeatResponse {
         let message = "share groups are not supported yet: use a consumer group";
         ShareGroupHeartbeatResponse {
-            error_code: refuse(context),
+            error_code: reject(context),
             error_message: Some(message.to_owned()),
             ..ShareGroupHeartbeatResponse::default()
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use varve_coordinator::groups::{Join, JoinAnswer, Protocol};
+use varve_coordinator::groups::{Join, JoinResponse, Protocol};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::join_group::{
     JoinGroupRequest, JoinGroupResponse, JoinGroupResponseMember,
@@ -42,10 +42,10 @@ impl Handler for JoinGroupRequest {
             Ok(_) => context.remotely(broker.groups.join(join)).await,
             Err(error) => Err(error),
         };
-        let answer = joined.unwrap_or_else(|error| JoinAnswer::error(error, &member_id));
+        let response = joined.unwrap_or_else(|error| JoinResponse::error(error, &member_id));
         // MEMBER_ID_REQUIRED is a normal step of joining, but it is counted as an error too.
-        context.note_error_or_none(answer.error);
-        respond(version, answer)
+        context.note_error_or_none(response.error);
+        respond(version, response)
     }
 }
 
@@ -84,24 +84,24 @@ fn join(context: &RequestContext, request: JoinGroupRequest) -> Join {
     }
 }
 
-fn respond(version: i16, answer: JoinAnswer) -> JoinGroupResponse {
-    let protocol_name = match answer.protocol_name {
+fn respond(version: i16, response: JoinResponse) -> JoinGroupResponse {
+    let protocol_name = match response.protocol_name {
         None if version < NULL_PROTOCOL_VERSION_MIN => Some(String::new()),
         name => name,
     };
-    let members = answer.members.into_iter().map(|member| JoinGroupResponseMember {
+    let members = response.members.into_iter().map(|member| JoinGroupResponseMember {
         member_id: member.member_id,
         group_instance_id: member.group_instance_id,
         metadata: member.metadata,
     });
     JoinGroupResponse {
-        error_code: answer.error.code(),
-        generation_id: if answer.error == ErrorCode::None { answer.generation } else { -1 },
-        protocol_type: answer.protocol_type,
+        error_code: response.error.code(),
+        generation_id: if response.error == ErrorCode::None { response.generation } else { -1 },
+        protocol_type: response.protocol_type,
         protocol_name,
-        leader: answer.leader,
-        skip_assignment: answer.skip_assignment,
-        member_id: answer.member_id,
+        leader: response.leader,
+        skip_assignment: response.skip_assignment,
+        member_id: response.member_id,
         members: members.collect(),
         ..Default::default()
     }

@@ -34,23 +34,23 @@ impl Handler for OffsetCommitRequest {
     ) -> OffsetCommitResponse {
         let image = broker.metadata.committed();
         let metadata_bytes_max = broker.groups.offset_metadata_bytes_max();
-        let (offsets, refusals) = split_rejected(&image, metadata_bytes_max, &request);
+        let (offsets, rejections) = split_rejected(&image, metadata_bytes_max, &request);
         let error = if offsets.is_empty() {
             ErrorCode::None
         } else {
             context.remotely(commit(broker, context.api_version, &request, offsets)).await
         };
         context.note_error_or_none(error);
-        context.note_codes(refusals.iter().flatten().map(|error| error.code()));
+        context.note_codes(rejections.iter().flatten().map(|error| error.code()));
         // All offsets that were not rejected share the result of the commit.
-        let mut refusals = refusals.into_iter();
-        let mut answer = |partition: OffsetCommitRequestPartition| OffsetCommitResponsePartition {
+        let mut rejections = rejections.into_iter();
+        let mut respond = |partition: OffsetCommitRequestPartition| OffsetCommitResponsePartition {
             partition_index: partition.partition_index,
-            error_code: refusals.next().flatten().unwrap_or(error).code(),
+            error_code: rejections.next().flatten().unwrap_or(error).code(),
         };
         let mut topics = Vec::with_capacity(request.topics.len());
         for topic in request.topics {
-            let partitions = topic.partitions.into_iter().map(&mut answer).collect();
+            let partitions = topic.partitions.into_iter().map(&mut respond).collect();
             topics.push(OffsetCommitResponseTopic {
                 name: topic.name,
                 partitions,
@@ -69,13 +69,13 @@ fn split_rejected(
     request: &OffsetCommitRequest,
 ) -> (Vec<CommitOffset>, Vec<Option<ErrorCode>>) {
     let mut offsets = Vec::new();
-    let mut refusals = Vec::new();
+    let mut rejections = Vec::new();
     for topic in &request.topics {
         let known = image.topic(&topic.name);
         for partition in &topic.partitions {
             match accept(known.map(|known| &**known), partition, metadata_bytes_max) {
                 Ok(topic) => {
-                    refusals.push(None);
+                    rejections.push(None);
                     offsets.push(CommitOffset {
                         topic: topic.name.to_string(),
                         topic_id: topic.id,
@@ -85,11 +85,11 @@ fn split_rejected(
                         metadata: partition.committed_metadata.clone().unwrap_or_default(),
                     });
                 }
-                Err(error) => refusals.push(Some(error)),
+                Err(error) => rejections.push(Some(error)),
             }
         }
     }
-    (offsets, refusals)
+    (offsets, rejections)
 }
 
 fn accept<'a>(

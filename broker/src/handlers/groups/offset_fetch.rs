@@ -79,7 +79,7 @@ impl Handler for OffsetFetchRequest {
         request: Self,
     ) -> OffsetFetchResponse {
         context.remotely(broker.until_up_to_date()).await;
-        let response = answer(broker, context.api_version, request).await;
+        let response = respond(broker, context.api_version, request).await;
         let of_groups = response.groups.iter().map(|group| group.error_code);
         let codes = of_groups.chain(response.groups.is_empty().then_some(response.error_code));
         // A partitioned coordinator does not know the offsets that its successor committed. No error
@@ -95,7 +95,7 @@ impl Handler for OffsetFetchRequest {
     }
 }
 
-async fn answer(
+async fn respond(
     broker: &Arc<Broker>,
     version: i16,
     request: OffsetFetchRequest,
@@ -192,7 +192,7 @@ async fn fetch(
             None => all(group.offsets(), is_live),
         };
         if require_stable {
-            refuse_unstable(&mut found, group.pending_offsets());
+            reject_unstable(&mut found, group.pending_offsets());
         }
         Ok(found)
     });
@@ -222,7 +222,7 @@ fn pick(
 }
 
 /// Replaces the offsets that open transactions may still change.
-fn refuse_unstable(found: &mut Found, pending: &PendingOffsets) {
+fn reject_unstable(found: &mut Found, pending: &PendingOffsets) {
     for (topic, partitions) in found {
         for (partition, position) in partitions {
             if pending.contains(topic, *partition) {

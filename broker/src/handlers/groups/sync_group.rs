@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use varve_coordinator::groups::{Sync, SyncAnswer};
+use varve_coordinator::groups::{Sync, SyncResponse};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 
@@ -25,9 +25,9 @@ impl Handler for SyncGroupRequest {
         context: &RequestContext,
         request: Self,
     ) -> SyncGroupResponse {
-        let answer = sync(broker, context, request).await;
-        context.note_error_or_none(answer.error);
-        respond(answer)
+        let response = sync(broker, context, request).await;
+        context.note_error_or_none(response.error);
+        respond(response)
     }
 }
 
@@ -35,14 +35,14 @@ async fn sync(
     broker: &Arc<Broker>,
     context: &RequestContext,
     request: SyncGroupRequest,
-) -> SyncAnswer {
+) -> SyncResponse {
     let names_protocol = request.protocol_type.is_some() && request.protocol_name.is_some();
     if context.api_version >= PROTOCOL_VERSION_MIN && !names_protocol {
-        return SyncAnswer::error(ErrorCode::InconsistentGroupProtocol);
+        return SyncResponse::error(ErrorCode::InconsistentGroupProtocol);
     }
     let group_id = request.group_id;
     if group_id.is_empty() {
-        return SyncAnswer::error(ErrorCode::InvalidGroupId);
+        return SyncResponse::error(ErrorCode::InvalidGroupId);
     }
     let assignments = request.assignments.into_iter();
     let sync = Sync {
@@ -54,15 +54,15 @@ async fn sync(
         protocol_name: request.protocol_name,
         assignments: assignments.map(|it| (it.member_id, it.assignment)).collect(),
     };
-    context.remotely(broker.groups.sync(sync)).await.unwrap_or_else(SyncAnswer::error)
+    context.remotely(broker.groups.sync(sync)).await.unwrap_or_else(SyncResponse::error)
 }
 
-fn respond(answer: SyncAnswer) -> SyncGroupResponse {
+fn respond(response: SyncResponse) -> SyncGroupResponse {
     SyncGroupResponse {
-        error_code: answer.error.code(),
-        protocol_type: answer.protocol_type,
-        protocol_name: answer.protocol_name,
-        assignment: answer.assignment,
+        error_code: response.error.code(),
+        protocol_type: response.protocol_type,
+        protocol_name: response.protocol_name,
+        assignment: response.assignment,
         ..Default::default()
     }
 }

@@ -1,5 +1,5 @@
 //! DescribeProducers (API 61; KIP-664): returns the idempotent producers of partitions. Followers
-//! answer too.
+//! respond too.
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -57,7 +57,7 @@ impl Handler for FetchRequest {
         let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
         let bytes_min = usize::try_from(request.min_bytes).unwrap_or(0);
         let Some(isolation) = IsolationLevel::from_wire(request.isolation_level) else {
-            return refuse(context, version, request);
+            return reject(context, version, request);
         };
         let limit = usize::try_from(broker.config.limits.fetch_bytes_max.0).unwrap_or(usize::MAX);
         let bounds = Bounds {
@@ -102,7 +102,7 @@ impl Handler for FetchRequest {
                 data = read::refused(ErrorCode::NotLeaderOrFollower);
             }
             if version < ZSTD_VERSION_MIN {
-                refuse_zstd(&mut data);
+                reject_zstd(&mut data);
             }
             let key = &target.marked.key;
             data.partition_index = key.partition;
@@ -213,7 +213,7 @@ fn nearest(image: &MetadataImage, handle: &PartitionHandle, rack: &str) -> Optio
 }
 
 /// Rejects an invalid request with an error for every partition, as Kafka does.
-fn refuse(context: &RequestContext, version: i16, request: FetchRequest) -> FetchResponse {
+fn reject(context: &RequestContext, version: i16, request: FetchRequest) -> FetchResponse {
     let code = ErrorCode::UnknownServerError;
     context.note_error(code);
     let partition = |partition: FetchPartition| PartitionData {
@@ -260,7 +260,7 @@ async fn read_until(
 ) -> Vec<(Target, PartitionData)> {
     let time_over = tokio::time::sleep(until.timeout);
     tokio::pin!(time_over);
-    let mut is_over = wait.is_zero() || session.is_empty();
+    let mut is_over = until.timeout.is_zero() || session.is_empty();
     let mut results: BTreeMap<u64, ReadResult> = BTreeMap::new();
     loop {
         let pass = read::read(find(partitions), bounds).await;
@@ -351,7 +351,7 @@ fn topic_name(broker: &Broker, key: &PartitionKey) -> Option<Arc<str>> {
 }
 
 /// Clients with such an old version do not support zstd. Return an error instead of the records.
-fn refuse_zstd(data: &mut PartitionData) {
+fn reject_zstd(data: &mut PartitionData) {
     let first = data.records.pieces.first().and_then(|piece| piece.to_bytes().ok());
     let header = first.filter(|bytes| bytes.len() >= HEADER_BYTES);
     let header = header.and_then(|bytes| BatchHeader::parse(&bytes).ok());

@@ -75,7 +75,7 @@ struct Target {
 }
 
 enum TargetState {
-    Refused(PartitionError),
+    Rejected(PartitionError),
     /// The batch was queued in its shard.
     Started {
         handle: PartitionHandle,
@@ -138,7 +138,7 @@ pub(crate) fn start(
                 batches.push(&broker.verified_partitions, handle.clone(), batch);
                 TargetState::Started { handle, epoch, bytes, records }
             });
-            let state = checked.unwrap_or_else(TargetState::Refused);
+            let state = checked.unwrap_or_else(TargetState::Rejected);
             let partition = found.ok().map(|topic| TopicIdPartition {
                 topic_id: topic.id,
                 partition: PartitionIndex(index),
@@ -184,12 +184,12 @@ impl StartedProduce {
         let mut hints = LeaderHints::default();
         for target in self.targets {
             let mut response = match target.state {
-                TargetState::Refused(refusal) => {
+                TargetState::Rejected(rejection) => {
                     if target.partition.is_some() {
                         let series = broker.metrics.topics.topic(&names[target.topic]);
-                        series.refused(refusal.code.code());
+                        series.refused(rejection.code.code());
                     }
-                    refused(target.index, refusal)
+                    rejected(target.index, rejection)
                 }
                 TargetState::Started { handle, epoch, bytes, records } => {
                     let mut result = appended.next().expect("every started batch has a result");
@@ -210,7 +210,8 @@ impl StartedProduce {
                         }
                         _ => {}
                     }
-                    let response = answered(target.index, result, context.api_version, &handle);
+                    let response =
+                        partition_response(target.index, result, context.api_version, &handle);
                     let series = handle.metrics(&broker.metrics, &names[target.topic]);
                     if response.error_code == 0 {
                         series.appended(bytes as u64, u64::try_from(records).unwrap_or(0));
@@ -249,33 +250,33 @@ impl StartedProduce {
     }
 }
 
-fn refused(index: i32, refusal: PartitionError) -> PartitionProduceResponse {
+fn rejected(index: i32, rejection: PartitionError) -> PartitionProduceResponse {
     let per_record = |batch_index| BatchIndexAndErrorMessage {
         batch_index,
-        batch_index_error_message: Some(refusal.message.clone()),
+        batch_index_error_message: Some(rejection.message.clone()),
     };
     PartitionProduceResponse {
         index,
-        error_code: refusal.code.code(),
+        error_code: rejection.code.code(),
         base_offset: -1,
-        record_errors: refusal.records.iter().copied().map(per_record).collect(),
-        error_message: Some(refusal.message),
+        record_errors: rejection.records.iter().copied().map(per_record).collect(),
+        error_message: Some(rejection.message),
         ..PartitionProduceResponse::default()
     }
 }
 
-fn answered(
+fn partition_response(
     index: i32,
     result: Result<AppendResponse, NotAppended>,
     version: i16,
     handle: &PartitionHandle,
 ) -> PartitionProduceResponse {
     match result {
-        Ok(answer) => PartitionProduceResponse {
+        Ok(response) => PartitionProduceResponse {
             index,
-            base_offset: answer.base_offset.0,
-            log_append_time_ms: answer.log_append_time.map_or(-1, |time| time.0),
-            log_start_offset: answer.log_start.0,
+            base_offset: response.base_offset.0,
+            log_append_time_ms: response.log_append_time.map_or(-1, |time| time.0),
+            log_start_offset: response.log_start.0,
             ..PartitionProduceResponse::default()
         },
         Err(error) => PartitionProduceResponse {
@@ -344,7 +345,7 @@ impl ProduceValidator<'_> {
         Ok((handle, batch))
     }
 
-    /// Reports a refused batch to its shard. It is refused because this broker does not lead the
+    /// Reports a rejected batch to its shard. It is rejected because this broker does not lead the
     /// partition yet.
     fn note_refusal(&self, partition: &TopicIdPartition, records: Option<&[u8]>) {
         if let Some(handle) = self.broker.partitions.get(partition)

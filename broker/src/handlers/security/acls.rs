@@ -53,12 +53,12 @@ impl Handler for CreateAclsRequest {
         request: Self,
     ) -> CreateAclsResponse {
         context.note_error(CODE);
-        let refused = |_| AclCreationResult {
+        let rejected = |_| AclCreationResult {
             error_code: CODE.code(),
             error_message: Some(CHANGE_MESSAGE.to_owned()),
         };
         CreateAclsResponse {
-            results: request.creations.into_iter().map(refused).collect(),
+            results: request.creations.into_iter().map(rejected).collect(),
             ..CreateAclsResponse::default()
         }
     }
@@ -77,13 +77,13 @@ impl Handler for DeleteAclsRequest {
         request: Self,
     ) -> DeleteAclsResponse {
         context.note_error(CODE);
-        let refused = |_| DeleteAclsFilterResult {
+        let rejected = |_| DeleteAclsFilterResult {
             error_code: CODE.code(),
             error_message: Some(CHANGE_MESSAGE.to_owned()),
             ..DeleteAclsFilterResult::default()
         };
         DeleteAclsResponse {
-            filter_results: request.filters.into_iter().map(refused).collect(),
+            filter_results: request.filters.into_iter().map(rejected).collect(),
             ..DeleteAclsResponse::default()
         }
     }

@@ -107,13 +107,13 @@ impl Handler for AlterClientQuotasRequest {
         request: Self,
     ) -> AlterClientQuotasResponse {
         let code = ErrorCode::UnsupportedVersion;
-        let refused =
+        let rejected =
             |entry: varve_protocol::messages::alter_client_quotas::EntryData| EntryResult {
                 error_code: code.code(),
                 error_message: Some("This broker has no quotas; nothing was changed.".to_owned()),
                 entity: entry.entity,
             };
-        let entries: Vec<_> = request.entries.into_iter().map(refused).collect();
+        let entries: Vec<_> = request.entries.into_iter().map(rejected).collect();
         if !entries.is_empty() {
             context.note_error(code);
         }

@@ -26,13 +26,13 @@ impl Handler for CreatePartitionsRequest {
         context: &RequestContext,
         request: Self,
     ) -> CreatePartitionsResponse {
-        let response = context.remotely(answer(&broker.metadata, request)).await;
+        let response = context.remotely(respond(&broker.metadata, request)).await;
         context.note_codes(response.results.iter().map(|topic| topic.error_code));
         response
     }
 }
 
-pub(crate) async fn answer(
+pub(crate) async fn respond(
     metadata: &MetadataHandle,
     request: CreatePartitionsRequest,
 ) -> CreatePartitionsResponse {
@@ -65,8 +65,8 @@ pub(crate) async fn answer(
         match metadata.submit(change).await {
             Ok(outcomes) => outcomes,
             Err(error) => {
-                let refused = |_| Err(TopicError::Unavailable(error.to_string()));
-                names.iter().map(refused).collect()
+                let rejected = |_| Err(TopicError::Unavailable(error.to_string()));
+                names.iter().map(rejected).collect()
             }
         }
     };

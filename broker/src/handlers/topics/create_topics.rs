@@ -28,13 +28,13 @@ impl Handler for CreateTopicsRequest {
         context: &RequestContext,
         request: Self,
     ) -> CreateTopicsResponse {
-        let response = context.remotely(answer(&broker.metadata, request)).await;
+        let response = context.remotely(respond(&broker.metadata, request)).await;
         context.note_codes(response.topics.iter().map(|topic| topic.error_code));
         response
     }
 }
 
-pub(crate) async fn answer(
+pub(crate) async fn respond(
     metadata: &MetadataHandle,
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
@@ -67,8 +67,8 @@ pub(crate) async fn answer(
         match metadata.create_topics(new_topics, request.validate_only).await {
             Ok(results) => results,
             Err(error) => {
-                let refused = |_| Err(TopicError::Unavailable(error.to_string()));
-                names.iter().map(refused).collect()
+                let rejected = |_| Err(TopicError::Unavailable(error.to_string()));
+                names.iter().map(rejected).collect()
             }
         }
     };

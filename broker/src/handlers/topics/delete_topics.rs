@@ -35,9 +35,9 @@ impl Handler for DeleteTopicsRequest {
         let metadata = &broker.metadata;
         let is_enabled = metadata.layers(&metadata.load()).broker_boolean("delete.topic.enable");
         let response = if is_enabled {
-            context.remotely(answer(metadata, request)).await
+            context.remotely(respond(metadata, request)).await
         } else {
-            refuse(context.api_version, request)
+            reject(context.api_version, request)
         };
         context.note_codes(response.responses.iter().map(|topic| topic.error_code));
         response
@@ -45,23 +45,23 @@ impl Handler for DeleteTopicsRequest {
 }
 
 /// Rejects each topic, like Kafka with `delete.topic.enable=false`.
-fn refuse(version: i16, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
+fn reject(version: i16, request: DeleteTopicsRequest) -> DeleteTopicsResponse {
     // Clients with versions 0 to 2 do not know TOPIC_DELETION_DISABLED.
     let code =
         if version < 3 { ErrorCode::InvalidRequest } else { ErrorCode::TopicDeletionDisabled };
     let by_name = request.topic_names.into_iter().map(|name| (Some(name), TopicId::ZERO));
     let by_either = request.topics.into_iter().map(|topic| (topic.name, topic.topic_id));
-    let refused = |(name, topic_id)| DeletableTopicResult {
+    let rejected = |(name, topic_id)| DeletableTopicResult {
         name,
         topic_id,
         error_code: code.code(),
         error_message: Some("Topic deletion is disabled (delete.topic.enable).".to_owned()),
     };
-    let responses = by_name.chain(by_either).map(refused).collect();
+    let responses = by_name.chain(by_either).map(rejected).collect();
     DeleteTopicsResponse { responses, ..DeleteTopicsResponse::default() }
 }
 
-pub(crate) async fn answer(
+pub(crate) async fn respond(
     metadata: &MetadataHandle,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
@@ -106,8 +106,8 @@ pub(crate) async fn answer(
         match metadata.submit(DeleteTopics(selectors.clone())).await {
             Ok(results) => results,
             Err(error) => {
-                let refused = |_| Err(TopicError::Unavailable(error.to_string()));
-                selectors.iter().map(refused).collect()
+                let rejected = |_| Err(TopicError::Unavailable(error.to_string()));
+                selectors.iter().map(rejected).collect()
             }
         }
     };

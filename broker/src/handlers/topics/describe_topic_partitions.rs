@@ -35,13 +35,13 @@ impl Handler for DescribeTopicPartitionsRequest {
         context: &RequestContext,
         request: Self,
     ) -> DescribeTopicPartitionsResponse {
-        let response = answer(&broker.metadata, request);
+        let response = respond(&broker.metadata, request);
         context.note_codes(response.topics.iter().map(|topic| topic.error_code));
         response
     }
 }
 
-pub(crate) fn answer(
+pub(crate) fn respond(
     metadata: &MetadataHandle,
     request: DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {

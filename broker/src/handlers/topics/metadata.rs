@@ -44,7 +44,8 @@ impl Handler<EncodedResponse> for MetadataRequest {
         );
         context.remotely(settled).await;
         let (cache, version) = (&broker.metadata_responses, context.api_version);
-        let response = respond(&broker.metadata, cache, context.listener, version, request).await;
+        let response =
+            respond_cached(&broker.metadata, cache, context.listener, version, request).await;
         context.note_codes([response.error_code]);
         response
     }
@@ -79,18 +80,18 @@ const TOPIC_ID_VERSION_MIN: i16 = 12;
 const CACHED_PARTITIONS_MIN: usize = 100;
 
 /// Returns the response as the client decodes it, for simulations.
-pub(crate) async fn answer(
+pub(crate) async fn respond(
     metadata: &MetadataHandle,
     listener: &str,
     version: i16,
     request: MetadataRequest,
 ) -> MetadataResponse {
     let cache = ResponseCache::default();
-    let response = respond(metadata, &cache, listener, version, request).await;
+    let response = respond_cached(metadata, &cache, listener, version, request).await;
     decode_body(response.body, version).expect("the response was just encoded")
 }
 
-pub(super) async fn respond(
+pub(super) async fn respond_cached(
     metadata: &MetadataHandle,
     cache: &ResponseCache,
     listener: &str,

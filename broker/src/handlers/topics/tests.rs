@@ -37,7 +37,7 @@ fn topics_are_created() {
             value: Some(value.to_owned()),
         };
         topic.configs = vec![config("cleanup.policy", "compact")];
-        let response = create_topics::answer(&handle, create_request(vec![topic])).await;
+        let response = create_topics::respond(&handle, create_request(vec![topic])).await;
         let [result] = &response.topics[..] else { panic!("{response:?}") };
         assert_eq!((result.error_code, &result.error_message), (0, &None));
         assert_eq!((result.num_partitions, result.replication_factor), (1, 1));
@@ -52,8 +52,8 @@ fn topics_are_created() {
 #[test]
 fn creation_errors_are_reported_per_topic() {
     with_topic(async |handle| {
-        let answer = async |topics| {
-            let response = create_topics::answer(&handle, create_request(topics)).await;
+        let respond = async |topics| {
+            let response = create_topics::respond(&handle, create_request(topics)).await;
             let code = |result: &varve_protocol::messages::create_topics::CreatableTopicResult| {
                 (result.name.clone(), result.error_code, result.error_message.clone())
             };
@@ -63,18 +63,18 @@ fn creation_errors_are_reported_per_topic() {
             (name.to_owned(), code, Some(message.to_owned()))
         };
         let both = vec![creatable("odd-dup", 1, 1), creatable("odd-dup", 1, 1)];
-        assert_eq!(answer(both).await, [reported("odd-dup", 42, "Duplicate topic name.")]);
-        let exists = answer(vec![creatable("odd-a", 1, 1)]).await;
+        assert_eq!(respond(both).await, [reported("odd-dup", 42, "Duplicate topic name.")]);
+        let exists = respond(vec![creatable("odd-a", 1, 1)]).await;
         assert_eq!(exists, [reported("odd-a", 36, "Topic 'odd-a' already exists.")]);
         let mut manual = creatable("odd-z5", 1, 1);
         manual.assignments =
             vec![CreatableReplicaAssignment { partition_index: 0, broker_ids: vec![1] }];
         let message = "A manual partition assignment was specified, but replication factor was not set to -1.";
-        assert_eq!(answer(vec![manual]).await, [reported("odd-z5", 42, message)]);
-        assert_eq!(answer(Vec::new()).await, []);
+        assert_eq!(respond(vec![manual]).await, [reported("odd-z5", 42, message)]);
+        assert_eq!(respond(Vec::new()).await, []);
         let request =
             CreateTopicsRequest { timeout_ms: 0, ..create_request(vec![creatable("t0", 1, 1)]) };
-        let response = create_topics::answer(&handle, request).await;
+        let response = create_topics::respond(&handle, request).await;
         assert_eq!(response.topics[0].error_code, 7);
         assert_eq!(handle.image().topic_count(), 1);
     });
@@ -83,8 +83,8 @@ fn creation_errors_are_reported_per_topic() {
 #[test]
 fn topics_are_deleted_once() {
     with_topic(async |handle| {
-        let answer = async |request| {
-            let response = delete_topics::answer(&handle, request).await;
+        let respond = async |request| {
+            let response = delete_topics::respond(&handle, request).await;
             let reported =
                 |result: &varve_protocol::messages::delete_topics::DeletableTopicResult| {
                     (result.name.clone(), result.error_code, result.error_message.clone())
@@ -96,7 +96,7 @@ fn topics_are_deleted_once() {
             timeout_ms: 5_000,
             ..DeleteTopicsRequest::default()
         };
-        let twice = answer(named(&["odd-unknown", "odd-a", "odd-a"])).await;
+        let twice = respond(named(&["odd-unknown", "odd-a", "odd-a"])).await;
         let reported = |name: &str, code: i16, message: &str| {
             (Some(name.to_owned()), code, Some(message.to_owned()))
         };
@@ -122,7 +122,7 @@ fn topics_are_deleted_once() {
             ..DeleteTopicsRequest::default()
         };
         assert_eq!(
-            answer(request).await,
+            respond(request).await,
             [
                 reported("odd-a", 42, "You may not specify both topic name and topic id."),
                 (None, 42, Some("You must specify topic name or topic id.".to_owned())),
@@ -134,7 +134,7 @@ fn topics_are_deleted_once() {
             timeout_ms: 5_000,
             ..DeleteTopicsRequest::default()
         };
-        assert_eq!(answer(by_id).await, [(Some("odd-a".to_owned()), 0, None)]);
+        assert_eq!(respond(by_id).await, [(Some("odd-a".to_owned()), 0, None)]);
         assert_eq!(handle.image().topic_count(), 0);
     });
 }
@@ -148,7 +148,7 @@ fn the_offsets_topic_cannot_be_deleted() {
             timeout_ms: 5_000,
             ..DeleteTopicsRequest::default()
         };
-        let response = delete_topics::answer(&handle, request).await;
+        let response = delete_topics::respond(&handle, request).await;
         assert_eq!(response.responses[0].error_code, 42);
         assert!(handle.image().topic(CONSUMER_OFFSETS).is_some());
     });
@@ -162,10 +162,10 @@ fn partitions_are_added() {
             count,
             assignments: None,
         };
-        let answer = async |topics| {
+        let respond = async |topics| {
             let request =
                 CreatePartitionsRequest { topics, timeout_ms: 5_000, validate_only: false };
-            let response = create_partitions::answer(&handle, request).await;
+            let response = create_partitions::respond(&handle, request).await;
             let reported = response.results.into_iter();
             reported
                 .map(|result| (result.name, result.error_code, result.error_message))
@@ -174,9 +174,9 @@ fn partitions_are_added() {
         let reported =
             |code: i16, message: &str| vec![("odd-a".to_owned(), code, Some(message.to_owned()))];
         let fewer = "The topic odd-a currently has 2 partition(s); 1 would not be an increase.";
-        assert_eq!(answer(vec![topic("odd-a", 1)]).await, reported(37, fewer));
+        assert_eq!(respond(vec![topic("odd-a", 1)]).await, reported(37, fewer));
         assert_eq!(
-            answer(vec![topic("odd-a", 2)]).await,
+            respond(vec![topic("odd-a", 2)]).await,
             reported(37, "Topic already has 2 partition(s).")
         );
         let few = CreatePartitionsTopic {
@@ -185,14 +185,14 @@ fn partitions_are_added() {
         };
         let message =
             "Attempted to add 2 additional partition(s), but only 1 assignment(s) were specified.";
-        assert_eq!(answer(vec![few]).await, reported(39, message));
+        assert_eq!(respond(vec![few]).await, reported(39, message));
         let twice = vec![topic("odd-a", 3), topic("odd-a", 3)];
-        assert_eq!(answer(twice).await, reported(42, "Duplicate topic name."));
+        assert_eq!(respond(twice).await, reported(42, "Duplicate topic name."));
         assert_eq!(
-            answer(vec![topic("odd-unknown", 3)]).await,
+            respond(vec![topic("odd-unknown", 3)]).await,
             [("odd-unknown".to_owned(), 3, None)]
         );
-        assert_eq!(answer(vec![topic("odd-a", 3)]).await, [("odd-a".to_owned(), 0, None)]);
+        assert_eq!(respond(vec![topic("odd-a", 3)]).await, [("odd-a".to_owned(), 0, None)]);
         assert_eq!(handle.image().topic("odd-a").unwrap().partitions.len(), 3);
     });
 }
@@ -212,7 +212,7 @@ async fn request_metadata(
         allow_auto_topic_creation: create,
         ..MetadataRequest::default()
     };
-    metadata::answer(handle, "kafka", version, request).await
+    metadata::respond(handle, "kafka", version, request).await
 }
 
 #[test]
@@ -244,14 +244,14 @@ fn metadata_lists_topics_and_brokers() {
 #[test]
 fn metadata_of_all_and_of_none() {
     with_topic(async |handle| {
-        let answer = async |version, topics| {
+        let respond = async |version, topics| {
             let request = MetadataRequest { topics, ..MetadataRequest::default() };
-            metadata::answer(&handle, "kafka", version, request).await.topics.len()
+            metadata::respond(&handle, "kafka", version, request).await.topics.len()
         };
-        assert_eq!(answer(0, Some(Vec::new())).await, 1, "v0 had no null");
-        assert_eq!(answer(1, Some(Vec::new())).await, 0);
-        assert_eq!(answer(1, None).await, 1);
-        assert_eq!(answer(12, None).await, 1);
+        assert_eq!(respond(0, Some(Vec::new())).await, 1, "v0 had no null");
+        assert_eq!(respond(1, Some(Vec::new())).await, 0);
+        assert_eq!(respond(1, None).await, 1);
+        assert_eq!(respond(12, None).await, 1);
     });
 }
 
@@ -261,7 +261,7 @@ fn large_metadata_is_cached_until_it_changes() {
         let cache = ResponseCache::default();
         let respond = async || {
             let request = MetadataRequest { topics: None, ..MetadataRequest::default() };
-            metadata::respond(&handle, &cache, "kafka", 12, request).await.body
+            metadata::respond_cached(&handle, &cache, "kafka", 12, request).await.body
         };
         let check = async |topic_count: usize, is_cached: bool| {
             let (first, second) = (respond().await, respond().await);
@@ -283,19 +283,19 @@ fn large_metadata_is_cached_until_it_changes() {
 fn metadata_by_id() {
     with_topic(async |handle| {
         let id = handle.image().topic_id("odd-a").unwrap();
-        let answer = async |version, topic_id, name: Option<&str>| {
+        let respond = async |version, topic_id, name: Option<&str>| {
             let topic = MetadataRequestTopic { topic_id, name: name.map(str::to_owned) };
             let request =
                 MetadataRequest { topics: Some(vec![topic]), ..MetadataRequest::default() };
-            let response = metadata::answer(&handle, "kafka", version, request).await;
+            let response = metadata::respond(&handle, "kafka", version, request).await;
             (response.topics[0].error_code, response.topics[0].name.clone())
         };
         let known = || Some("odd-a".to_owned());
-        assert_eq!(answer(12, id, None).await, (0, known()));
-        assert_eq!(answer(12, id, Some("another")).await, (0, known()));
-        assert_eq!(answer(12, TopicId(18), None).await, (100, None));
-        assert_eq!(answer(12, TopicId::ZERO, None).await, (-1, Some(String::new())));
-        assert_eq!(answer(11, id, None).await, (42, Some(String::new())));
+        assert_eq!(respond(12, id, None).await, (0, known()));
+        assert_eq!(respond(12, id, Some("another")).await, (0, known()));
+        assert_eq!(respond(12, TopicId(18), None).await, (100, None));
+        assert_eq!(respond(12, TopicId::ZERO, None).await, (-1, Some(String::new())));
+        assert_eq!(respond(11, id, None).await, (42, Some(String::new())));
     });
 }
 
@@ -338,7 +338,7 @@ fn metadata_returns_authorized_operations_on_request() {
             include_topic_authorized_operations: true,
             ..MetadataRequest::default()
         };
-        let response = metadata::answer(&handle, "kafka", 10, request).await;
+        let response = metadata::respond(&handle, "kafka", 10, request).await;
         assert_eq!(response.cluster_authorized_operations, 8096);
         assert_eq!(response.topics[0].topic_authorized_operations, 3576);
     });

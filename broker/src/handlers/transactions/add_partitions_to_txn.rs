@@ -35,8 +35,8 @@ impl Handler for AddPartitionsToTxnRequest {
     ) -> AddPartitionsToTxnResponse {
         let empty = empty_topics(&request.v3_and_below_topics);
         let partitions = names(request.v3_and_below_topics);
-        let results = match refuse(&broker.metadata.image(), &partitions) {
-            Some(refused) => refused,
+        let results = match reject(&broker.metadata.image(), &partitions) {
+            Some(rejected) => rejected,
             None => {
                 let id = &request.v3_and_below_transactional_id;
                 let producer = (
@@ -95,7 +95,7 @@ fn client_error(error: ErrorCode, version: i16) -> ErrorCode {
 
 /// Returns the errors of all partitions if one of them cannot be in a transaction. The request then
 /// changes nothing.
-fn refuse(
+fn reject(
     image: &MetadataImage,
     partitions: &[PartitionName],
 ) -> Option<Vec<(PartitionName, ErrorCode)>> {

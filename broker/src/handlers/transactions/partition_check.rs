@@ -19,8 +19,8 @@ use crate::clock;
 use crate::metadata::MetadataImage;
 use crate::transaction_markers::{PartitionName, coordinator_partition, group_by_topic};
 
-/// How long a coordinator on another broker may take to answer.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a coordinator on another broker may take to respond.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request is repeated while the coordinator is not ready. Often, it is still writing
 /// the markers of the producer's previous transaction, which takes milliseconds.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -133,7 +133,7 @@ async fn ask(
         transactions: vec![request],
         ..AddPartitionsToTxnRequest::default()
     };
-    let asked = forwarder.peers().request(leader, &request, ANSWER_TIMEOUT).await;
+    let asked = forwarder.peers().request(leader, &request, RESPONSE_TIMEOUT).await;
     let response = asked.map_err(|error| {
         tracing::debug!(%leader, %error, "failed to reach a transaction coordinator");
         ErrorCode::CoordinatorNotAvailable
@@ -170,7 +170,7 @@ impl CheckRetries {
     }
 }
 
-/// Whether the coordinator may give another answer soon.
+/// Whether the coordinator may give another response soon.
 pub(crate) fn is_not_ready(code: ErrorCode) -> bool {
     matches!(
         code,

@@ -160,12 +160,12 @@ impl StartedBatches {
         broker: &Broker,
         context: &RequestContext,
     ) -> Vec<Result<AppendResponse, NotAppended>> {
-        let (appends, refusals, producer_id) = match self {
+        let (appends, rejections, producer_id) = match self {
             Self::Sent { appends, producer_id } => (appends, None, producer_id),
             Self::Unverified(unverified) => {
                 let producer_id = unverified.producer.producer.0;
-                let (appends, refusals) = context.remotely(unverified.verify(broker)).await;
-                (appends, Some(refusals), Some(producer_id))
+                let (appends, rejections) = context.remotely(unverified.verify(broker)).await;
+                (appends, Some(rejections), Some(producer_id))
             }
             Self::SeveralProducers(count) => {
                 return (0..count).map(|_| Err(NotAppended::SeveralProducers)).collect();
@@ -182,12 +182,12 @@ impl StartedBatches {
         });
         context.note_queued(stamps.queued());
         context.note_remote(stamps.appended_before(clock::now()));
-        let Some(refusals) = refusals else { return appended.collect() };
-        let result = |refusal: Option<ErrorCode>| match refusal {
+        let Some(rejections) = rejections else { return appended.collect() };
+        let result = |rejection: Option<ErrorCode>| match rejection {
             Some(code) => Err(NotAppended::Unverified(code)),
             None => appended.next().expect("every verified batch has a result"),
         };
-        refusals.into_iter().map(result).collect()
+        rejections.into_iter().map(result).collect()
     }
 }
 
@@ -195,7 +195,7 @@ impl UnverifiedBatches {
     /// Verifies all partitions, then starts to append the batches of those that belong to the
     /// transaction. For each of the others, an error is returned at its index.
     async fn verify(mut self, broker: &Broker) -> (StartedAppend, Vec<Option<ErrorCode>>) {
-        let mut refusals = vec![None; self.batches.len()];
+        let mut rejections = vec![None; self.batches.len()];
         let (mut indexes, mut names, mut topic_ids) = (Vec::new(), Vec::new(), Vec::new());
         let image = broker.metadata.image();
         for (index, (handle, batch, _)) in self.batches.iter().enumerate() {
@@ -209,7 +209,7 @@ impl UnverifiedBatches {
                     topic_ids.push(topic_id);
                     names.push((topic.name.to_string(), partition.0));
                 }
-                None => refusals[index] = Some(ErrorCode::UnknownTopicOrPartition),
+                None => rejections[index] = Some(ErrorCode::UnknownTopicOrPartition),
             }
         }
         drop(image);
@@ -237,7 +237,7 @@ impl UnverifiedBatches {
         };
         for ((index, verified), code) in indexes.into_iter().zip(verified).zip(codes) {
             if code != ErrorCode::None {
-                refusals[index] = Some(code);
+                rejections[index] = Some(code);
                 continue;
             }
             let (handle, _, check) = &mut self.batches[index];
@@ -245,11 +245,11 @@ impl UnverifiedBatches {
             let known = &broker.verified_partitions;
             match known.confirm(partition, producer_id, verified, leader_epoch) {
                 Ok(verified) => *check = Some(verified.check(self.check == PartitionCheck::Add)),
-                Err(error) => refusals[index] = Some(error),
+                Err(error) => rejections[index] = Some(error),
             }
         }
-        for ((handle, batch, _), refusal) in self.batches.iter().zip(&refusals) {
-            match refusal.map(|code| verification_error(code, ABORTABLE_VERSION_MIN)) {
+        for ((handle, batch, _), rejection) in self.batches.iter().zip(&rejections) {
+            match rejection.map(|code| verification_error(code, ABORTABLE_VERSION_MIN)) {
                 Some(ErrorCode::NotLeaderOrFollower) => {
                     handle.note_refusal(batch.header, ProduceError::NotLeader);
                 }
@@ -259,11 +259,11 @@ impl UnverifiedBatches {
                 _ => {}
             }
         }
-        let batches = self.batches.into_iter().zip(&refusals);
-        let batches = batches.filter(|(_, refusal)| refusal.is_none()).map(|(batch, _)| batch);
+        let batches = self.batches.into_iter().zip(&rejections);
+        let batches = batches.filter(|(_, rejection)| rejection.is_none()).map(|(batch, _)| batch);
         let appends =
             start_append(batches.collect(), None, AppendOrigin::Leader, self.acks, self.timeout);
-        (appends, refusals)
+        (appends, rejections)
     }
 }
 
@@ -303,13 +303,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn transactional_batches_of_several_producers_are_refused() {
+    fn transactional_batches_of_several_producers_are_rejected() {
         let start = |producers: &[(i64, i16)]| {
             let mut batches = ProducedBatches::new(12);
             for (id, epoch) in producers {
                 batches.note_producer((ProducerId(*id), ProducerEpoch(*epoch)));
             }
-            batches.start(None, (Acks::All, Duration::ZERO))
+            batches.start(None, Acks::All, Duration::ZERO)
         };
         assert!(matches!(start(&[(1, 0), (1, 0)]), StartedBatches::Sent { .. }));
         assert!(matches!(start(&[(1, 0), (2, 0)]), StartedBatches::SeveralProducers(0)));

@@ -322,7 +322,7 @@ impl<D: Disk, A> ShardCore<D, A> {
                 // The controller rejected an older proposal. The current one is still pending, and
                 // the replicas that it adds may still be committed.
                 IsrResult::Refused if asked != leader.isr().partition_epoch() => {}
-                IsrResult::Refused => leader.on_isr_refused(now.monotonic_ms),
+                IsrResult::Refused => leader.on_isr_rejected(now.monotonic_ms),
                 IsrResult::Stale => {}
             }
             self.advance(&tp);

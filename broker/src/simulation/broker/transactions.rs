@@ -25,7 +25,7 @@ use super::SimulatedBroker;
 use super::pending_call::{Answered, Call, CallFor};
 use crate::coordinator::groups::{TransactionalCommit, partition_of};
 use crate::coordinator::transactions::{
-    AddPartitions, Answer, End, Init, PartitionCodes, ProducerIdentity, Request,
+    AddPartitions, End, Init, PartitionCodes, ProducerIdentity, Request, Response,
 };
 use crate::handlers::transactions::{
     NotAppended, Verified, has_partitions, is_not_ready, names, with_code,
@@ -175,10 +175,10 @@ async fn ask(broker: &Broker, id: &str, request: Request) -> Result<ProducerIden
         broker.transactions.ask(&id, request, now)
     });
     match asked.await?.await {
-        Ok(Answer::Done(producer)) => Ok(producer),
-        Ok(Answer::Failed(error)) => Err(error),
+        Ok(Response::Done(producer)) => Ok(producer),
+        Ok(Response::Failed(error)) => Err(error),
         // No run is long enough to use up the epochs of a producer.
-        Ok(Answer::NeedsProducerId) => Err(ErrorCode::CoordinatorNotAvailable),
+        Ok(Response::NeedsProducerId) => Err(ErrorCode::CoordinatorNotAvailable),
         Err(_) => Err(ErrorCode::NotCoordinator),
     }
 }

@@ -46,7 +46,7 @@ fn output_is_stopped_at_the_ratio() {
 /// 1 GiB of zeros in every codec that can compress it well. It is rejected soon after the free
 /// bytes, with little more memory than that (well under a second in a debug build).
 #[test]
-fn a_gigabyte_in_a_megabyte_is_refused_early() {
+fn a_gigabyte_in_a_megabyte_is_rejected_early() {
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     for _ in 0..64 {
         gzip.write_all(&[0; 1 << 20]).unwrap();

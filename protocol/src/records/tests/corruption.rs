@@ -66,7 +66,7 @@ fn every_truncation_is_detected() {
 
 /// For every changed byte with a correct CRC, validation fails or the records are readable.
 #[test]
-fn every_changed_byte_is_refused_or_readable() {
+fn every_changed_byte_is_rejected_or_readable() {
     for compression in Compression::ALL {
         let bytes = sample(compression, 3);
         for position in 21..bytes.len() {
@@ -86,7 +86,7 @@ fn every_changed_byte_is_refused_or_readable() {
 
 /// The header is correct, but the compressed stream is truncated. No codec may accept it.
 #[test]
-fn every_cut_of_a_compressed_stream_is_refused() {
+fn every_cut_of_a_compressed_stream_is_rejected() {
     for compression in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd]
     {
         let bytes = sample(compression, 20);

@@ -32,7 +32,7 @@ fn a_round_goes_along_with_the_next_heartbeat() {
 }
 
 #[test]
-fn an_urgent_round_is_answered_without_a_tick() {
+fn an_urgent_round_is_confirmed_without_a_tick() {
     let mut cluster = Cluster::new(&[0, 1, 2], 3);
     let leader = cluster.tick_until_led();
     cluster.deliver_all();

@@ -1,7 +1,7 @@
 //! The requests of members to their coordinators, and the responses.
 
 use bytes::Bytes;
-use varve_broker::coordinator::groups::{Commit, CommitOffset, Join, Protocol, Sync, SyncAnswer};
+use varve_broker::coordinator::groups::{Commit, CommitOffset, Join, Protocol, Sync, SyncResponse};
 use varve_broker::simulation::{GroupRequest, GroupResponse};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::TopicIdPartition;
@@ -269,7 +269,7 @@ impl World {
                 member.id.clear();
             }
             Some(
-                GroupResponse::Sync(SyncAnswer { error, .. })
+                GroupResponse::Sync(SyncResponse { error, .. })
                 | GroupResponse::Offsets(Err(error))
                 | GroupResponse::Heartbeat(error)
                 | GroupResponse::Commit(error)

@@ -6,7 +6,7 @@ use varve_protocol::vocabulary::BrokerId;
 
 use super::{alter, apply, check, fence, fixed, name, restart, shut_down, unfence, world};
 use crate::plan::{leads_nothing_movable, plan_election, plan_maintenance, unbalanced};
-use crate::{Election, ElectionRefused, LogReports};
+use crate::{Election, ElectionError, LogReports};
 
 #[test]
 fn a_controlled_shutdown_moves_leadership() {
@@ -51,12 +51,12 @@ fn elections_on_request() {
         let planned = plan_election(image, &fixed(), &LogReports::default(), election, name(index));
         planned.map(|records| apply(image, &records)).map(|_| ())
     };
-    let not_needed = Err(ElectionRefused::NotNeeded);
+    let not_needed = Err(ElectionError::NotNeeded);
     assert_eq!(elect(&mut image, Election::Preferred, 0), not_needed);
     assert_eq!(elect(&mut image, Election::Unclean, 0), not_needed);
     assert!(elect(&mut image, Election::Preferred, 7).is_err());
     fence(&mut image, 1);
-    let unavailable = Err(ElectionRefused::PreferredNotAvailable(BrokerId(1)));
+    let unavailable = Err(ElectionError::PreferredNotAvailable(BrokerId(1)));
     assert_eq!(elect(&mut image, Election::Preferred, 0), unavailable);
     unfence(&mut image, 1);
     assert_eq!(elect(&mut image, Election::Preferred, 0), unavailable);
@@ -69,5 +69,5 @@ fn elections_on_request() {
     assert_eq!(elect(&mut image, Election::Unclean, 1), Ok(()));
     check(&image, 1, "1@3 1/");
     fence(&mut image, 1);
-    assert_eq!(elect(&mut image, Election::Unclean, 1), Err(ElectionRefused::NoReplicaAlive));
+    assert_eq!(elect(&mut image, Election::Unclean, 1), Err(ElectionError::NoReplicaAlive));
 }

@@ -11,7 +11,7 @@ use super::{
 use crate::plan::{
     plan_alter_partition, plan_config_effects, plan_create_topic, plan_fence, plan_remove_broker,
 };
-use crate::{NewTopic, PlanSettings, RemovalRefused};
+use crate::{NewTopic, PlanSettings, RemovalError};
 
 #[test]
 fn all_partitions_of_a_dead_broker_move_in_one_commit() {
@@ -89,8 +89,8 @@ fn a_restarted_broker_has_to_catch_up_where_others_are_in_sync() {
     // The epoch of the earlier registration is rejected.
     let mut request = isr_change(&image, 0, &[1, 2, 3]);
     request.isr[0].1 = Some(1);
-    let refused = plan_alter_partition(&image, &fixed(), BrokerId(2), &request);
-    assert_eq!(refused, Err(ErrorCode::IneligibleReplica));
+    let rejected = plan_alter_partition(&image, &fixed(), BrokerId(2), &request);
+    assert_eq!(rejected, Err(ErrorCode::IneligibleReplica));
     alter(&mut image, 0, &[1, 2, 3]).unwrap();
     check(&image, 0, "2@1 1,2,3/");
 }
@@ -110,11 +110,11 @@ fn a_dead_broker_without_replicas_can_be_unregistered() {
     let mut image = world(&[&[1, 2]], &[]);
     let remove =
         |image: &MetadataImage, id| plan_remove_broker(image, &[BrokerId(9)], BrokerId(id));
-    assert_eq!(remove(&image, 9), Err(RemovalRefused::Unknown(BrokerId(9))));
-    assert_eq!(remove(&image, 3), Err(RemovalRefused::Alive(BrokerId(3))));
+    assert_eq!(remove(&image, 9), Err(RemovalError::Unknown(BrokerId(9))));
+    assert_eq!(remove(&image, 3), Err(RemovalError::Alive(BrokerId(3))));
     fence(&mut image, 3);
     fence(&mut image, 2);
-    let holds = RemovalRefused::HoldsReplicas { broker: BrokerId(2), replicas: 1 };
+    let holds = RemovalError::HoldsReplicas { broker: BrokerId(2), replicas: 1 };
     assert_eq!(remove(&image, 2), Err(holds));
     let records = remove(&image, 3).unwrap();
     apply(&mut image, &records);

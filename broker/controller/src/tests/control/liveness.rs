@@ -29,8 +29,8 @@ fn receive_heartbeats(liveness: &mut Liveness, image: &MetadataImage, ids: &[i32
     for id in ids {
         let (broker, epoch) = (BrokerId(*id), epoch(image, *id));
         let heartbeat = Heartbeat { broker, epoch, applied: 1, wants_shutdown: false };
-        let (answer, change) = liveness.on_heartbeat(heartbeat, 1, now_ms, image);
-        assert_eq!((answer.code, change), (ErrorCode::None, None));
+        let (response, change) = liveness.on_heartbeat(heartbeat, 1, now_ms, image);
+        assert_eq!((response.code, change), (ErrorCode::None, None));
     }
 }
 
@@ -109,9 +109,9 @@ fn fenced_brokers_are_unfenced_once_they_have_caught_up() {
     let (broker, epoch) = (BrokerId(3), epoch(&image, 3));
     let mut receive_heartbeat = |applied, last| {
         let heartbeat = Heartbeat { broker, epoch, applied, wants_shutdown: false };
-        let (answer, change) = liveness.on_heartbeat(heartbeat, last, 10, &image);
-        assert!(answer.is_fenced);
-        (answer.is_caught_up, change.is_some())
+        let (response, change) = liveness.on_heartbeat(heartbeat, last, 10, &image);
+        assert!(response.is_fenced);
+        (response.is_caught_up, change.is_some())
     };
     assert_eq!(receive_heartbeat(19, 20), (false, false));
     assert_eq!(receive_heartbeat(19, 25), (false, false));

@@ -4,13 +4,10 @@ use varve_metadata::MetadataImage;
 
 use super::{alter, apply, check, fixed, ids, partition, registration, unfence, world};
 use crate::plan::{plan_reassignment, plan_register_member};
-use crate::{Reassignment, ReassignmentRefused};
+use crate::{Reassignment, ReassignmentError};
 
 /// Requests these replicas for partition 0. `None` cancels the reassignment.
-fn reassign(
-    image: &mut MetadataImage,
-    replicas: Option<&[i32]>,
-) -> Result<(), ReassignmentRefused> {
+fn reassign(image: &mut MetadataImage, replicas: Option<&[i32]>) -> Result<(), ReassignmentError> {
     let replicas = replicas.map(<[i32]>::to_vec);
     let topic = "t".to_owned();
     let request = Reassignment { topic, partition: 0, replicas, may_change_factor: true };
@@ -50,7 +47,7 @@ fn removing_a_replica_starts_a_new_leader_epoch() {
 #[test]
 fn an_ongoing_reassignment_can_be_changed_or_cancelled() {
     let mut image = world(&[&[1, 2]], &[]);
-    assert_eq!(reassign(&mut image, None), Err(ReassignmentRefused::NotInProgress));
+    assert_eq!(reassign(&mut image, None), Err(ReassignmentError::NotInProgress));
     reassign(&mut image, Some(&[3])).unwrap();
     reassign(&mut image, None).unwrap();
     assert_eq!(partition(&image, 0).replicas, ids(&[1, 2]));
@@ -63,12 +60,12 @@ fn an_ongoing_reassignment_can_be_changed_or_cancelled() {
     // The removal of a replica completes at once too.
     reassign(&mut image, Some(&[2])).unwrap();
     check(&image, 0, "2@3 2/");
-    let refused = [
-        (vec![], ReassignmentRefused::Empty),
-        (vec![1, 1], ReassignmentRefused::BrokerTwice(1)),
-        (vec![7], ReassignmentRefused::UnknownBroker(7)),
+    let rejected = [
+        (vec![], ReassignmentError::Empty),
+        (vec![1, 1], ReassignmentError::BrokerTwice(1)),
+        (vec![7], ReassignmentError::UnknownBroker(7)),
     ];
-    for (replicas, expected) in refused {
+    for (replicas, expected) in rejected {
         assert_eq!(reassign(&mut image, Some(&replicas)), Err(expected));
     }
 }
@@ -117,16 +114,16 @@ fn a_cancellation_keeps_copies_that_the_minimum_needs() {
     alter(&mut image, 0, &[1]).unwrap();
     reassign(&mut image, Some(&[4, 2, 3])).unwrap();
     alter(&mut image, 0, &[1, 4]).unwrap();
-    assert_eq!(reassign(&mut image, None), Err(ReassignmentRefused::TooFewInSync));
+    assert_eq!(reassign(&mut image, None), Err(ReassignmentError::TooFewInSync));
     reassign(&mut image, Some(&[1, 4, 3])).unwrap();
     check(&image, 0, "1@1 4,1/");
 }
 
 #[test]
-fn fewer_replicas_than_the_configured_minimum_are_refused() {
+fn fewer_replicas_than_the_configured_minimum_are_rejected() {
     let mut image = world(&[&[1, 2, 3]], &[("min.insync.replicas", "2")]);
-    let refused = ReassignmentRefused::BelowMinimum { wanted: 1, min: 2 };
-    assert_eq!(reassign(&mut image, Some(&[1])), Err(refused));
+    let rejected = ReassignmentError::BelowMinimum { wanted: 1, min: 2 };
+    assert_eq!(reassign(&mut image, Some(&[1])), Err(rejected));
 }
 
 /// The leader commits alone until the move is complete, so no replica stays eligible before that.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
 
-use super::super::effect::{Answer, Effect, JoinAnswer, SyncAnswer};
+use super::super::effect::{Effect, JoinResponse, Response, SyncResponse};
 use super::super::group::Group;
 use super::super::ids::GroupId;
 use super::super::join::Join;
@@ -19,24 +19,28 @@ use crate::time::Now;
 
 impl Coordinator {
     pub fn on_join(&mut self, now: Now, mut join: Join, token: Token) {
-        let refusal = self.require_active().and_then(|()| self.validate_join(&join));
-        if let Err(error) = refusal {
-            let answer = JoinAnswer::error(error, &join.member_id);
-            self.out.effects.push_back(Effect::Answer { token, answer: Answer::Join(answer) });
+        let rejection = self.require_active().and_then(|()| self.validate_join(&join));
+        if let Err(error) = rejection {
+            let response = JoinResponse::error(error, &join.member_id);
+            self.out
+                .effects
+                .push_back(Effect::Response { token, response: Response::Join(response) });
             return;
         }
         own_protocols(&mut join.protocols);
         if !self.groups.contains_key(join.group_id.as_str()) {
-            let refusal = if !join.member_id.is_empty() {
+            let rejection = if !join.member_id.is_empty() {
                 Some(ErrorCode::UnknownMemberId)
             } else if self.is_full() {
                 Some(ErrorCode::PolicyViolation)
             } else {
                 None
             };
-            if let Some(error) = refusal {
-                let answer = JoinAnswer::error(error, &join.member_id);
-                self.out.effects.push_back(Effect::Answer { token, answer: Answer::Join(answer) });
+            if let Some(error) = rejection {
+                let response = JoinResponse::error(error, &join.member_id);
+                self.out
+                    .effects
+                    .push_back(Effect::Response { token, response: Response::Join(response) });
                 return;
             }
         }
@@ -70,18 +74,18 @@ impl Coordinator {
 
     pub fn on_sync(&mut self, now: Now, sync: Sync, token: Token) {
         let mut step = step(&self.settings, &mut self.out, now);
-        let refusal = if sync.group_id.is_empty() {
+        let rejection = if sync.group_id.is_empty() {
             Some(ErrorCode::InvalidGroupId)
         } else {
             self.phase.require_active().err()
         };
-        if let Some(error) = refusal {
-            step.sync(token, SyncAnswer::error(error));
+        if let Some(error) = rejection {
+            step.sync(token, SyncResponse::error(error));
             return;
         }
         match self.groups.get_mut(sync.group_id.as_str()) {
             Some(group) => group.on_sync(&mut step, sync, token),
-            None => step.sync(token, SyncAnswer::error(ErrorCode::UnknownMemberId)),
+            None => step.sync(token, SyncResponse::error(ErrorCode::UnknownMemberId)),
         }
     }
 

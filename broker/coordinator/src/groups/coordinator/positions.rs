@@ -6,7 +6,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{ProducerId, TopicId};
 
 use super::super::commit::Commit;
-use super::super::effect::{Answer, Effect, GroupEvent};
+use super::super::effect::{Effect, GroupEvent, Response};
 use super::super::group::{Group, State, StateName};
 use super::super::ids::GroupId;
 use super::super::offsets::{Committed, Positions};
@@ -23,7 +23,9 @@ impl Coordinator {
     pub fn on_commit(&mut self, now: Now, commit: Commit, token: Token) {
         assert!(!commit.offsets.is_empty(), "a commit has positions");
         if let Err(error) = self.accept_commit(now, &commit) {
-            self.out.effects.push_back(Effect::Answer { token, answer: Answer::Commit(error) });
+            self.out
+                .effects
+                .push_back(Effect::Response { token, response: Response::Commit(error) });
             return;
         }
         let (pending, records) = commit_append(commit, None, now, token);
@@ -160,7 +162,7 @@ impl Coordinator {
             let pending = Pending::RemoveOffsets { group: group.clone(), offsets, token };
             step.append(pending, records);
         } else if let Some(token) = token {
-            step.answer(token, Answer::Delete(ErrorCode::None));
+            step.respond(token, Response::Delete(ErrorCode::None));
         }
     }
 

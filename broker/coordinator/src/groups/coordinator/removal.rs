@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use varve_protocol::error_code::ErrorCode;
 
-use super::super::effect::{Answer, Effect};
+use super::super::effect::{Effect, Response};
 use super::super::group::{Group, State, StateName};
 use super::super::ids::GroupId;
 use super::super::pending::Pending;
@@ -16,17 +16,17 @@ use crate::time::Now;
 impl Coordinator {
     /// DeleteGroups, for one group.
     pub fn on_delete_group(&mut self, now: Now, group_id: &str, token: Token) {
-        let refusal = self.require_active().err().or_else(|| {
+        let rejection = self.require_active().err().or_else(|| {
             match self.groups.get(group_id).map(Group::state) {
                 None | Some(StateName::Dead) => Some(ErrorCode::GroupIdNotFound),
                 Some(StateName::Empty) => None,
                 Some(_) => Some(ErrorCode::NonEmptyGroup),
             }
         });
-        match refusal {
+        match rejection {
             Some(error) => {
-                let answer = Answer::Delete(error);
-                self.out.effects.push_back(Effect::Answer { token, answer });
+                let response = Response::Delete(error);
+                self.out.effects.push_back(Effect::Response { token, response });
             }
             None => self.remove_group(now, &group_id.into(), Some(token)),
         }

@@ -14,7 +14,7 @@ use varve_replication::sabotage::{self, Sabotage};
 use varve_storage::TransactionCheck;
 
 use super::super::commit::{Commit, TransactionalCommit};
-use super::super::effect::{Answer, Effect, GroupEvent};
+use super::super::effect::{Effect, GroupEvent, Response};
 use super::super::group::Group;
 use super::super::ids::GroupId;
 use super::super::offsets::Committed;
@@ -39,7 +39,8 @@ impl Coordinator {
         let accepted = self.accept_transactional_commit(&commit, producer_id);
         let mut step = step(&self.settings, &mut self.out, now);
         if accepted.is_err() || commit.offsets.is_empty() {
-            return step.answer(token, Answer::Commit(accepted.err().unwrap_or(ErrorCode::None)));
+            return step
+                .respond(token, Response::Commit(accepted.err().unwrap_or(ErrorCode::None)));
         }
         let (pending, records) = commit_append(commit, Some(producer_id), now, token);
         let transaction = VerifiedTransaction { producer_id, producer_epoch, check };
@@ -87,19 +88,19 @@ impl Coordinator {
         self.transactions.insert((producer_id, id));
     }
 
-    /// WriteTxnMarkers: commits or drops the pending offsets of a producer in all groups. Answers with
-    /// [`Answer::Commit`]. The marker is appended even if no offset is pending: only the append shows
+    /// WriteTxnMarkers: commits or drops the pending offsets of a producer in all groups. Responds with
+    /// [`Response::Commit`]. The marker is appended even if no offset is pending: only the append shows
     /// that this broker still leads the partition.
     pub fn on_marker(&mut self, now: Now, marker: TransactionMarker, token: Token) {
         let active = self.require_active();
         let mut step = step(&self.settings, &mut self.out, now);
         match active {
             Ok(()) if sabotage::is_on(Sabotage::KeepMarkersInMemory) => {
-                step.answer(token, Answer::Commit(ErrorCode::None));
+                step.respond(token, Response::Commit(ErrorCode::None));
                 self.on_marker_durable(marker);
             }
             Ok(()) => step.append_marker(marker, token),
-            Err(error) => step.answer(token, Answer::Commit(error)),
+            Err(error) => step.respond(token, Response::Commit(error)),
         }
     }
 

@@ -129,7 +129,7 @@ fn unknown_records_are_skipped_and_corrupt_ones_reported() {
 /// Regression: a record that named a member twice failed an assertion whenever a coordinator loaded
 /// it. Such records are skipped.
 #[test]
-fn groups_that_varve_could_not_hold_are_refused() {
+fn groups_that_varve_could_not_hold_are_rejected() {
     let decode = |value: &[u8]| CoordinatorRecord::decode(b"\0\x02\0\x01g", Some(value));
     let head = b"\0\x03\0\x01x\0\0\0\x05\0\x01r\0\x01a\0\0\0\0\0\0\x03\xe8\0\0\0\x02";
     let member = |id: u8, instance: u8| {

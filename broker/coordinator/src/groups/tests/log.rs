@@ -10,7 +10,7 @@ pub(super) fn append_id(effect: &Effect) -> Option<AppendId> {
         Effect::Append { id, .. }
         | Effect::AppendInTransaction { id, .. }
         | Effect::AppendMarker { id, .. } => Some(*id),
-        Effect::Answer { .. } | Effect::Event(_) => None,
+        Effect::Response { .. } | Effect::Event(_) => None,
     }
 }
 
@@ -30,7 +30,7 @@ pub(super) fn replay(log: &[Effect]) -> Replay {
             Effect::AppendMarker { marker, .. } => {
                 replay.apply_marker(marker.producer_id, marker.is_commit);
             }
-            Effect::Answer { .. } | Effect::Event(_) => panic!("{append:?} is no append"),
+            Effect::Response { .. } | Effect::Event(_) => panic!("{append:?} is no append"),
         }
     }
     replay

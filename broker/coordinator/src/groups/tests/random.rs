@@ -1,7 +1,7 @@
 //! Random interleavings of clients, time, slow and failing disks and crashes.
 //!
-//! The test checks these properties. Every request is answered once. Generations strictly increase,
-//! also across crashes, and each has one leader. A commit of an old generation is refused once a
+//! The test checks these properties. Every request gets one response. Generations strictly increase,
+//! also across crashes, and each has one leader. A commit of an old generation is rejected once a
 //! newer one is complete. Committed offsets match the acknowledged commits, also after crashes. The
 //! offsets of a transaction appear together when it commits. After the faults end, every group
 //! becomes stable with all its clients, and no offset stays pending.
@@ -16,8 +16,8 @@ use varve_protocol::vocabulary::{TimestampMs, TopicId};
 
 use super::log::{append_id, replay};
 use crate::groups::{
-    Answer, AppendId, Commit, CommitOffset, Coordinator, Effect, GroupSettings, Heartbeat, Join,
-    JoinAnswer, LeavingMember, Millis, Now, Protocol, StateName, Sync, Token,
+    AppendId, Commit, CommitOffset, Coordinator, Effect, GroupSettings, Heartbeat, Join,
+    JoinResponse, LeavingMember, Millis, Now, Protocol, Response, StateName, Sync, Token,
 };
 use crate::state_machine::StateMachine;
 
@@ -338,7 +338,7 @@ impl GroupModel {
 
     fn crash(&mut self) {
         self.waiting.clear();
-        // Connections break: pending answers are lost, and all clients repeat their requests.
+        // Connections break: pending responses are lost, and all clients repeat their requests.
         self.asked.clear();
         for client in &mut self.clients {
             client.waiting = None;
@@ -353,21 +353,23 @@ impl GroupModel {
         while let Some(effect) = self.core.poll_effect() {
             match effect {
                 Effect::Event(_) => {}
-                Effect::Answer { token, answer } => {
-                    let asked = self.asked.remove(&token).expect("a request is answered once");
-                    self.on_answer(token, asked, answer);
+                Effect::Response { token, response } => {
+                    let asked = self.asked.remove(&token).expect("a request gets one response");
+                    self.on_response(token, asked, response);
                 }
                 append => self.waiting.push_back((append_id(&append).unwrap(), append)),
             }
         }
     }
 
-    fn on_answer(&mut self, token: Token, asked: Asked, answer: Answer) {
-        match (asked, answer) {
-            (Asked::Join(client), Answer::Join(answer)) => self.on_joined(token, client, answer),
-            (Asked::Sync(client, generation), Answer::Sync(answer)) => {
+    fn on_response(&mut self, token: Token, asked: Asked, response: Response) {
+        match (asked, response) {
+            (Asked::Join(client), Response::Join(response)) => {
+                self.on_joined(token, client, response)
+            }
+            (Asked::Sync(client, generation), Response::Sync(response)) => {
                 let group = Self::group_of(client);
-                if answer.error == ErrorCode::None {
+                if response.error == ErrorCode::None {
                     let complete = self.complete.entry(group).or_default();
                     *complete = generation.max(*complete);
                 }
@@ -376,7 +378,7 @@ impl GroupModel {
                     return;
                 }
                 state.waiting = None;
-                match answer.error {
+                match response.error {
                     ErrorCode::None => state.is_synced = true,
                     ErrorCode::UnknownMemberId | ErrorCode::FencedInstanceId => {
                         *state = Client { metadata: state.metadata, ..Client::default() };
@@ -384,39 +386,39 @@ impl GroupModel {
                     _ => state.wants_join = true,
                 }
             }
-            (Asked::Commit { group, offset, is_stale }, Answer::Commit(error)) => {
+            (Asked::Commit { group, offset, is_stale }, Response::Commit(error)) => {
                 if error == ErrorCode::None {
-                    assert!(!is_stale, "a commit of an old generation is refused");
+                    assert!(!is_stale, "a commit of an old generation is rejected");
                     self.committed.insert(group, offset);
                     self.producers.iter_mut().for_each(|it| it.on_replaced(group, token));
                 }
             }
-            (Asked::TransactionalCommit { producer, group, offset }, Answer::Commit(error)) => {
+            (Asked::TransactionalCommit { producer, group, offset }, Response::Commit(error)) => {
                 self.on_committed_in_transaction(token, producer, group, offset, error);
             }
-            (Asked::EndTransaction { producer }, Answer::Commit(error)) => {
+            (Asked::EndTransaction { producer }, Response::Commit(error)) => {
                 self.on_transaction_ended(producer, error);
             }
-            (Asked::Delete(group), Answer::Delete(error)) => {
+            (Asked::Delete(group), Response::Delete(error)) => {
                 if error == ErrorCode::None {
                     self.committed.remove(&group);
                     self.producers.iter_mut().for_each(|it| it.on_replaced(group, token));
                 }
             }
-            (asked, answer) => panic!("{asked:?} was answered {answer:?}"),
+            (asked, response) => panic!("{asked:?} received {response:?}"),
         }
     }
 
-    fn on_joined(&mut self, token: Token, client: usize, answer: JoinAnswer) {
+    fn on_joined(&mut self, token: Token, client: usize, response: JoinResponse) {
         let group = Self::group_of(client);
-        if answer.error == ErrorCode::None {
+        if response.error == ErrorCode::None {
             let highest = self.highest.entry(group).or_default();
-            *highest = answer.generation.max(*highest);
-            if !answer.members.is_empty() && !answer.skip_assignment {
-                assert_eq!(answer.leader, answer.member_id);
-                let leaders = self.leaders.entry((group, answer.generation)).or_default();
-                leaders.insert(answer.member_id.clone());
-                assert_eq!(leaders.len(), 1, "generation {} has one leader", answer.generation);
+            *highest = response.generation.max(*highest);
+            if !response.members.is_empty() && !response.skip_assignment {
+                assert_eq!(response.leader, response.member_id);
+                let leaders = self.leaders.entry((group, response.generation)).or_default();
+                leaders.insert(response.member_id.clone());
+                assert_eq!(leaders.len(), 1, "generation {} has one leader", response.generation);
             }
         }
         let state = &mut self.clients[client];
@@ -424,14 +426,15 @@ impl GroupModel {
             return;
         }
         state.waiting = None;
-        match answer.error {
+        match response.error {
             ErrorCode::None => {
-                state.is_leader = !answer.members.is_empty();
-                state.others = answer.members.into_iter().map(|member| member.member_id).collect();
-                state.member_id = answer.member_id;
-                state.generation = answer.generation;
+                state.is_leader = !response.members.is_empty();
+                state.others =
+                    response.members.into_iter().map(|member| member.member_id).collect();
+                state.member_id = response.member_id;
+                state.generation = response.generation;
             }
-            ErrorCode::MemberIdRequired => state.member_id = answer.member_id,
+            ErrorCode::MemberIdRequired => state.member_id = response.member_id,
             ErrorCode::UnknownMemberId | ErrorCode::FencedInstanceId => {
                 state.member_id.clear();
                 state.generation = 0;
@@ -475,7 +478,7 @@ impl GroupModel {
         self.core.on_resigned();
         self.waiting.clear();
         self.drain();
-        assert!(self.asked.is_empty(), "nobody is left without an answer: {:?}", self.asked);
+        assert!(self.asked.is_empty(), "nobody is left without a response: {:?}", self.asked);
     }
 }
 

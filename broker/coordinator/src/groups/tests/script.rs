@@ -13,8 +13,8 @@ use crate::TransactionMarker;
 use crate::groups::records::CoordinatorRecord;
 use crate::groups::tests::VERIFIED;
 use crate::groups::{
-    Answer, AppendId, Commit, CommitOffset, Coordinator, Effect, GroupEvent, GroupSettings,
-    Heartbeat, Join, LeavingMember, Millis, Now, Protocol, Sync, Token, TransactionalCommit,
+    AppendId, Commit, CommitOffset, Coordinator, Effect, GroupEvent, GroupSettings, Heartbeat,
+    Join, LeavingMember, Millis, Now, Protocol, Response, Sync, Token, TransactionalCommit,
 };
 use crate::state_machine::StateMachine;
 
@@ -396,7 +396,9 @@ impl Script {
 
     fn show_effect(&mut self, effect: &Effect) {
         let line = match effect {
-            Effect::Answer { token, answer } => format!("#{} {}", token.0, show_answer(answer)),
+            Effect::Response { token, response } => {
+                format!("#{} {}", token.0, show_response(response))
+            }
             Effect::Append { records, .. } => {
                 let records: Vec<String> = records.iter().map(show_record).collect();
                 format!("append {}", records.join("; "))
@@ -462,9 +464,9 @@ fn producer(word: &str) -> (ProducerId, ProducerEpoch) {
     (ProducerId(id.parse().unwrap()), ProducerEpoch(epoch.parse().unwrap()))
 }
 
-fn show_answer(answer: &Answer) -> String {
-    match answer {
-        Answer::Join(join) if join.error == ErrorCode::None => {
+fn show_response(response: &Response) -> String {
+    match response {
+        Response::Join(join) if join.error == ErrorCode::None => {
             let members: Vec<String> = join
                 .members
                 .iter()
@@ -484,13 +486,13 @@ fn show_answer(answer: &Answer) -> String {
                 members.join(" "),
             )
         }
-        Answer::Join(join) => format!("join {:?} me={}", join.error, join.member_id),
-        Answer::Sync(sync) if sync.error == ErrorCode::None => {
+        Response::Join(join) => format!("join {:?} me={}", join.error, join.member_id),
+        Response::Sync(sync) if sync.error == ErrorCode::None => {
             format!("synced {}", show(&sync.assignment))
         }
-        Answer::Sync(sync) => format!("sync {:?}", sync.error),
-        Answer::Commit(error) => format!("commit {error:?}"),
-        Answer::Delete(error) => format!("delete {error:?}"),
+        Response::Sync(sync) => format!("sync {:?}", sync.error),
+        Response::Commit(error) => format!("commit {error:?}"),
+        Response::Delete(error) => format!("delete {error:?}"),
     }
 }
 

@@ -47,7 +47,7 @@ fn a_producer_continues_with_its_identity() {
     check(&[
         ("init a", "[a Empty 1/0]; ok 1/0"),
         ("init a from=1/0", "[a Empty 1/1 last=1/0]; ok 1/1"),
-        // The answer was lost.
+        // The response was lost.
         ("init a from=1/0", "[a Empty 1/1 last=1/0]; ok 1/1"),
         ("add a 1/1 t:0", "[a Ongoing 1/1 t:0]; ok 1/1"),
         // An outdated producer does not abort the transaction.

@@ -103,7 +103,7 @@ fn another_coordinator_continues_in_every_state() {
 }
 
 #[test]
-fn a_former_coordinator_answers_no_requests() {
+fn a_former_coordinator_handles_no_requests() {
     check(&[
         ("init a", "[a Empty 1/0]; ok 1/0"),
         ("hold", ""),

@@ -28,7 +28,7 @@ use crate::transactions::machine::{Effect, TransactionMachine};
 use crate::transactions::producer_identity::ProducerIdentity;
 use crate::transactions::records::TransactionRecord;
 use crate::transactions::replay::Replay;
-use crate::transactions::request::{AddPartitions, Answer, End, Init, Request};
+use crate::transactions::request::{AddPartitions, End, Init, Request, Response};
 use crate::transactions::settings::TransactionSettings;
 use crate::transactions::transaction::{CLIENT_EPOCH_MAX, Transaction};
 
@@ -228,11 +228,11 @@ impl Script {
 
     fn execute(&mut self, effect: Effect) {
         let line = match effect {
-            Effect::Answer { answer: Answer::Done(producer), .. } => {
+            Effect::Response { response: Response::Done(producer), .. } => {
                 format!("ok {}", show(producer))
             }
-            Effect::Answer { answer: Answer::Failed(error), .. } => format!("{error:?}"),
-            Effect::Answer { answer, .. } => format!("{answer:?}"),
+            Effect::Response { response: Response::Failed(error), .. } => format!("{error:?}"),
+            Effect::Response { response, .. } => format!("{response:?}"),
             Effect::Append { id, records } => {
                 let line = records.iter().map(show_record).collect::<Vec<_>>().join(" ");
                 self.appends.push_back((id, records));
