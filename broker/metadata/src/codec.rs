@@ -16,7 +16,7 @@ const BATCH_FORMAT: u8 = 2;
 const WRITER: &str = env!("CARGO_PKG_VERSION");
 
 message! {
-    struct Batch, versions 0..=0, flexible NEVER {
+    pub struct Batch, versions 0..=0, flexible NEVER {
         /// The version of varve that wrote the batch.
         writer: String = String::new(), 0..;
         records: Vec<StoredRecord> = Vec::new(), 0..;

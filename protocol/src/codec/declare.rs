@@ -24,7 +24,7 @@ macro_rules! declare_message {
     (@throttle $($other_field:tt)*) => {};
     ($(
         $(#[$doc:meta])*
-        $visibility:vis struct $name:ident, versions $versions:expr, flexible $flexible:tt {
+        pub struct $name:ident, versions $versions:expr, flexible $flexible:tt {
             $($(#[$field_doc:meta])* $field:ident: $type:ty = $default:expr, $range:expr;)*
         } $(tagged {
             $($tag:literal => $tagged:ident: $tagged_type:ty = $tagged_default:expr, $tagged_range:expr;)*
@@ -32,9 +32,10 @@ macro_rules! declare_message {
     )*) => {$(
         $(#[$doc])*
         #[derive(Clone, Debug, PartialEq)]
-        $visibility struct $name {
-            $($(#[$field_doc])* $visibility $field: $type,)*
-            $($($visibility $tagged: $tagged_type,)*)?
+        #[allow(unreachable_pub, reason = "stored records are in private modules")]
+        pub struct $name {
+            $($(#[$field_doc])* pub $field: $type,)*
+            $($(pub $tagged: $tagged_type,)*)?
         }
 
         impl Default for $name {

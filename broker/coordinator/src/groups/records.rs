@@ -40,13 +40,13 @@ pub enum CoordinatorRecord {
 }
 
 message! {
-    struct OffsetCommitKey, versions 0..=1, flexible NEVER {
+    pub struct OffsetCommitKey, versions 0..=1, flexible NEVER {
         group: String = String::new(), 0..;
         topic: String = String::new(), 0..;
         partition: i32 = 0, 0..;
     }
 
-    struct OffsetCommitValue, versions 0..=4, flexible 4 {
+    pub struct OffsetCommitValue, versions 0..=4, flexible 4 {
         offset: i64 = 0, 0..;
         leader_epoch: i32 = -1, 3..;
         metadata: String = String::new(), 0..;
@@ -56,7 +56,7 @@ message! {
         0 => topic_id: TopicId = TopicId::ZERO, 4..;
     }
 
-    struct GroupMetadataKey, versions 2..=2, flexible NEVER {
+    pub struct GroupMetadataKey, versions 2..=2, flexible NEVER {
         group: String = String::new(), 2..;
     }
 

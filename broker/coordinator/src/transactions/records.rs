@@ -26,11 +26,11 @@ pub struct TransactionRecord {
 }
 
 message! {
-    struct TransactionLogKey, versions 0..=0, flexible NEVER {
+    pub struct TransactionLogKey, versions 0..=0, flexible NEVER {
         transactional_id: String = String::new(), 0..;
     }
 
-    struct TransactionLogValue, versions 0..=1, flexible 1 {
+    pub struct TransactionLogValue, versions 0..=1, flexible 1 {
         producer_id: ProducerId = NO_PRODUCER.0, 0..;
         producer_epoch: ProducerEpoch = NO_PRODUCER.1, 0..;
         timeout_ms: i32 = 0, 0..;
@@ -48,7 +48,7 @@ message! {
         1000 => last_producer_epoch: ProducerEpoch = NO_PRODUCER.1, 1..;
     }
 
-    struct Topic, versions 0..=1, flexible 1 {
+    pub struct Topic, versions 0..=1, flexible 1 {
         name: String = String::new(), 0..;
         partitions: Vec<i32> = Vec::new(), 0..;
     }

@@ -29,7 +29,7 @@ const USUAL_BODY_BYTES: usize = 96;
 
 message! {
     /// A record in a batch. A broker can read this much of every kind and version.
-    pub(crate) struct StoredRecord, versions 0..=0, flexible NEVER {
+    pub struct StoredRecord, versions 0..=0, flexible NEVER {
         kind: i16 = 0, 0..;
         version: i16 = 0, 0..;
         body: Bytes = Bytes::new(), 0..;
