@@ -15,9 +15,7 @@ use crate::journal::checkpoint::Checkpoint;
 use crate::set_aside::renew_dir;
 
 /// The format version of the data directory. FORMAT.md describes the format.
-pub const FORMAT_VERSION: u32 = 2;
-/// A start upgrades directories from this version on.
-const FORMAT_VERSION_MIN: u32 = 1;
+pub const FORMAT_VERSION: u32 = 3;
 
 /// A data directory that is locked by this process. Dropping the value releases the lock.
 #[derive(Debug)]
@@ -85,11 +83,11 @@ impl DataDir {
             Err(error) => return Err(explain(error.into())),
         }
         let disk = RealDisk::open(&path).map_err(explain)?;
-        let (shard_count, is_current) = match read_format(&disk, &path)? {
+        let (shard_count, is_intact) = match read_format(&disk, &path)? {
             Some(found) => found,
             None => (shard_count.max(1), false),
         };
-        if !is_current {
+        if !is_intact {
             match write_format(&disk, shard_count) {
                 // The shards show their number again at the next start.
                 Err(error) if is_full(&error) && !is_new(&disk) => {}
@@ -161,7 +159,7 @@ fn open_lock(path: &Path) -> io::Result<std::fs::File> {
 struct Format {
     version: u32,
     shard_count: u32,
-    /// Earlier versions wrote no checksum.
+    /// False if the file ends after its second line. Only the version is trusted then.
     has_checksum: bool,
 }
 
@@ -193,7 +191,7 @@ impl Format {
     }
 }
 
-/// The number of shards, and whether the format file is up to date. `None` for an empty directory.
+/// The number of shards, and whether the format file is intact. `None` for an empty directory.
 fn read_format(disk: &RealDisk, path: &Path) -> Result<Option<(u32, bool)>, DataDirError> {
     let explain = |source| DataDirError::Io { path: path.to_owned(), source };
     let format = match read_file(disk, FORMAT_FILE, 4096) {
@@ -201,13 +199,12 @@ fn read_format(disk: &RealDisk, path: &Path) -> Result<Option<(u32, bool)>, Data
         Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => None,
         Err(error) => return Err(explain(error)),
     };
-    let known = FORMAT_VERSION_MIN..=FORMAT_VERSION;
-    if let Some(Format { version, .. }) = format.filter(|it| !known.contains(&it.version)) {
+    if let Some(Format { version, .. }) = format.filter(|it| it.version != FORMAT_VERSION) {
         let found = format!("varve {version}");
         return Err(DataDirError::Format { path: path.to_owned(), found });
     }
     if let Some(format) = format.filter(|format| format.has_checksum) {
-        return Ok(Some((format.shard_count, format.version == FORMAT_VERSION)));
+        return Ok(Some((format.shard_count, true)));
     }
     let names = disk.list("").map_err(explain)?;
     let shards: Vec<ShardId> = names.iter().filter_map(|it| parse_shard_dir(&it.name)).collect();
@@ -216,7 +213,6 @@ fn read_format(disk: &RealDisk, path: &Path) -> Result<Option<(u32, bool)>, Data
         .iter()
         .find_map(of_checkpoint)
         .map(|checkpoint| checkpoint.shard_count)
-        .or(format.map(|format| format.shard_count))
         .or(shards.iter().max().map(|last| last.0.saturating_add(1)));
     // Before its first shard opens, a directory works with any number of shards.
     let is_ours = is_new(disk) || names.iter().any(|entry| entry.name == FORMAT_FILE);
@@ -306,19 +302,6 @@ mod tests {
         assert_eq!(open(data_dir.disk()).shard_doubt(), Some(Doubt::Damaged));
     }
 
-    /// An older build would report the new files as corrupt, and advise removing the metadata.
-    #[test]
-    fn an_upgraded_directory_has_a_version_that_older_builds_refuse() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(FORMAT_FILE);
-        let old = "varve 1\nshards 3\n";
-        for text in [old.to_owned(), format!("{old}crc {:08x}\n", crc32c::crc32c(old.as_bytes()))] {
-            std::fs::write(&path, text).unwrap();
-            assert_eq!(DataDir::lock(dir.path(), 8).unwrap().shard_count(), 3);
-            assert!(std::fs::read_to_string(&path).unwrap().starts_with("varve 2\nshards 3\n"));
-        }
-    }
-
     #[test]
     fn the_root_of_a_new_file_system_counts_as_empty() {
         let dir = tempfile::tempdir().unwrap();
@@ -327,12 +310,17 @@ mod tests {
     }
 
     #[test]
-    fn refuses_other_formats_and_foreign_directories() {
+    fn rejects_other_formats_and_foreign_directories() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("notes.txt"), "mine").unwrap();
         assert!(matches!(DataDir::lock(dir.path(), 1), Err(DataDirError::Foreign { .. })));
-        std::fs::write(dir.path().join(FORMAT_FILE), "varve 99\nshards 1\n").unwrap();
-        let refused = DataDir::lock(dir.path(), 1).unwrap_err();
-        assert!(refused.to_string().contains("varve 99"), "{refused}");
+        for version in [FORMAT_VERSION - 1, FORMAT_VERSION + 1] {
+            let lines = format!("varve {version}\nshards 1\n");
+            for text in [format!("{lines}crc {:08x}\n", crc32c::crc32c(lines.as_bytes())), lines] {
+                std::fs::write(dir.path().join(FORMAT_FILE), text).unwrap();
+                let error = DataDir::lock(dir.path(), 1).unwrap_err();
+                assert!(error.to_string().contains(&format!("varve {version}")), "{error}");
+            }
+        }
     }
 }
