@@ -31,6 +31,7 @@ pub use anomaly::{Anomaly, Kind, Progress};
 pub use event::{Event, Found, Line, PartitionName, Seen, TransactionOutcome};
 pub use lag::Lag;
 pub use report::{CheckReport, Counts};
+pub use transaction::aborted_values;
 pub use validity::InvalidHistory;
 
 use std::path::Path;
@@ -92,7 +93,7 @@ pub fn check_history(lines: &[Line], progress: Progress) -> Result<CheckReport, 
     let is_allowed = |anomaly: &Anomaly| anomaly.kind.is_allowed();
     let (allowed, anomalies) = found.concat().into_iter().partition(is_allowed);
     Ok(CheckReport {
-        counts: Counts::of(lines, &transactions),
+        counts: Counts::of(lines),
         worst_lag: lag::worst(lines, &ledger),
         anomalies,
         allowed,

@@ -8,7 +8,6 @@ use serde::Serialize;
 use crate::checker::anomaly::{Anomaly, Kind};
 use crate::checker::event::{Event, Line, TransactionOutcome};
 use crate::checker::lag::Lag;
-use crate::checker::transaction::Transaction;
 
 /// How many anomalies of one kind are printed. The JSON output has all of them.
 const PRINTED_MAX: usize = 10;
@@ -42,8 +41,6 @@ pub struct Counts {
     pub committed: usize,
     /// Transactions that were aborted, according to their clients.
     pub aborted: usize,
-    /// Values that were written, in transactions that were aborted.
-    pub aborted_records: usize,
     /// Faults that started, by kind.
     pub faults: BTreeMap<String, usize>,
     /// Complete reads of all partitions.
@@ -51,10 +48,8 @@ pub struct Counts {
 }
 
 impl Counts {
-    pub(in crate::checker) fn of(lines: &[Line], transactions: &[Transaction<'_>]) -> Self {
-        let aborted = transactions.iter().filter(|it| it.outcome == TransactionOutcome::Aborted);
-        let written = aborted.flat_map(|it| &it.sends).filter(|(_, offset)| offset.is_some());
-        let mut counts = Self { aborted_records: written.count(), ..Self::default() };
+    pub(in crate::checker) fn of(lines: &[Line]) -> Self {
+        let mut counts = Self::default();
         for line in lines {
             match &line.event {
                 Event::Open { .. } => counts.processes += 1,

@@ -29,6 +29,12 @@ impl Transaction<'_> {
     }
 }
 
+/// The values that were acknowledged in transactions that their clients then aborted.
+pub fn aborted_values(lines: &[Line]) -> Vec<u64> {
+    let aborted = collect(lines).into_iter().filter(|it| it.outcome == TransactionOutcome::Aborted);
+    aborted.flat_map(|it| it.sends).filter_map(|(value, offset)| offset.and(Some(value))).collect()
+}
+
 /// All transactions, in the order in which they began.
 pub(super) fn collect(lines: &[Line]) -> Vec<Transaction<'_>> {
     let mut transactions: Vec<Transaction<'_>> = Vec::new();

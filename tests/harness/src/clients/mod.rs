@@ -39,7 +39,7 @@ pub use member::MemberStyle;
 use process::{ClientProcess, Control};
 use process_history::ProcessHistory;
 pub use producer::ProducerStyle;
-pub use reader::read_everything;
+pub use reader::{read_everything, read_uncommitted};
 pub use watcher::committed_records;
 
 /// A producer that has checked that it may send does so within this time.

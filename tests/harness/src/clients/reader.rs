@@ -1,7 +1,7 @@
 //! Readers of the client crate that assign partitions to themselves. One follows the logs during
 //! the whole run. Another one reads everything from start to end after the faults are repaired.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use varve_client::{
@@ -9,8 +9,8 @@ use varve_client::{
 };
 
 use super::context::{CRATE, ClientContext, ClientControl, RETRY_BACKOFF, connect};
-use super::end_records;
 use super::process_history::ProcessHistory;
+use super::{end_records, payload};
 use crate::checker::{Event, PartitionName};
 use crate::clock::{monotonic_ns, now};
 use crate::runtime::block_on;
@@ -72,6 +72,40 @@ pub fn read_everything(
         }
         history.note(Event::Drained { ends: ends.clone() });
         Ok(ends)
+    })
+}
+
+/// Reads partitions with `read_uncommitted` up to these end offsets, and returns their values. The
+/// history does not record this, because the values include those of aborted transactions.
+///
+/// # Errors
+/// If a record is corrupt, or the partitions cannot be read within `limit`.
+pub fn read_uncommitted(
+    context: &ClientContext,
+    ends: &[(PartitionName, i64)],
+    limit: Duration,
+) -> Result<BTreeSet<u64>, String> {
+    block_on(async {
+        let until = now() + limit;
+        let client = context.connect().await?;
+        let consumer = client.consumer("").assign(ends.iter().map(|(at, _)| partition(at)));
+        let consumer = consumer.auto_offset_reset(OffsetReset::Earliest);
+        let consumer = consumer.isolation_level(IsolationLevel::ReadUncommitted).build().await;
+        let mut consumer = consumer.map_err(|error| error.to_string())?;
+        let (mut values, mut read) = (BTreeSet::new(), BTreeMap::new());
+        while ends.iter().any(|(at, end)| read.get(at).copied().unwrap_or(0) < *end) {
+            if now() > until {
+                return Err(format!("read up to {read:?}, the ends are {ends:?}"));
+            }
+            let records = consumer.recv_batch(BATCH_MAX, POLL_WAIT).await;
+            for record in records.map_err(|error| error.to_string())?.unwrap_or_default() {
+                let at = PartitionName::new(&*record.topic, record.partition);
+                let value = payload::read(record.value.as_deref().unwrap_or_default(), &at);
+                values.insert(value.ok_or_else(|| format!("{at}: {} is corrupt", record.offset))?);
+                read.insert(at, record.offset + 1);
+            }
+        }
+        Ok(values)
     })
 }
 

@@ -18,9 +18,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::{STUCK_LIMIT, TOPIC_CONFIGS, check, drain, finish_producers};
-use crate::checker::{Event, Line, PartitionName};
+use crate::checker::{Event, Line, PartitionName, aborted_values};
 use crate::clients::{
     ClientContext, ClientKind, Clients, CopyJob, TRANSACTION_TIMEOUT, TestTopic, committed_records,
+    read_uncommitted,
 };
 use crate::clock::{monotonic_ns, now, retry, sleep};
 use crate::cluster::Cluster;
@@ -121,12 +122,11 @@ pub fn run(options: &Options, seed: u64, folder: &Path) -> bool {
     producer.finish();
     wait_for_copies(&job.group, &context);
     finish_producers(copiers);
-    drain(&context, Some(READER));
+    let ends = drain(&context, Some(READER));
     reader.finish();
     context.recorder.finish();
     let report = check(&context);
-    let aborted = report.counts.aborted_records;
-    assert!(aborted > 0, "the copiers have aborted nothing, so the reader had nothing to skip");
+    assert_aborted_records_are_stored(&context, &ends);
     let mut is_quick = true;
     for at in &outputs {
         let silence = context.recorder.with_lines(|lines| longest_silence(lines, at, &during));
@@ -189,6 +189,15 @@ fn wait_for_copies(group: &str, context: &ClientContext) {
             (copied, last_progress) = (found, now());
         }
     }
+}
+
+/// The reader must have skipped aborted records, so the logs must contain them.
+fn assert_aborted_records_are_stored(context: &ClientContext, ends: &[(PartitionName, i64)]) {
+    let aborted = context.recorder.with_lines(aborted_values);
+    assert!(!aborted.is_empty(), "the copiers have aborted nothing, so the reader skipped nothing");
+    let stored = read_uncommitted(context, ends, STUCK_LIMIT).expect("the logs can be read");
+    let missing: Vec<_> = aborted.iter().filter(|value| !stored.contains(value)).collect();
+    assert!(missing.is_empty(), "read_uncommitted did not return the aborted values {missing:x?}");
 }
 
 /// The longest time within `during_ns` in which no poll returned a record of a partition.

@@ -8,7 +8,7 @@ mod leader_fault;
 
 use std::time::Duration;
 
-use crate::checker::{CheckReport, Progress, check_history};
+use crate::checker::{CheckReport, PartitionName, Progress, check_history};
 use crate::clients::{ClientContext, Clients, read_everything};
 use crate::clock::retry;
 pub use leader_fault::LeaderFault;
@@ -25,12 +25,13 @@ fn finish_producers(producers: Clients) {
     producers.finish();
 }
 
-/// Reads all partitions to their ends, and waits until `reader` has done so too.
-fn drain(context: &ClientContext, reader: Option<&str>) {
+/// Reads all partitions to their ends, and waits until `reader` has done so too. Returns the ends.
+fn drain(context: &ClientContext, reader: Option<&str>) -> Vec<(PartitionName, i64)> {
     let ends = read_everything(context, STUCK_LIMIT).expect("all partitions can be read");
     if let Some(reader) = reader {
         retry(STUCK_LIMIT, || context.recorder.has_read(reader, &ends)).expect("the reader ends");
     }
+    ends
 }
 
 /// Checks the history so far, and prints the report.
