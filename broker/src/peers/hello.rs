@@ -84,6 +84,9 @@ pub enum HelloRefused {
         /// The lane that it asks for.
         lane: i8,
     },
+    /// One of its first voters has a negative ID.
+    #[error("invalid broker handshake: invalid voter {0}")]
+    InvalidVoter(BrokerId),
     /// An address belongs to another broker.
     #[error(
         "the address of broker {expected} leads to broker {found}; correct cluster.voters or the \
@@ -131,9 +134,10 @@ impl HelloRefused {
             Self::OtherCertificate { .. } | Self::Untrusted { .. } => {
                 ErrorCode::ClusterAuthorizationFailed
             }
-            Self::Malformed { .. } | Self::OtherBroker { .. } | Self::ByPeer(_) => {
-                ErrorCode::InvalidRequest
-            }
+            Self::Malformed { .. }
+            | Self::InvalidVoter(_)
+            | Self::OtherBroker { .. }
+            | Self::ByPeer(_) => ErrorCode::InvalidRequest,
         }
     }
 }
@@ -235,6 +239,9 @@ fn check_voters(
     ours: &LogExtent,
     theirs: &LogExtent,
 ) -> Result<(), HelloRefused> {
+    if let Some(voter) = theirs.first_voters.iter().find(|voter| voter.0 < 0) {
+        return Err(HelloRefused::InvalidVoter(*voter));
+    }
     let is_new = ours.commit == 0 && theirs.commit == 0;
     let (ours, theirs) = (&ours.first_voters, &theirs.first_voters);
     if !is_new || ours.is_empty() || theirs.is_empty() || ours == theirs {

@@ -263,6 +263,12 @@ fn a_hello_is_accepted_only_from_other_brokers_of_the_cluster() {
     check_hello(|hello| hello.lane = 9, "connection type 9");
 }
 
+/// An empty broker adopted the voters of a hello, and panicked on a negative ID.
+#[test]
+fn a_hello_with_a_negative_voter_is_rejected() {
+    check_hello(|hello| (hello.log_commit, hello.first_voters) = (9, vec![-1]), "invalid voter -1");
+}
+
 /// A broker that joins an existing cluster adopts its voters, whatever its own file contains.
 #[test]
 fn a_newcomer_may_name_other_voters() {
