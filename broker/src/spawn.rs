@@ -1,4 +1,4 @@
-//! The only file of the broker that starts threads and tasks. ARCHITECTURE.md lists them.
+//! The only file of the broker that starts threads and tasks. docs/internals/tasks.md lists them.
 #![expect(clippy::disallowed_methods, reason = "this is the one file that spawns")]
 
 use std::future::Future;

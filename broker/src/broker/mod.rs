@@ -1,6 +1,6 @@
 //! A broker: its shared state, its start and its shutdown.
 //!
-//! ARCHITECTURE.md lists its threads and tasks, and what ends each of them.
+//! docs/internals/tasks.md lists its threads and tasks, and what ends each of them.
 //!
 //! - `error`: why a start fails. `start`: the steps before the broker serves. `serving`: normal
 //!   operation and orderly shutdown.

@@ -13,8 +13,8 @@
 //! - Fetch sessions: the state of each partition in a session. When this part is full, clients are
 //!   served without a session.
 //!
-//! Compaction has its own limit (`storage.compaction_bytes_max`). ARCHITECTURE.md lists the sum of
-//! all limits, and the memory that they do not include.
+//! Compaction has its own limit (`storage.compaction_bytes_max`). docs/internals/memory.md lists
+//! the sum of all limits, and the memory that they do not include.
 //!
 //! - `ledger`: decides which request may take memory, as plain data. `budget`: the same for async
 //!   tasks, which can wait.

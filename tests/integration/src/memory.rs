@@ -30,7 +30,7 @@ const SETTINGS: [(&str, &str); 6] = [
     ("limits.request_bytes_max", "\"24MiB\""),
     ("workers", "2"),
 ];
-/// The memory that a broker uses in addition to its budget, according to ARCHITECTURE.md.
+/// The memory that a broker uses in addition to its budget, according to docs/internals/memory.md.
 const BESIDES_BYTES: u64 = 64 * MIB;
 const CONNECTIONS: usize = 40;
 /// If a socket accepts no data for this long, the broker has stopped reading from it.
