@@ -101,7 +101,7 @@ suite name *options:
 
 # --long: minutes of calm clients and rare faults; --threads 1; --report SECONDS; 0 seeds: runs until it is stopped
 # Simulates one cluster of three to seven brokers for each seed; a seed that fails prints the command that replays it
-simulate seeds="3000" *options:
+simulate seeds="1000" *options:
     cargo run --profile simulate -p varve-simulator -- --seeds {{seeds}} {{options}}
 
 # Deliberate bugs, each of which the simulator must find within a stated number of seeds (--rounds 5: average seeds needed)

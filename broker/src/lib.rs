@@ -2,7 +2,7 @@
 #![forbid(unsafe_code)]
 
 pub mod broker;
-mod clock;
+
 pub mod cluster;
 mod cluster_clock;
 pub mod config;
@@ -33,11 +33,11 @@ mod replica;
 mod security;
 pub mod server;
 pub mod shard;
-pub mod simulation;
-mod spawn;
-mod ticker;
+
 mod transaction_markers;
 mod typed_answer;
+
+use varve_runtime::{clock, random, spawn};
 
 pub use varve_controller as controller;
 pub use varve_metadata::topic_config;

@@ -1,9 +1,10 @@
 //! The sockets on which a broker listens. They are bound early in the start and served at its end.
 
-use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 
 use varve_protocol::vocabulary::BrokerId;
+use varve_runtime::{Acceptor, with_environment};
 
 use crate::broker::StartError;
 use crate::config::BrokerConfig;
@@ -15,13 +16,10 @@ use crate::server::{Listener, ListenerKind, QuicError, Tls, TlsFiles};
 
 /// Attempts to find a port that is free for both TCP and UDP, if the configured port is 0.
 const ATTEMPTS_MAX: usize = 16;
-/// The connections that can wait to be accepted. Many clients connect at once after a failover.
-/// The kernel limits this to `net.core.somaxconn`.
-const LISTEN_BACKLOG: i32 = 4_096;
 
 /// The sockets for client connections, and their certificate.
 pub(crate) struct KafkaPorts {
-    pub(crate) tcp: TcpListener,
+    pub(crate) tcp: Box<dyn Acceptor>,
     udp: Option<UdpSocket>,
     tls: Option<Arc<Tls>>,
     plaintext: bool,
@@ -48,8 +46,7 @@ impl KafkaPorts {
 
     /// Prepares the sockets for serving. Must be called within a runtime.
     pub(crate) fn listen(self) -> Result<Listener, StartError> {
-        self.tcp.set_nonblocking(true)?;
-        let mut listener = Listener::from(tokio::net::TcpListener::from_std(self.tcp)?);
+        let mut listener = Listener::new(self.tcp);
         if let (Some(udp), Some(tls)) = (self.udp, &self.tls) {
             let opened = listener.with_quic(udp, tls, self.quic_streams_max);
             listener = opened.map_err(|source| quic_error("listeners.kafka", source))?;
@@ -64,7 +61,7 @@ impl KafkaPorts {
 /// The sockets for connections from other brokers.
 #[derive(Debug)]
 pub(crate) struct InternalPort {
-    tcp: TcpListener,
+    tcp: Box<dyn Acceptor>,
     udp: Option<UdpSocket>,
     transport: PeerTransport,
     /// The address that is advertised to other brokers.
@@ -108,9 +105,7 @@ impl InternalPort {
 
     /// Prepares the sockets for serving. Must be called within a runtime.
     pub(crate) fn listen(self) -> Result<Listener, StartError> {
-        self.tcp.set_nonblocking(true)?;
-        let tcp = tokio::net::TcpListener::from_std(self.tcp)?;
-        let listener = Listener::from(tcp).with_keepalive();
+        let listener = Listener::new(self.tcp).with_keepalive();
         let Some(trust) = self.transport.trust() else { return Ok(listener) };
         // TLS over TCP is also needed with QUIC, because the watch connections use TCP.
         let listener = listener.with_tls(Arc::clone(&trust.listening), false);
@@ -142,10 +137,11 @@ fn bind_both(
     key: &'static str,
     address: SocketAddr,
     with_udp: bool,
-) -> Result<(TcpListener, Option<UdpSocket>), StartError> {
+) -> Result<(Box<dyn Acceptor>, Option<UdpSocket>), StartError> {
     let mut attempt = 1;
     loop {
-        let tcp = bind(key, address)?;
+        let tcp = with_environment(|environment| environment.listen(address));
+        let tcp = tcp.map_err(|source| StartError::Bind { key, address, source })?;
         if !with_udp {
             return Ok((tcp, None));
         }
@@ -153,35 +149,6 @@ fn bind_both(
             Ok(udp) => return Ok((tcp, Some(udp))),
             Err(_) if address.port() == 0 && attempt < ATTEMPTS_MAX => attempt += 1,
             Err(source) => return Err(StartError::Bind { key, address, source }),
-        }
-    }
-}
-
-/// Binds a TCP port. `key` is its configuration key, for the error message.
-pub(crate) fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, StartError> {
-    let bound = TcpListener::bind(address).and_then(|listener| {
-        rustix::net::listen(&listener, LISTEN_BACKLOG)?;
-        Ok(listener)
-    });
-    bound.map_err(|source| StartError::Bind { key, address, source })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::net::TcpStream;
-    use std::time::Duration;
-
-    use super::*;
-
-    /// Regression: the queue had room for 128 connections. If more clients connected at once, they
-    /// waited a second for a retransmission.
-    #[test]
-    fn many_connections_can_wait_to_be_accepted() {
-        let listener = bind("test", ([127, 0, 0, 1], 0).into()).unwrap();
-        let address = listener.local_addr().unwrap();
-        for number in 0..300 {
-            let connected = TcpStream::connect_timeout(&address, Duration::from_secs(5));
-            assert!(connected.is_ok(), "connection {number}: {connected:?}");
         }
     }
 }

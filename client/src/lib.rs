@@ -140,19 +140,9 @@ mod stats;
 mod trace_context;
 mod watch;
 
-/// The cores of this crate without I/O, for simulators.
-#[cfg(feature = "simulation")]
-pub mod simulation {
-    pub use crate::consumer::simulation::{
-        Fetch, FetchId, Fetched, OffsetLookup, OffsetLookupId, OffsetLookupKind, SteppedConsumer,
-    };
-    pub use crate::producer::simulation::{
-        BatchId, DrainResult, Outcome, ReadyBatch, Reply, SteppedProducer,
-    };
-    pub use crate::sabotage::Sabotage;
-    #[cfg(feature = "sabotage")]
-    pub use crate::sabotage::set as set_sabotage;
-}
+#[cfg(feature = "sabotage")]
+#[doc(hidden)]
+pub use sabotage::{Sabotage, set as set_sabotage};
 
 pub use admin::{
     Admin, BrokerDescription, ClusterDescription, CommittedOffset, ConfigChange, ConfigEntry,

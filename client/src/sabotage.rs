@@ -2,7 +2,7 @@
 //! that cannot fail proves nothing.
 //!
 //! Without the feature `sabotage` none can be switched on, and the checks cost nothing.
-#![cfg_attr(not(feature = "simulation"), allow(unreachable_pub, reason = "for simulators only"))]
+#![cfg_attr(not(feature = "sabotage"), allow(unreachable_pub, reason = "for simulators only"))]
 
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

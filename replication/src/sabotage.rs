@@ -80,6 +80,14 @@ pub enum Sabotage {
     IgnoreTransactionTimeout,
     /// The last stable offset is always the high watermark.
     IgnoreOpenTransactions,
+    /// A broker without a lease reports end offsets and committed offsets.
+    NoLease,
+    /// The Produce handler treats `acks=all` as `acks=1`.
+    IgnoreAcks,
+    /// The Fetch handler treats `read_committed` as `read_uncommitted`.
+    IgnoreIsolationLevel,
+    /// A shard does not report changes to fetch sessions, so they return no new records.
+    WakeNoReaders,
 }
 
 #[cfg(feature = "sabotage")]

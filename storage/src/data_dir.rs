@@ -7,7 +7,7 @@ use rustix::fs::FlockOperation;
 use varve_protocol::vocabulary::TimestampMs;
 
 use crate::config::ShardId;
-use crate::disk::{Disk, RealDisk, is_full, is_unreadable, read_file, replace_file};
+use crate::disk::{AnyDisk, Disk, RealDisk, is_full, is_unreadable, read_file, replace_file};
 use crate::format::layout::{
     FORMAT_FILE, LOCK_FILE, PARTITIONS_DIR, SET_ASIDE_DIR, parse_shard_dir,
 };
@@ -20,11 +20,11 @@ pub const FORMAT_VERSION: u32 = 3;
 /// A data directory that is locked by this process. Dropping the value releases the lock.
 #[derive(Debug)]
 pub struct DataDir {
-    disk: RealDisk,
+    disk: AnyDisk,
     path: PathBuf,
     shard_count: u32,
     /// Holds the lock.
-    _lock: std::fs::File,
+    _lock: Option<std::fs::File>,
 }
 
 /// Why a data directory cannot be used.
@@ -83,6 +83,16 @@ impl DataDir {
             Err(error) => return Err(explain(error.into())),
         }
         let disk = RealDisk::open(&path).map_err(explain)?;
+        Ok(Self { _lock: Some(lock), ..Self::open(AnyDisk::Real(disk), &path, shard_count)? })
+    }
+
+    /// Like [`Self::lock`], for a disk that no other process can use. `path` is for messages.
+    ///
+    /// # Errors
+    /// [`DataDirError`].
+    pub fn open(disk: AnyDisk, path: &Path, shard_count: u32) -> Result<Self, DataDirError> {
+        let path = path.to_path_buf();
+        let explain = |source| DataDirError::Io { path: path.clone(), source };
         let (shard_count, is_intact) = match read_format(&disk, &path)? {
             Some(found) => found,
             None => (shard_count.max(1), false),
@@ -94,7 +104,7 @@ impl DataDir {
                 written => written.map_err(explain)?,
             }
         }
-        Ok(Self { disk, path, shard_count, _lock: lock })
+        Ok(Self { disk, path, shard_count, _lock: None })
     }
 
     /// Replaces the directories that all shards share, if they cannot be listed. Call it before
@@ -117,7 +127,7 @@ impl DataDir {
 
     /// The directory as a [`Disk`].
     #[must_use]
-    pub fn disk(&self) -> RealDisk {
+    pub fn disk(&self) -> AnyDisk {
         self.disk.clone()
     }
 
@@ -192,7 +202,7 @@ impl Format {
 }
 
 /// The number of shards, and whether the format file is intact. `None` for an empty directory.
-fn read_format(disk: &RealDisk, path: &Path) -> Result<Option<(u32, bool)>, DataDirError> {
+fn read_format(disk: &impl Disk, path: &Path) -> Result<Option<(u32, bool)>, DataDirError> {
     let explain = |source| DataDirError::Io { path: path.to_owned(), source };
     let format = match read_file(disk, FORMAT_FILE, 4096) {
         Ok(file) => Format::parse(&file),
@@ -222,7 +232,7 @@ fn read_format(disk: &RealDisk, path: &Path) -> Result<Option<(u32, bool)>, Data
     }
 }
 
-fn write_format(disk: &RealDisk, shard_count: u32) -> io::Result<()> {
+fn write_format(disk: &impl Disk, shard_count: u32) -> io::Result<()> {
     replace_file(disk, FORMAT_FILE, &[Format::encode(shard_count).as_bytes()])
 }
 

@@ -1,6 +1,7 @@
 //! Access to files: the [`Disk`] interface, its real and its simulated implementation, and the free
 //! space. This module does not know what the files contain.
 
+mod any;
 mod descriptors;
 mod file;
 mod mem;
@@ -10,6 +11,7 @@ mod small_file;
 mod space;
 mod write_back;
 
+pub use any::{AnyDisk, AnyFile};
 pub(crate) use descriptors::is_exhausted;
 pub use file::{DirEntry, DirectoryFailed, Disk, DiskFile, FailureLatch, OpenMode, SECTOR_BYTES};
 pub(crate) use file::{is_full, is_unreadable};

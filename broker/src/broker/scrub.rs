@@ -31,13 +31,14 @@ pub(super) async fn scrub(broker: Arc<Broker>, mut stopped: watch::Receiver<bool
             for partition in broker.partitions.all() {
                 scrub_one(&partition, rate).await;
             }
-            tokio::time::sleep(interval.saturating_sub(began.elapsed()).max(PAUSE_MIN)).await;
+            tokio::time::sleep(interval.saturating_sub(clock::since(began)).max(PAUSE_MIN)).await;
         }
     };
     tokio::select! {
-        () = scrubbing => {}
-        _ = stopped.wait_for(|stopped| *stopped) => {}
-    }
+    biased;
+            _ = stopped.wait_for(|stopped| *stopped) => {}
+            () = scrubbing => {}
+        }
 }
 
 /// The minimum pause between two passes over all partitions, even if the interval is shorter.

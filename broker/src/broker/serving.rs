@@ -32,6 +32,8 @@ pub(super) struct Serving {
     pub(super) tasks: Tasks,
     /// Closes when the metadata publisher has ended.
     pub(super) publisher_ended: oneshot::Receiver<()>,
+    /// Closes when the metadata thread has ended.
+    pub(super) writer_ended: oneshot::Receiver<()>,
     pub(super) health: Arc<Health>,
     /// `None` in a cluster of one broker.
     pub(super) membership: Option<Membership>,
@@ -41,12 +43,7 @@ pub(super) struct Serving {
 
 impl Serving {
     /// Serves until `stopped` is true, then shuts down in order.
-    pub(super) async fn run(
-        mut self,
-        listener: server::Listener,
-        stopped: watch::Receiver<bool>,
-        ending: oneshot::Sender<()>,
-    ) {
+    pub(super) async fn run(mut self, listener: server::Listener, stopped: watch::Receiver<bool>) {
         self.tasks.spawn_critical(
             "runtime heartbeat",
             record_runtime_heartbeats(Arc::clone(&self.broker), stopped.clone()),
@@ -56,7 +53,7 @@ impl Serving {
         let disk = self.data_dir.disk();
         let watched = monitor_disk_space(Arc::clone(&self.broker), disk, stopped.clone());
         self.tasks.spawn_critical("space watch", watched);
-        self.tasks.spawn_noncritical("scrubber", scrub(Arc::clone(&self.broker), stopped.clone()));
+        self.tasks.spawn("scrubber", scrub(Arc::clone(&self.broker), stopped.clone()));
         self.health.set_listening(true);
         let service = Dispatcher::new(Arc::clone(&self.broker));
         let config = &self.broker.config;
@@ -96,9 +93,9 @@ impl Serving {
         // and the next start applies them.
         let _ = tokio::time::timeout(PUBLISHER_WAIT_MAX, self.publisher_ended).await;
         self.shards.close().await;
+        // An error is expected: the thread drops the sender.
+        let _ = self.writer_ended.await;
         drop(self.data_dir);
-        // An error means that the owner is dropped already.
-        let _ = ending.send(());
     }
 }
 
@@ -106,9 +103,10 @@ impl Serving {
 async fn retry_logs(broker: Arc<Broker>, mut stopped: watch::Receiver<bool>) {
     loop {
         tokio::select! {
-            () = tokio::time::sleep(RETRY_PAUSE) => broker.metadata.retry_logs(),
-            _ = stopped.wait_for(|stopped| *stopped) => return,
-        }
+        biased;
+                    _ = stopped.wait_for(|stopped| *stopped) => return,
+                    () = tokio::time::sleep(RETRY_PAUSE) => broker.metadata.retry_logs(),
+                }
     }
 }
 
@@ -120,9 +118,10 @@ async fn record_runtime_heartbeats(broker: Arc<Broker>, mut stopped: watch::Rece
     let mut last_ms = clock::monotonic_ms();
     loop {
         tokio::select! {
-            _ = beats.tick() => {}
-            _ = stopped.wait_for(|stopped| *stopped) => return,
-        }
+        biased;
+                    _ = stopped.wait_for(|stopped| *stopped) => return,
+                    _ = beats.tick() => {}
+                }
         let now_ms = clock::monotonic_ms();
         let runtime = &broker.metrics.runtime;
         runtime.runtime_heartbeat_ms.set(u64::try_from(now_ms).unwrap_or(0).max(1));

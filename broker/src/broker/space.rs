@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use varve_storage::{AppendOrigin, Disk, DiskSpace, RealDisk};
+use varve_storage::{AnyDisk, AppendOrigin, Disk, DiskSpace};
 
 use super::Broker;
 use super::set_aside::SetAsideMonitor;
@@ -21,7 +21,7 @@ const MEASURE_PAUSE: Duration = Duration::from_millis(500);
 /// Watches the free space until the broker shuts down.
 pub(super) async fn monitor_disk_space(
     broker: Arc<Broker>,
-    disk: RealDisk,
+    disk: AnyDisk,
     mut stopped: watch::Receiver<bool>,
 ) {
     let free_bytes_min = broker.config.storage.free_bytes_min.0;
@@ -75,9 +75,10 @@ pub(super) async fn monitor_disk_space(
             Err(_) => {}
         }
         tokio::select! {
-            () = tokio::time::sleep(MEASURE_PAUSE) => {}
-            _ = stopped.wait_for(|stopped| *stopped) => return,
-        }
+        biased;
+                    _ = stopped.wait_for(|stopped| *stopped) => return,
+                    () = tokio::time::sleep(MEASURE_PAUSE) => {}
+                }
     }
 }
 

@@ -38,12 +38,13 @@ pub(super) async fn send_heartbeats(
     let mut is_clock_wrong = false;
     loop {
         tokio::select! {
-            _ = beats.tick() => {}
-            () = tokio::time::sleep(FENCED_HEARTBEAT_INTERVAL), if is_fenced => {}
-            // A new controller receives a heartbeat at once.
-            Ok(()) = controllers.changed() => {}
-            _ = stopped.wait_for(|stopped| *stopped) => return,
-        }
+        biased;
+                    _ = stopped.wait_for(|stopped| *stopped) => return,
+                    _ = beats.tick() => {}
+                    () = tokio::time::sleep(FENCED_HEARTBEAT_INTERVAL), if is_fenced => {}
+                    // A new controller receives a heartbeat at once.
+                    Ok(()) = controllers.changed() => {}
+                }
         // If this fails, the next heartbeat tries again.
         if peers.epoch() < 0 {
             let _ = ask_registration(metadata, &peers, &registration).await;

@@ -1,6 +1,6 @@
 //! Passes events of the connections between brokers to the metadata.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use varve_protocol::vocabulary::BrokerId;
@@ -10,7 +10,7 @@ use crate::peers::{LogExtent, PeerHost, Peers};
 
 /// Sends quorum messages once there are connections.
 #[derive(Debug, Default)]
-pub(crate) struct PeersTransport(pub(super) OnceLock<Peers>);
+pub(crate) struct PeersTransport(pub(super) OnceLock<Arc<Peers>>);
 
 impl QuorumTransport for PeersTransport {
     fn send(&self, to: BrokerId, messages: Vec<Bytes>) {
@@ -24,8 +24,14 @@ impl QuorumTransport for PeersTransport {
 #[derive(Debug)]
 pub(super) struct Host {
     pub(super) metadata: MetadataHandle,
-    /// Set once they exist.
-    pub(super) peers: OnceLock<Peers>,
+    /// Set once they exist. Weak, because they own this host.
+    pub(super) peers: OnceLock<Weak<Peers>>,
+}
+
+impl Host {
+    fn peers(&self) -> Option<Arc<Peers>> {
+        self.peers.get()?.upgrade()
+    }
 }
 
 impl PeerHost for Host {
@@ -50,22 +56,22 @@ impl PeerHost for Host {
     }
 
     fn on_peer_address(&self, broker: BrokerId, address: &str) {
-        if let Some(peers) = self.peers.get() {
+        if let Some(peers) = self.peers() {
             peers.on_confirmed_address(broker, address);
         }
     }
 
     fn on_reported_address(&self, broker: BrokerId, address: &str) {
-        if let Some(peers) = self.peers.get() {
+        if let Some(peers) = self.peers() {
             peers.on_reported_address(broker, address);
         }
     }
 
     fn learned_addresses(&self) -> Vec<(BrokerId, String)> {
-        self.peers.get().map(Peers::learned_addresses).unwrap_or_default()
+        self.peers().map(|peers| peers.learned_addresses()).unwrap_or_default()
     }
 
     fn has_other_incarnation(&self, broker: BrokerId, incarnation: u128) -> bool {
-        self.peers.get().is_some_and(|peers| peers.has_other_incarnation(broker, incarnation))
+        self.peers().is_some_and(|peers| peers.has_other_incarnation(broker, incarnation))
     }
 }

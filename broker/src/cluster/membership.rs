@@ -43,6 +43,7 @@ pub(crate) struct Membership {
     pub(crate) forwarder: Arc<Forwarder>,
     partitions: watch::Sender<Option<Partitions>>,
     broker: watch::Sender<Option<Arc<Broker>>>,
+    fetcher_manager: OnceLock<Arc<ReplicaFetcherManager>>,
     stop: watch::Sender<bool>,
 }
 
@@ -70,8 +71,9 @@ impl Membership {
             addresses,
         };
         let peers = Peers::start(options, Arc::clone(&host));
+        let shared = Arc::new(peers.clone());
         let first =
-            transport.0.set(peers.clone()).is_ok() && peer_host.peers.set(peers.clone()).is_ok();
+            peer_host.peers.set(Arc::downgrade(&shared)).is_ok() && transport.0.set(shared).is_ok();
         assert!(first, "a broker is started once");
         let (partitions, started_partitions) = watch::channel(None);
         let (broker, started_broker) = watch::channel(None);
@@ -94,20 +96,22 @@ impl Membership {
         });
         spawn::critical("addresses", follow_addresses(metadata.clone(), peers.clone()));
         let forwarder = Arc::new(Forwarder::new(peers.clone(), metadata.clone()));
-        metadata.set_gateway(Arc::clone(&forwarder) as _);
+        metadata.set_gateway(Arc::downgrade(&forwarder) as _);
         let metadata = metadata.clone();
-        Ok(Membership { peers, metadata, forwarder, partitions, broker, stop })
+        let fetcher_manager = OnceLock::new();
+        Ok(Membership { peers, metadata, forwarder, partitions, broker, fetcher_manager, stop })
     }
 
     /// Starts replication once there are logs. Must be called before the shards receive their
     /// roles.
     pub(crate) fn replicate(&self, partitions: &Partitions) {
         let proposals = Arc::new(PendingProposals::default());
-        let runtime = tokio::runtime::Handle::current();
+
         let (peers, pending_proposals) = (self.peers.clone(), Arc::clone(&proposals));
         let fetcher_manager =
-            ReplicaFetcherManager::new(peers, partitions.clone(), runtime, pending_proposals);
-        partitions.set_events(Arc::new(fetcher_manager));
+            ReplicaFetcherManager::new(peers, partitions.clone(), pending_proposals);
+        let fetcher_manager = self.fetcher_manager.get_or_init(|| Arc::new(fetcher_manager));
+        partitions.set_events(Arc::downgrade(fetcher_manager) as _);
         self.partitions.send_replace(Some(partitions.clone()));
         let controller = Controller {
             metadata: self.metadata.clone(),

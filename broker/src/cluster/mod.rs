@@ -32,4 +32,3 @@ mod transaction_requests;
 pub(crate) use host::PeersTransport;
 pub use join_error::JoinError;
 pub(crate) use membership::{Membership, until_true};
-pub(crate) use registration::registration_request;

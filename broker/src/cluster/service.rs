@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::peer_hello::KnownPeer;
@@ -20,6 +19,7 @@ use varve_protocol::messages::{
 };
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition};
 use varve_protocol::wire::{ApiKey, Reader, RequestHeader, encode_response};
+use varve_runtime::Executor;
 
 use super::incoming::{IncomingRequest, answer, close_for_wrong_sender, later, malformed, started};
 use super::{decide, forward, transaction_requests};
@@ -404,10 +404,10 @@ impl Service for InternalService {
 
     /// A follower's connection continues on the thread of the shard that has its partitions. That
     /// thread then sends new records without waking another one.
-    fn next_runtime(&self, session: &PeerSession) -> Option<Handle> {
+    fn next_executor(&self, session: &PeerSession) -> Option<Arc<dyn Executor>> {
         let shard = session.fetches.shard()?;
         let partitions = self.parts.partitions.borrow();
-        Some(partitions.as_ref()?.shard_runtime(shard).clone())
+        Some(partitions.as_ref()?.shard_executor(shard).clone())
     }
 
     fn call(&self, remote: &Peer, session: &mut PeerSession, frame: Bytes) -> Reply {

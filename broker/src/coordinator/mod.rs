@@ -18,7 +18,6 @@ mod shard;
 mod tests;
 pub mod transactions;
 
-pub(crate) use load::{LoadError, load};
-pub(crate) use shard::is_live;
+#[cfg(test)]
+pub(crate) use load::load;
 pub use varve_coordinator::{AppendId, Now, Phase, StateMachine, TransactionMarker};
-pub(crate) use varve_coordinator::{CoordinatorCore, Output};

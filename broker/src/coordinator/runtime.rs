@@ -13,7 +13,7 @@ use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 use varve_coordinator::{Now, StateMachine, Token, partition_of};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{PartitionIndex, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition};
 
 use super::kind::CoordinatorKind;
 use super::shard::{CoordinatorContext, CoordinatorShard};
@@ -135,7 +135,6 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
     fn start_coordinator(&self, partition: TopicIdPartition) -> Arc<CoordinatorShard<K>> {
         let coordinator = CoordinatorShard::new(partition, Arc::clone(&self.shared.context));
         let mut tasks = self.shared.tasks.lock();
-        tasks.forget_finished();
         tasks.spawn_critical(K::TASK, Arc::clone(&coordinator).run());
         coordinator
     }
@@ -287,6 +286,21 @@ impl<K: CoordinatorKind> CoordinatorRuntime<K> {
                     .step(|machine, _| machine.phase().require_active().map(|()| read(machine)))
             })
             .collect()
+    }
+
+    /// Calls `read` for every coordinator that is ready, with its partition and leader epoch.
+    pub(crate) fn each_active(
+        &self,
+        mut read: impl FnMut(TopicIdPartition, LeaderEpoch, &K::Machine),
+    ) {
+        for coordinator in self.coordinators() {
+            let Some(epoch) = coordinator.epoch() else { continue };
+            coordinator.step(|machine, _| {
+                if machine.phase().require_active().is_ok() {
+                    read(coordinator.partition, epoch, machine);
+                }
+            });
+        }
     }
 
     /// Stops all coordinators. Pending requests receive NOT_COORDINATOR; running appends may or may

@@ -20,6 +20,7 @@ use varve_coordinator::{
 };
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{Acks, LeaderEpoch, TopicId, TopicIdPartition};
+use varve_replication::sabotage::{self, Sabotage};
 
 use super::kind::{CoordinatorKind, LogEvent};
 use super::load::{LoadError, LoadedLog, load};
@@ -189,9 +190,10 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
                 return;
             }
             tokio::select! {
-                () = turned => {}
-                () = &mut over => return,
-            }
+            biased;
+                            () = turned => {}
+                            () = &mut over => return,
+                        }
         }
     }
 
@@ -284,14 +286,15 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
                 running_append = self.start_append();
             }
             tokio::select! {
-                results = append_results(&mut running_append) => {
-                    if let Some(append) = running_append.take() {
-                        self.on_appended(&append.ids, &results);
-                    }
-                }
-                () = self.wake.notified() => {}
-                () = sleep_until(deadline) => {}
-            }
+            biased;
+                            results = append_results(&mut running_append) => {
+                                if let Some(append) = running_append.take() {
+                                    self.on_appended(&append.ids, &results);
+                                }
+                            }
+                            () = self.wake.notified() => {}
+                            () = sleep_until(deadline) => {}
+                        }
         }
     }
 
@@ -337,9 +340,10 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         let mut retry = std::pin::pin!(tokio::time::sleep(LOAD_RETRY));
         while !is_over() {
             tokio::select! {
-                () = self.wake.notified() => {}
-                () = retry.as_mut() => return,
-            }
+            biased;
+                            () = self.wake.notified() => {}
+                            () = retry.as_mut() => return,
+                        }
         }
     }
 
@@ -398,13 +402,15 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
             waiter.take_changed();
             let is_led = handle.is_leader() && handle.leader_epoch() == epoch;
             let is_committed = handle.high_watermark() >= handle.reader().log_end();
-            if is_led && handle.is_high_watermark_current() && is_committed {
+            let is_current = handle.is_high_watermark_current() && is_committed;
+            if is_led && (is_current || sabotage::is_on(Sabotage::LoadGroupsEarly)) {
                 return Some(handle);
             }
             tokio::select! {
-                () = waiter.woken() => {}
-                () = tokio::time::sleep(LOG_RETRY) => {}
-            }
+            biased;
+                            () = waiter.woken() => {}
+                            () = tokio::time::sleep(LOG_RETRY) => {}
+                        }
         }
     }
 

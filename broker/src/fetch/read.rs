@@ -9,7 +9,8 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::{AbortedTransaction, EpochEndOffset, PartitionData};
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
 use varve_protocol::wire::{RecordPiece, RecordSet};
-use varve_storage::{LogReader, ReadError, ReadSlices, RealDisk};
+use varve_replication::sabotage::{self, Sabotage};
+use varve_storage::{AnyDisk, LogReader, ReadError, ReadSlices};
 
 use super::session::{MarkedPartition, RequestedPartition};
 use crate::shard::error_codes::read_error;
@@ -64,6 +65,9 @@ fn is_hot(target: &Target, bounds: Bounds) -> bool {
 }
 
 fn upper(handle: &PartitionHandle, bounds: Bounds) -> Offset {
+    if sabotage::is_on(Sabotage::ServeAboveHighWatermark) {
+        return handle.log_end();
+    }
     if bounds.is_read_committed { handle.last_stable_offset() } else { handle.high_watermark() }
 }
 
@@ -200,7 +204,7 @@ fn records(
 
 /// Returns the aborted transactions with records or markers in `from..end`, which was just read.
 fn aborted_transactions(
-    reader: &LogReader<RealDisk>,
+    reader: &LogReader<AnyDisk>,
     from: Offset,
     end: Offset,
 ) -> Result<Vec<AbortedTransaction>, ReadError> {
@@ -221,7 +225,7 @@ fn aborted_transactions(
 /// Converts the result of a read for a response. The data is in the page cache, because it was just
 /// read for verification, or just appended. So `sendfile` on a network worker does not wait for the
 /// disk.
-pub(crate) fn record_set(read: ReadSlices<RealDisk>) -> RecordSet {
+pub(crate) fn record_set(read: ReadSlices<AnyDisk>) -> RecordSet {
     let piece = |slice| RecordPiece::Source(Arc::new(slice));
     RecordSet { pieces: read.slices.into_iter().map(piece).collect() }
 }

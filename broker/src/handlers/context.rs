@@ -94,7 +94,7 @@ impl RequestContext {
     pub(crate) async fn remotely<T>(&self, waiting: impl Future<Output = T>) -> T {
         let began = clock::now();
         let outcome = waiting.await;
-        self.note_remote(began.elapsed());
+        self.note_remote(clock::since(began));
         outcome
     }
 

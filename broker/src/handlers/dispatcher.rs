@@ -166,7 +166,7 @@ impl Dispatcher {
         let forwarder = Arc::clone(forwarder);
         let dispatcher = Dispatcher::new(Arc::clone(&self.broker));
         Reply::Later(Box::pin(async move {
-            let queued = incoming.began.elapsed();
+            let queued = clock::since(incoming.began);
             let forwarded = forwarder.forward(&request);
             let forwarded = async {
                 if route.handled_by == HandledBy::Controller {
@@ -179,7 +179,9 @@ impl Dispatcher {
             match forwarded.await {
                 Ok(response) => {
                     incoming.context.note_queued(queued);
-                    incoming.context.note_remote(incoming.began.elapsed().saturating_sub(queued));
+                    incoming
+                        .context
+                        .note_remote(clock::since(incoming.began).saturating_sub(queued));
                     let IncomingRequest { api, correlation_id, context, began, .. } = &incoming;
                     let (api, correlation_id, began) = (*api, *correlation_id, *began);
                     let request = CompletedRequest { api, correlation_id, context, began };
@@ -269,7 +271,7 @@ impl Dispatcher {
             let _decoded = decoded;
             // Requests of a connection are handled in order, so the time until now was spent in the
             // queue.
-            context.note_queued(began.elapsed());
+            context.note_queued(clock::since(began));
             let mut response = R::handle(&broker, &context, request).await;
             let request = CompletedRequest { api, correlation_id, context: &context, began };
             request.encode(&broker, version, &mut response)
@@ -372,7 +374,7 @@ struct CompletedRequest<'a> {
 
 impl CompletedRequest<'_> {
     fn observe(&self, broker: &Broker) {
-        let (api, took) = (self.api.code(), self.began.elapsed());
+        let (api, took) = (self.api.code(), clock::since(self.began));
         let (queued, remote) = self.context.waited();
         let requests = &broker.metrics.requests;
         requests.observe(api, self.context.first_error(), took);

@@ -1,6 +1,6 @@
 //! Access to the controller and to the state of the quorum.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
@@ -15,14 +15,14 @@ use crate::peers::LogExtent;
 impl MetadataHandle {
     /// Sets how this broker sends its own requests to a controller on another broker. Called once,
     /// before requests are served.
-    pub fn set_gateway(&self, gateway: Arc<dyn ControllerGateway>) {
+    pub fn set_gateway(&self, gateway: Weak<dyn ControllerGateway>) {
         let first = self.shared.gateway.set(gateway).is_ok();
         assert!(first, "the gateway is set once");
     }
 
     /// The gateway to the controller, if another broker is the controller.
-    pub(super) fn gateway(&self) -> Option<&Arc<dyn ControllerGateway>> {
-        self.shared.gateway.get().filter(|_| !self.is_controller())
+    pub(super) fn gateway(&self) -> Option<Arc<dyn ControllerGateway>> {
+        self.shared.gateway.get().filter(|_| !self.is_controller())?.upgrade()
     }
 
     /// The active controller, as far as this broker knows.

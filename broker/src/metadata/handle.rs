@@ -4,7 +4,7 @@
 //! is durable, published, and its logs are ready.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
@@ -52,7 +52,7 @@ pub(super) struct Shared {
     pub(super) broker_id: BrokerId,
     pub(super) fixed: StaticConfig,
     /// Forwards changes to a controller on another broker.
-    pub(super) gateway: OnceLock<Arc<dyn ControllerGateway>>,
+    pub(super) gateway: OnceLock<Weak<dyn ControllerGateway>>,
     /// The controller, as far as this broker knows.
     pub(super) controller: watch::Receiver<Option<BrokerId>>,
     pub(super) status: watch::Receiver<Arc<QuorumStatus>>,
@@ -220,7 +220,8 @@ impl MetadataHandle {
 
     /// The newest image that this broker has received. It can be seconds ahead of [`Self::image`]
     /// while logs are created, so use it only for decisions that need no log.
-    pub(crate) fn committed(&self) -> Arc<MetadataImage> {
+    #[must_use]
+    pub fn committed(&self) -> Arc<MetadataImage> {
         self.shared.committed.load_full()
     }
 

@@ -19,6 +19,7 @@ pub mod handle;
 mod host;
 mod hosted;
 mod node;
+mod observer;
 mod pending_heartbeats;
 mod planner;
 mod producer_ids;
@@ -40,6 +41,7 @@ pub use handle::{EnsureTopicError, InternalTopic, MetadataHandle, MetadataUpdate
 pub use host::{HostError, HostFuture, HostedLog, PartitionHost};
 pub(crate) use hosted::log_epochs;
 pub use node::QuorumTransport;
+pub use observer::MetadataObserver;
 pub(crate) use producer_ids::ProducerIds;
 pub use publisher::{HostReady, MetadataPublisher};
 pub use reconcile::{ReconcileError, Reconciled, reconcile};

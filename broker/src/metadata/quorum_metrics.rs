@@ -40,7 +40,7 @@ impl QuorumLog for TimedLog {
     fn persist(&mut self, persist: &Persist) -> Result<(), AppendError> {
         let began = clock::now();
         let written = self.log.persist(persist);
-        let took = began.elapsed();
+        let took = clock::since(began);
         self.metrics.fsync_duration.observe(took);
         if !persist.entries.is_empty() {
             self.metrics.append_duration.observe(took);

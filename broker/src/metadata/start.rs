@@ -17,6 +17,7 @@ use varve_storage::Disk;
 
 use super::handle::MetadataHandle;
 use super::node::{Node, QuorumTransport};
+use super::observer::MetadataObserver;
 use super::pending_heartbeats::PendingHeartbeats;
 use super::planner::Planner;
 use super::publisher::MetadataPublisher;
@@ -78,6 +79,9 @@ pub struct MetadataOptions {
     pub is_alone: bool,
     /// The metric for syncs of the quorum's log.
     pub fsync_duration: Arc<Histogram>,
+    /// A snapshot is due after at least this many bytes of entries.
+    pub snapshot_bytes_min: u64,
+    pub observer: Option<Arc<dyn MetadataObserver>>,
 }
 
 impl MetadataOptions {
@@ -114,6 +118,8 @@ impl MetadataOptions {
             cluster_id: config.cluster.id.clone(),
             is_alone: config.cluster.voters.is_empty(),
             fsync_duration: Arc::default(),
+            snapshot_bytes_min: SNAPSHOT_ENTRY_BYTES_MIN,
+            observer: None,
         }
     }
 }
@@ -151,7 +157,7 @@ impl OpenedMetadata {
         };
         let store_options = StoreOptions {
             is_alone: options.is_alone,
-            snapshot_bytes_min: SNAPSHOT_ENTRY_BYTES_MIN,
+            snapshot_bytes_min: options.snapshot_bytes_min,
             clock: Box::new(clock::wall),
         };
         let (log, recovered) = MetadataStore::open(disk, owner, store_options)?;
@@ -161,7 +167,11 @@ impl OpenedMetadata {
         if options.cluster_id.is_none() {
             options.cluster_id.clone_from(&recovered.cluster_id);
         }
-        Ok(Self::new(Box::new(log), recovered, options))
+        let mut log: Box<dyn QuorumLog> = Box::new(log);
+        if let Some(observer) = &options.observer {
+            log = observer.on_opened(log, &recovered.quorum);
+        }
+        Ok(Self::new(log, recovered, options))
     }
 
     /// Where the brokers listen for each other, by entries that may not be shown yet.
@@ -207,7 +217,13 @@ impl OpenedMetadata {
     ) -> Result<StartedMetadata, ChangeError> {
         let Self { image, log, quorum, options, .. } = self;
         let MetadataOptions {
-            registration, settings, cluster_id, is_alone, fsync_duration, ..
+            registration,
+            settings,
+            cluster_id,
+            is_alone,
+            fsync_duration,
+            observer,
+            ..
         } = options;
         let (broker_id, incarnation) = (registration.id, registration.incarnation);
         let fixed = settings.fixed.clone();
@@ -230,6 +246,7 @@ impl OpenedMetadata {
             metrics,
         );
         shared.applied.send_replace(node.status().applied);
+        observer.iter().for_each(|observer| observer.on_started(&handle, incarnation));
         let (batches_in, batches) = mpsc::channel(BATCHES_MAX);
         let writer = MetadataWriter {
             commands,

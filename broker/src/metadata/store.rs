@@ -33,7 +33,7 @@ use crate::peers::internal_address;
 pub const METADATA_DIRECTORY: &str = "metadata";
 /// A snapshot is written after this many bytes of entries, or after the size of the last snapshot
 /// if that is larger. All snapshots together therefore cost no more than the entries.
-pub(super) const SNAPSHOT_ENTRY_BYTES_MIN: u64 = 1 << 20;
+pub(crate) const SNAPSHOT_ENTRY_BYTES_MIN: u64 = 1 << 20;
 
 /// A durable log of the quorum's entries, its vote and a snapshot.
 pub trait QuorumLog: Send {

@@ -10,9 +10,11 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, watch};
+use tokio::time::{MissedTickBehavior, interval_at};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::BrokerId;
 use varve_replication::quorum::QuorumStatus;
+use varve_runtime::with_environment;
 
 use super::handle::{Command, Shared};
 use super::node::{Batch, Node, QuorumTransport};
@@ -23,7 +25,6 @@ use crate::controller::plan::plan_internal_replicas;
 use crate::controller::{
     EnsureClusterId, GrowInternalTopics, Heartbeat, HeartbeatOutcome, Liveness, LivenessChange,
 };
-use crate::ticker::{Ticker, Woken};
 
 /// Between two ticks of the quorum's clock.
 pub const QUORUM_TICK: Duration = Duration::from_millis(50);
@@ -61,66 +62,43 @@ pub struct MetadataWriter {
 }
 
 impl MetadataWriter {
-    /// Runs until [`super::MetadataHandle::shutdown`] or until every handle is dropped. Blocks: do
-    /// not call it on an async worker.
-    ///
-    /// A panic ends the process, since the state of the quorum is then uncertain. A restart
-    /// recovers it.
-    pub fn run(mut self) {
-        let _abort = crate::spawn::AbortOnPanic("metadata");
+    /// Runs until [`super::MetadataHandle::shutdown`] or until every handle is dropped. It blocks on
+    /// the disk, so it needs its own thread.
+    pub async fn run(mut self) {
         let mut commands = Vec::with_capacity(BATCH_COMMANDS_MAX);
-        let mut ticker = (!self.is_alone).then(|| Ticker::new(QUORUM_TICK));
-        while self.step(clock::monotonic_ms()) {
+        let mut ticks = interval_at((clock::now() + QUORUM_TICK).into(), QUORUM_TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while self.step(clock::monotonic_ms()).await {
             if self.node.must_restart() {
                 tracing::error!("exiting to discard the metadata; start the broker again");
-                std::process::exit(1);
+                return with_environment(|environment| environment.exit());
             }
-            let queue = &mut self.commands;
-            let woken = match &mut ticker {
-                Some(ticker) => ticker.recv_many(queue, &mut commands, BATCH_COMMANDS_MAX),
-                None if queue.blocking_recv_many(&mut commands, BATCH_COMMANDS_MAX) == 0 => return,
-                None => Woken::Ready { has_ticked: false },
+            let has_ticked = tokio::select! {
+                biased;
+                _ = ticks.tick(), if !self.is_alone => true,
+                count = self.commands.recv_many(&mut commands, BATCH_COMMANDS_MAX) => match count {
+                    0 => return,
+                    _ => false,
+                },
             };
-            let Woken::Ready { has_ticked } = woken else { return };
+            if has_ticked {
+                let queued = std::iter::from_fn(|| self.commands.try_recv().ok());
+                commands.extend(queued.take(BATCH_COMMANDS_MAX));
+            }
             if !self.on_commands(&mut commands, has_ticked, clock::monotonic_ms()) {
                 return;
             }
         }
     }
 
-    /// Like [`Self::run`], but processes only the commands that are queued now, on the caller's
-    /// thread and clock. A simulator steps the thread this way. Returns whether it goes on.
-    pub fn run_ready(&mut self, mut has_ticked: bool, now_ms: i64) -> bool {
-        let mut commands = Vec::new();
-        while self.step(now_ms) {
-            while commands.len() < BATCH_COMMANDS_MAX
-                && let Ok(command) = self.commands.try_recv()
-            {
-                commands.push(command);
-            }
-            if commands.is_empty() && !has_ticked {
-                return true;
-            }
-            if !self.on_commands(&mut commands, std::mem::take(&mut has_ticked), now_ms) {
-                return false;
-            }
-        }
-        false
-    }
-
-    /// Whether commands wait.
-    pub(crate) fn has_commands(&self) -> bool {
-        !self.commands.is_empty()
-    }
-
     /// Does all pending work, first what the start has left. Returns false once the publisher has
     /// ended.
-    fn step(&mut self, now_ms: i64) -> bool {
+    async fn step(&mut self, now_ms: i64) -> bool {
         if let Some(batch) = self.node.step(&*self.transport) {
             self.shared.committed.store(Arc::clone(&batch.image));
             self.backlog.push_back(batch);
         }
-        if !self.forward_batches() {
+        if !self.forward_batches().await {
             return false;
         }
         self.publish();
@@ -233,12 +211,13 @@ impl MetadataWriter {
 
     /// Passes batches to the publisher. Returns whether the publisher still runs. With several
     /// voters this does not wait: a broker that creates many logs must keep sending heartbeats.
-    fn forward_batches(&mut self) -> bool {
+    async fn forward_batches(&mut self) -> bool {
         while let Some(batch) = self.backlog.pop_front() {
-            let members = &self.status.borrow().membership;
+            let status = Arc::clone(&self.status.borrow());
+            let members = &status.membership;
             let is_alone = members.voters.len() + members.learners.len() <= 1;
             if is_alone || self.backlog.len() >= BACKLOG_MAX {
-                if self.batches.blocking_send(batch).is_err() {
+                if self.batches.send(batch).await.is_err() {
                     return false;
                 }
                 continue;

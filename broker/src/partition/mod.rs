@@ -26,7 +26,7 @@ pub(crate) use waiting::{Waiting, WaitingAppend};
 
 /// A partition that has a replica on this broker.
 #[derive(Debug)]
-pub(crate) struct Partition {
+pub struct Partition {
     replica: Replica,
     pub(crate) waiting: Waiting,
     pub(crate) refusals: Refusals,
@@ -106,7 +106,7 @@ impl Partition {
     }
 
     /// The role to publish.
-    pub(crate) fn view(&self) -> RoleView {
+    pub fn view(&self) -> RoleView {
         let (name, epoch_start) = match self.replica.role() {
             Role::Leader(leader) => (ReplicaRole::Leader, leader.epoch_start()),
             Role::Follower(_) => (ReplicaRole::Follower, Offset(0)),
@@ -122,7 +122,7 @@ impl Partition {
         }
     }
 
-    pub(crate) fn positions(&self) -> &Positions {
+    pub fn positions(&self) -> &Positions {
         self.replica.positions()
     }
 
@@ -130,7 +130,7 @@ impl Partition {
         self.positions().high_watermark
     }
 
-    pub(crate) fn leader(&self) -> Option<&LeaderReplica> {
+    pub fn leader(&self) -> Option<&LeaderReplica> {
         match self.replica.role() {
             Role::Leader(leader) => Some(leader),
             _ => None,
@@ -141,7 +141,7 @@ impl Partition {
         self.replica.leader_mut()
     }
 
-    pub(crate) fn follower(&self) -> Option<&FollowerReplica> {
+    pub fn follower(&self) -> Option<&FollowerReplica> {
         match self.replica.role() {
             Role::Follower(follower) => Some(follower),
             _ => None,

@@ -1,14 +1,12 @@
 //! The transport between brokers. The configuration selects one for the whole cluster.
 
-use std::sync::Arc;
-
 use varve_protocol::vocabulary::BrokerId;
 
 use super::dial_error::DialError;
 use super::quic::QuicLinks;
 use super::shared::Shared;
 use super::trust::PeerTrust;
-use super::wire::{Halves, PeerIncoming, PeerOutgoing, connect, over_tls};
+use super::wire::{Halves, connect, over_tls, plain};
 
 /// How brokers talk to each other.
 #[derive(Clone, Debug, Default)]
@@ -71,11 +69,7 @@ impl PeerConnector {
         address: &str,
     ) -> Result<Halves, DialError> {
         match self {
-            PeerConnector::Tcp => {
-                let stream = Arc::new(connect(address).await?);
-                let incoming = PeerIncoming::Tcp(Arc::clone(&stream));
-                Ok(Halves { incoming, outgoing: PeerOutgoing::Tcp(stream) })
-            }
+            PeerConnector::Tcp => Ok(plain(connect(address).await?)),
             PeerConnector::Tls(trust) => over_tls(trust, peer, connect(address).await?).await,
             PeerConnector::Quic(trust, links) => links.open(shared, trust, peer, address).await,
         }

@@ -5,7 +5,7 @@
 //! connected: quorum messages are dropped, since the quorum repeats what matters, and requests wait
 //! for the connection.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
@@ -267,10 +267,11 @@ impl Link {
             }
             self.log_refusals(&failures, &mut refusals);
             tokio::select! {
-                () = tokio::time::sleep(pause) => {}
-                _ = self.addresses.changed() => {}
-                _ = self.stop.wait_for(|stop| *stop) => return,
-            }
+            biased;
+                            _ = self.stop.wait_for(|stop| *stop) => return,
+                            () = tokio::time::sleep(pause) => {}
+                            _ = self.addresses.changed() => {}
+                        }
         }
     }
 
@@ -298,16 +299,17 @@ impl Link {
     async fn exchange(&mut self, incoming: PeerIncoming, outgoing: PeerOutgoing) {
         // Frames that were queued while the last connection broke are obsolete.
         while self.queue.try_recv().is_ok() {}
-        let pending = Mutex::new(HashMap::new());
+        let pending = Mutex::new(BTreeMap::new());
         self.state.send_replace(LinkState::Connected);
         let Shared { sent, received, budget, limits, .. } = &self.dialer.shared;
         let why = tokio::select! {
-            why = write_queued(&mut self.queue, outgoing, &pending, sent) => why,
-            why = read_answers(incoming, &pending, (budget, limits), received) => why,
-            () = redial_requested(&self.redial) => "another process has the same broker id".to_owned(),
-            () = wait_until_hello_due(&self.dialer.shared, self.lane) => "the broker has not joined a cluster".to_owned(),
-            _ = self.stop.wait_for(|stop| *stop) => "shutting down".to_owned(),
-        };
+        biased;
+                    _ = self.stop.wait_for(|stop| *stop) => "shutting down".to_owned(),
+                    why = read_answers(incoming, &pending, (budget, limits), received) => why,
+                    why = write_queued(&mut self.queue, outgoing, &pending, sent) => why,
+                    () = redial_requested(&self.redial) => "another process has the same broker id".to_owned(),
+                    () = wait_until_hello_due(&self.dialer.shared, self.lane) => "the broker has not joined a cluster".to_owned(),
+                };
         self.state.send_replace(LinkState::Lost);
         tracing::debug!(
             broker = %self.peer, lane = ?self.lane, reason = why,
@@ -337,7 +339,7 @@ async fn wait_until_hello_due(shared: &Shared, lane: Lane) {
 }
 
 /// Receivers of pending responses by correlation id. Guarded for a lookup.
-type Pending = Mutex<HashMap<i32, oneshot::Sender<Bytes>>>;
+type Pending = Mutex<BTreeMap<i32, oneshot::Sender<Bytes>>>;
 
 async fn write_queued(
     queue: &mut mpsc::Receiver<Outgoing>,

@@ -38,12 +38,12 @@ mod wire;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use addresses::{AddressBook, internal_address};
+pub(crate) use addresses::internal_address;
 pub use connector::PeerTransport;
 #[cfg(test)]
 use dial::dial;
-pub(crate) use dial::{Dialer, NEXT_ADDRESS_AFTER, dial_any};
-pub(crate) use dial_error::{DIAL_TIMEOUT, DialError};
+pub(crate) use dial::{Dialer, dial_any};
+pub(crate) use dial_error::DialError;
 pub use error::PeerError;
 pub(crate) use frames::{decode, encode};
 pub use hello::{HelloRefused, PeerIdentity};

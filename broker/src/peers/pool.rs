@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use varve_protocol::messages::QuorumMessagesRequest;
 use varve_protocol::vocabulary::BrokerId;
 use varve_protocol::wire::Request;
+use varve_runtime::Executor;
 
 use super::addresses::AddressBook;
 use super::connector::PeerTransport;
@@ -60,8 +61,8 @@ struct Links {
     addresses: Mutex<AddressBook>,
     /// Guarded for a lookup, or while brokers are added and removed.
     open: RwLock<BTreeMap<(BrokerId, Lane), LinkHandle>>,
-    /// Runs the links. Fetchers on other runtimes can open links, too.
-    runtime: tokio::runtime::Handle,
+    /// Runs the links. Fetchers on other threads can open links, too.
+    workers: Arc<dyn Executor>,
 }
 
 impl Peers {
@@ -84,8 +85,8 @@ impl Peers {
             refusals: Mutex::default(),
             cluster: OnceLock::new(),
         };
-        let runtime = tokio::runtime::Handle::current();
-        let links = Arc::new(Links { addresses, open: RwLock::default(), runtime });
+        let workers = spawn::executor();
+        let links = Arc::new(Links { addresses, open: RwLock::default(), workers });
         let peers = Peers { dialer: Arc::new(Dialer::new(shared, transport)), links };
         peers.on_image(&peers.dialer.shared.host.image());
         peers
@@ -119,7 +120,7 @@ impl Peers {
                 let dialer = Arc::clone(&self.dialer);
                 let (link, handle) = Link::new(dialer, peer, lane, addresses.clone(), stop);
                 links.insert((peer, lane), handle);
-                spawn::critical_on(&self.links.runtime, "link", link.run());
+                spawn::critical_on(&*self.links.workers, "link", link.run());
             }
         }
     }

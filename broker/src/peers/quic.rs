@@ -22,6 +22,7 @@ use quinn::{
     IdleTimeout, MtuDiscoveryConfig, TokioRuntime, TransportConfig, VarInt,
 };
 use varve_protocol::vocabulary::BrokerId;
+use varve_runtime::Socket;
 
 use super::dial_error::DialError;
 use super::hello::HelloRefused;
@@ -112,9 +113,11 @@ impl QuicLinks {
         peer: BrokerId,
         address: &str,
     ) -> Result<PeerConnection, DialError> {
-        let stream = connect(address).await?;
+        let Socket::Tcp(stream) = connect(address).await? else {
+            return Err(DialError::Quic("the environment has no UDP".to_owned()));
+        };
         let remote = stream.peer_addr().map_err(DialError::Connect)?;
-        let watch = over_tls(trust, peer, stream).await?;
+        let watch = over_tls(trust, peer, Socket::Tcp(stream)).await?;
         let watch = exchange_hello(shared, peer, Lane::Watch, watch).await?;
         let endpoint = endpoint(remote).map_err(DialError::Connect)?;
         let name = trust.names.of(peer);

@@ -111,11 +111,20 @@ async fn listen(broker: i32, host: &Arc<Host>) -> (SocketAddr, oneshot::Sender<(
     let (stop, stopped) = oneshot::channel::<()>();
     let shutdown = async { drop(stopped.await) };
     let metrics = Arc::new(Metrics::new());
-    spawn::detached(async move {
+    spawn::noncritical("test", async move {
         let patience = Duration::ZERO;
         let memory = ServerMemory::between_brokers(&Memory::new(&MemoryConfig::default()));
         let limits = (limits(), memory);
-        server::serve(listener, service, limits, metrics, shutdown, patience).await.unwrap();
+        server::serve(
+            server::Listener::new(Box::new(listener)),
+            service,
+            limits,
+            metrics,
+            shutdown,
+            patience,
+        )
+        .await
+        .unwrap();
     });
     (address, stop)
 }

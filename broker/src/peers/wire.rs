@@ -11,15 +11,15 @@ use quinn::{Connection, Endpoint, VarInt};
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 use varve_protocol::vocabulary::BrokerId;
 use varve_protocol::wire::EncodedFrame;
+use varve_runtime::{Socket, Stream, with_environment};
 
 use super::dial_error::DialError;
 use super::hello::HelloRefused;
 use super::trust::PeerTrust;
 use crate::metrics::Counter;
-use crate::server::{Incoming, Outgoing, set_keepalive};
+use crate::server::{Incoming, Outgoing};
 
 /// A connection that lanes share. It is closed when the last lane is dropped.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ pub(super) struct Halves {
 #[derive(Debug)]
 pub(crate) enum PeerIncoming {
     Tcp(Arc<TcpStream>),
-    Tls(ReadHalf<Box<TlsStream<TcpStream>>>),
+    Stream(ReadHalf<Box<dyn Stream>>),
     Quic { stream: quinn::RecvStream, _link: Arc<PeerConnection> },
 }
 
@@ -53,7 +53,7 @@ impl Incoming for PeerIncoming {
     async fn receive(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
         match self {
             PeerIncoming::Tcp(stream) => (&**stream).receive(buffer).await,
-            PeerIncoming::Tls(half) => half.receive(buffer).await,
+            PeerIncoming::Stream(half) => half.receive(buffer).await,
             PeerIncoming::Quic { stream, .. } => stream.receive(buffer).await,
         }
     }
@@ -61,7 +61,7 @@ impl Incoming for PeerIncoming {
     fn set_wake_threshold(&mut self, bytes: usize) -> io::Result<()> {
         match self {
             PeerIncoming::Tcp(stream) => (&**stream).set_wake_threshold(bytes),
-            PeerIncoming::Tls(_) | PeerIncoming::Quic { .. } => Ok(()),
+            PeerIncoming::Stream(_) | PeerIncoming::Quic { .. } => Ok(()),
         }
     }
 }
@@ -70,7 +70,7 @@ impl Incoming for PeerIncoming {
 #[derive(Debug)]
 pub(crate) enum PeerOutgoing {
     Tcp(Arc<TcpStream>),
-    Tls(WriteHalf<Box<TlsStream<TcpStream>>>),
+    Stream(WriteHalf<Box<dyn Stream>>),
     Quic { stream: quinn::SendStream, _link: Arc<PeerConnection> },
 }
 
@@ -78,34 +78,47 @@ impl Outgoing for PeerOutgoing {
     async fn send(&mut self, frame: &EncodedFrame, sent: &Counter) -> io::Result<()> {
         match self {
             PeerOutgoing::Tcp(stream) => (&**stream).send(frame, sent).await,
-            PeerOutgoing::Tls(half) => half.send(frame, sent).await,
+            PeerOutgoing::Stream(half) => half.send(frame, sent).await,
             PeerOutgoing::Quic { stream, .. } => stream.send(frame, sent).await,
         }
     }
 }
 
-pub(super) async fn connect(address: &str) -> Result<TcpStream, DialError> {
-    let stream = TcpStream::connect(address).await.map_err(DialError::Connect)?;
-    stream.set_nodelay(true).map_err(DialError::Connect)?;
-    set_keepalive(&stream).map_err(DialError::Connect)?;
-    Ok(stream)
+pub(super) async fn connect(address: &str) -> Result<Socket, DialError> {
+    with_environment(|environment| environment.connect(address)).await.map_err(DialError::Connect)
+}
+
+/// A connection without TLS.
+pub(super) fn plain(socket: Socket) -> Halves {
+    match socket {
+        Socket::Tcp(stream) => {
+            let stream = Arc::new(stream);
+            let incoming = PeerIncoming::Tcp(Arc::clone(&stream));
+            Halves { incoming, outgoing: PeerOutgoing::Tcp(stream) }
+        }
+        Socket::Memory(stream) => split(stream),
+    }
+}
+
+fn split(stream: Box<dyn Stream>) -> Halves {
+    let (incoming, outgoing) = tokio::io::split(stream);
+    Halves { incoming: PeerIncoming::Stream(incoming), outgoing: PeerOutgoing::Stream(outgoing) }
 }
 
 /// Performs a TLS handshake that only broker `peer` can complete.
 pub(super) async fn over_tls(
     trust: &PeerTrust,
     peer: BrokerId,
-    stream: TcpStream,
+    socket: Socket,
 ) -> Result<Halves, DialError> {
     let name = trust.names.server_name(peer).ok_or(DialError::NoCertificateName(peer))?;
     let connector = TlsConnector::from(Arc::clone(&trust.dialing));
-    let connected = connector.connect(name, stream).await;
+    let connected = connector.connect(name, socket.into_stream()).await;
     let stream = connected.map_err(|error| match tls_refusal(peer, &error) {
         Some(refused) => DialError::Hello(refused),
         None => DialError::Handshake(error),
     })?;
-    let (incoming, outgoing) = tokio::io::split(Box::new(stream));
-    Ok(Halves { incoming: PeerIncoming::Tls(incoming), outgoing: PeerOutgoing::Tls(outgoing) })
+    Ok(split(Box::new(stream)))
 }
 
 /// The rejection behind a TLS error; none if the connection merely broke. The connecting side may

@@ -94,9 +94,10 @@ impl Fetcher {
     pub(super) async fn run(mut self) {
         let mut stopped = self.dialer.shared.stopped();
         tokio::select! {
-            () = self.fetch() => {}
-            _ = stopped.wait_for(|stop| *stop) => {}
-        }
+        biased;
+                    _ = stopped.wait_for(|stop| *stop) => {}
+        () = self.fetch() => {}
+                }
     }
 
     async fn fetch(&mut self) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+use varve_runtime::Executor;
 
 use super::fetcher::Fetcher;
 use super::fetcher_inbox::Inbox;
@@ -21,7 +22,7 @@ pub(crate) struct ReplicaFetcherManager {
     peers: Peers,
     partitions: Partitions,
     /// Runs the fetchers that share a connection.
-    runtime: tokio::runtime::Handle,
+    workers: Arc<dyn Executor>,
     pending_proposals: Arc<PendingProposals>,
     /// Held for a lookup or a change.
     state: Mutex<State>,
@@ -36,18 +37,18 @@ struct State {
 }
 
 impl ReplicaFetcherManager {
-    /// Each fetcher runs on the thread of its shard. With QUIC, the fetchers run on `runtime`. ISR
+    /// Each fetcher runs on the thread of its shard. With QUIC, the fetchers run on the caller's executor. ISR
     /// proposals go to `pending_proposals`.
     pub(crate) fn new(
         peers: Peers,
         partitions: Partitions,
-        runtime: tokio::runtime::Handle,
+
         pending_proposals: Arc<PendingProposals>,
     ) -> ReplicaFetcherManager {
         ReplicaFetcherManager {
             peers,
             partitions,
-            runtime,
+            workers: spawn::executor(),
             pending_proposals,
             state: Mutex::default(),
         }
@@ -62,11 +63,11 @@ impl ReplicaFetcherManager {
             let fetcher =
                 Fetcher::new(dialer, peers, partitions, leader, shard, Arc::clone(&inbox));
             // A shared connection must not depend on the thread of one shard.
-            let runtime = match self.peers.dialer().shares_connections() {
-                true => &self.runtime,
-                false => self.partitions.shard_runtime(shard),
+            let executor = match self.peers.dialer().shares_connections() {
+                true => &self.workers,
+                false => self.partitions.shard_executor(shard),
             };
-            spawn::critical_on(runtime, "fetcher", fetcher.run());
+            spawn::critical_on(&**executor, "fetcher", fetcher.run());
             inbox
         });
         Arc::clone(inbox)

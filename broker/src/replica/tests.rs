@@ -235,9 +235,9 @@ impl Node {
             queue_bytes_max: 64 << 20,
             lag_ms_max: 300_000,
             metrics: Arc::clone(&metrics),
-            runtime: tokio::runtime::Handle::current(),
+            observer: None,
         };
-        let (shards, partitions) = Shards::start(settings).unwrap();
+        let (shards, partitions) = Shards::start(settings).await.unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         metadata.register(id, epoch, address);
@@ -259,11 +259,17 @@ impl Node {
         let serving = memory.clone();
         let (listening, stop) = oneshot::channel::<()>();
         let (ending, ended) = oneshot::channel();
-        spawn::detached(async move {
+        spawn::noncritical("test", async move {
             let shutdown = async { drop(stop.await) };
             let limits = (limits, ServerMemory::between_brokers(&serving));
-            let served =
-                server::serve(listener, service, limits, metrics, shutdown, Duration::ZERO);
+            let served = server::serve(
+                server::Listener::new(Box::new(listener)),
+                service,
+                limits,
+                metrics,
+                shutdown,
+                Duration::ZERO,
+            );
             served.await.unwrap();
             let _ = ending.send(());
         });
@@ -277,16 +283,20 @@ impl Node {
         };
         let peers = Peers::start(options, host);
         let pending_proposals = Arc::new(PendingProposals::default());
-        let runtime = tokio::runtime::Handle::current();
+
         let fetcher_manager = ReplicaFetcherManager::new(
             peers.clone(),
             partitions.clone(),
-            runtime,
             Arc::clone(&pending_proposals),
         );
-        partitions.set_events(Arc::new(fetcher_manager));
+        let fetcher_manager = Arc::new(fetcher_manager);
+        partitions.set_events(Arc::downgrade(&fetcher_manager) as _);
         let controller = Controller { metadata: Arc::clone(metadata), broker: id, epoch };
-        spawn::detached(propose(pending_proposals, partitions.clone(), controller));
+        let proposing = propose(pending_proposals, partitions.clone(), controller);
+        spawn::noncritical("test", async move {
+            proposing.await;
+            drop(fetcher_manager);
+        });
         let logs = (0..PARTITIONS)
             .map(|partition| HostedLog { partition: tp(partition), config: LogConfig::default() });
         for created in partitions.create(logs.collect()).await {
@@ -571,7 +581,7 @@ async fn fetchers_run_on_the_thread_of_their_shard() {
     let one = world.start(1, 11).await;
     for shard in 0..one.partitions.shard_count() {
         let (ran, has_run) = oneshot::channel();
-        spawn::critical_on(one.partitions.shard_runtime(shard), "test", async move {
+        spawn::critical_on(&**one.partitions.shard_executor(shard), "test", async move {
             ran.send(std::thread::current().name().map(str::to_owned)).unwrap();
         });
         assert_eq!(has_run.await.unwrap(), Some(format!("log-{shard}")));

@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use thiserror::Error;
 use tokio::net::TcpStream;
-use tokio::runtime::Handle;
 use tokio::time::Instant;
+use tracing::Instrument;
 use varve_protocol::wire::EncodedFrame;
+use varve_runtime::spawn::Tasks;
+use varve_runtime::{Executor, Socket};
 
 use super::frame_reader::{Frame, FrameError, FrameReader};
 use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress};
@@ -21,7 +23,6 @@ use crate::clock;
 use crate::log_rate_limit::LogRateLimit;
 use crate::memory::MemoryPermit;
 use crate::metrics::{ConnectionMetrics, Counter, RejectReason};
-use crate::spawn;
 
 /// Why a connection was closed.
 #[derive(Debug, Error)]
@@ -75,6 +76,7 @@ impl Ended {
 struct Waiting {
     reply: LaterReply,
     api_key: i16,
+    span: tracing::Span,
     bytes: usize,
     /// The connection reads no further request until this one has its response.
     is_blocking: bool,
@@ -124,38 +126,52 @@ pub(super) async fn run<S: Service>(
     run_session(&shared, incoming, outgoing, (peer, &mut session, false), stop).await;
 }
 
-/// Like [`run`], for TCP without TLS. The service can move the connection to another runtime.
-pub(super) async fn run_tcp<S: Service>(
+/// Like [`run`], without TLS and QUIC. The service can move the connection to another executor.
+pub(super) async fn run_plain<S: Service>(
     shared: Arc<Shared<S>>,
-    stream: TcpStream,
-    (peer, shown): (Peer, PeerCertificate),
+    socket: Socket,
+    peer: Peer,
     stop: tokio::sync::watch::Receiver<bool>,
 ) {
-    let mut session = shared.service.open(&peer, shown);
+    let mut session = shared.service.open(&peer, None);
     let connection = (peer, &mut session, true);
-    let moved = run_session(&shared, &stream, &stream, connection, stop.clone()).await;
-    let (Some(runtime), Ok(stream)) = (moved, stream.into_std()) else { return };
-    let on_other_runtime = async move {
-        // This registers the socket with the other runtime. If it fails, the peer connects again.
-        let Ok(stream) = TcpStream::from_std(stream) else { return };
-        let connection = (peer, &mut session, false);
-        run_session(&shared, &stream, &stream, connection, stop).await;
-    };
-    spawn::on_runtime(&runtime, on_other_runtime).await;
+    let mut moved = Tasks::new();
+    match socket {
+        Socket::Tcp(stream) => {
+            let next = run_session(&shared, &stream, &stream, connection, stop.clone()).await;
+            let (Some(executor), Ok(stream)) = (next, stream.into_std()) else { return };
+            moved.spawn_on(&*executor, "connection", async move {
+                // This registers the socket with the other thread. If it fails, the peer connects
+                // again.
+                let Ok(stream) = TcpStream::from_std(stream) else { return };
+                run_session(&shared, &stream, &stream, (peer, &mut session, false), stop).await;
+            });
+        }
+        Socket::Memory(stream) => {
+            let (mut incoming, mut outgoing) = tokio::io::split(stream);
+            let next = run_session(&shared, &mut incoming, &mut outgoing, connection, stop.clone());
+            let Some(executor) = next.await else { return };
+            moved.spawn_on(&*executor, "connection", async move {
+                run_session(&shared, incoming, outgoing, (peer, &mut session, false), stop).await;
+            });
+        }
+    }
+    moved.join_all().await;
 }
 
-/// Returns the runtime on which the connection must continue. `None` if it has ended.
+/// Returns the executor on which the connection must continue. `None` if it has ended.
 async fn run_session<S: Service>(
     shared: &Shared<S>,
     incoming: impl Incoming,
     mut outgoing: impl Outgoing,
     (peer, session, can_move): (Peer, &mut S::Session, bool),
     stop: tokio::sync::watch::Receiver<bool>,
-) -> Option<Handle> {
+) -> Option<Arc<dyn Executor>> {
     let mut connection = Connection::new(shared, incoming, &mut outgoing, (peer, session));
     connection.can_move = can_move;
-    let ended = match connection.serve(stop).await {
-        Ok(runtime) => return Some(runtime),
+    let span = tracing::debug_span!("connection", remote_addr = %peer.remote);
+    let ended = match connection.serve(stop).instrument(span).await {
+        Ok(executor) => return Some(executor),
         Err(ended) => ended,
     };
     let transport = peer.transport.name();
@@ -179,7 +195,7 @@ struct Connection<'a, S: Service, R, W> {
     shared: &'a Shared<S>,
     peer: Peer,
     session: &'a mut S::Session,
-    /// Whether the connection can continue on another runtime.
+    /// Whether the connection can continue on another executor.
     can_move: bool,
     reader: FrameReader<'a, R>,
     outgoing: &'a mut W,
@@ -224,18 +240,18 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         }
     }
 
-    /// Returns the runtime on which the connection must continue.
+    /// Returns the executor on which the connection must continue.
     async fn serve(
         mut self,
         mut stop: tokio::sync::watch::Receiver<bool>,
-    ) -> Result<Handle, Ended> {
+    ) -> Result<Arc<dyn Executor>, Ended> {
         loop {
             match self.next_event(&mut stop).await? {
                 Event::Frame(frame) => self.on_frame(frame).await?,
                 Event::Answer(answer) => {
                     self.on_answer(answer).await?;
-                    if let Some(runtime) = self.next_runtime() {
-                        return Ok(runtime);
+                    if let Some(executor) = self.next_executor() {
+                        return Ok(executor);
                     }
                 }
                 Event::Unmuted => self.muted_until = None,
@@ -247,10 +263,10 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         }
     }
 
-    /// The runtime on which the connection must continue. It moves only between two requests.
-    fn next_runtime(&self) -> Option<Handle> {
+    /// The executor on which the connection must continue. It moves only between two requests.
+    fn next_executor(&self) -> Option<Arc<dyn Executor>> {
         let can_move = self.can_move && self.waiting.is_empty() && !self.reader.is_within_frame();
-        can_move.then(|| self.shared.service.next_runtime(self.session)).flatten()
+        can_move.then(|| self.shared.service.next_executor(self.session)).flatten()
     }
 
     /// Waits for the oldest pending response. Also reads the next request if the limits allow one.
@@ -280,7 +296,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                     responses.room().await;
                     oldest.has_begun = true;
                 }
-                (&mut oldest.reply).await
+                (&mut oldest.reply).instrument(oldest.span.clone()).await
             }, if !is_alone => Ok(Event::Answer(answer)),
             frame = self.reader.next_of(is_alone), if has_room => Ok(Event::Frame(frame?)),
             _ = stop.wait_for(|stop| *stop) => Ok(Event::Stop),
@@ -295,15 +311,18 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         let length = bytes.len();
         // A frame has at least eight bytes and starts with the API key.
         let api_key = bytes.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
+        let span = tracing::debug_span!("request", api_key);
+        let reply = span.in_scope(|| self.shared.service.call(&self.peer, self.session, bytes));
         let wait = |reply, is_blocking, permit| Waiting {
             reply,
             api_key,
+            span,
             bytes: length,
             is_blocking,
             has_begun: false,
             _permit: permit,
         };
-        match self.shared.service.call(&self.peer, self.session, bytes) {
+        match reply {
             Reply::Ready(answer) if self.waiting.is_empty() => self.write(api_key, &answer).await,
             Reply::Ready(answer) => {
                 let reply = Box::pin(std::future::ready(Some(answer.into())));
@@ -400,7 +419,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         };
         total.add(sent.value() - counted);
         written?;
-        service.on_sent(api_key, began.elapsed());
+        service.on_sent(api_key, clock::since(began));
         Ok(())
     }
 }

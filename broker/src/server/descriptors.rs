@@ -1,8 +1,6 @@
 //! Divides the process's file descriptors between client connections, segment files and responses.
 //! The log can then always open its segments. A client connection above its share is refused.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
 /// Descriptors for everything else: journals, the metadata log, connections to other brokers and
 /// the runtime.
 const OTHERS_MIN: u64 = 64;
@@ -24,16 +22,8 @@ pub(crate) struct DescriptorPlan {
 }
 
 impl DescriptorPlan {
-    /// Raises the soft limit of open files to the hard limit, then divides the descriptors.
-    pub(crate) fn make(connections_max: u32, shards: u32) -> Self {
-        let limit = getrlimit(Resource::Nofile);
-        if limit.current != limit.maximum {
-            let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-            if let Err(error) = setrlimit(Resource::Nofile, raised) {
-                tracing::debug!(%error, "failed to raise the open file limit");
-            }
-        }
-        let allowed = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    /// Divides `allowed` descriptors, and warns if they are too few.
+    pub(crate) fn make(allowed: u64, connections_max: u32, shards: u32) -> Self {
         let plan = Self::divide(allowed, connections_max, shards);
         let wanted = usize::try_from(connections_max).unwrap_or(usize::MAX);
         if plan.connections_max < wanted {

@@ -1,22 +1,23 @@
 //! Accepts connections on one TCP port, with or without TLS, and on the QUIC port beside it.
 
 use std::future::Future;
+use std::future::poll_fn;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
 use thiserror::Error;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_rustls::TlsAcceptor;
+use varve_runtime::{Acceptor, Socket, set_keepalive};
 
 use super::connection::{self, Shared};
 use super::open_connection::OpenConnection;
 use super::quic::{IncomingConnection, QuicError, QuicPort};
 use super::retrying_stream::RetryingStream;
 use super::tls::{HANDSHAKE_TIMEOUT, Tls};
-use super::transport::set_keepalive;
 use super::{Peer, ServerLimits, ServerMemory, Service, TransportKind};
 use crate::log_rate_limit::LogRateLimit;
 use crate::memory::MemoryBudget;
@@ -41,7 +42,7 @@ pub struct ListenerStopped(io::Error);
 /// The TCP and QUIC ports of a listener.
 #[derive(Debug)]
 pub struct Listener {
-    tcp: TcpListener,
+    tcp: Box<dyn Acceptor>,
     tls: Option<TlsPort>,
     quic: Option<QuicPort>,
     /// Whether TCP keepalive detects a peer whose machine or network has failed.
@@ -55,14 +56,13 @@ struct TlsPort {
     plaintext: bool,
 }
 
-impl From<TcpListener> for Listener {
+impl Listener {
     /// A listener for TCP without TLS.
-    fn from(tcp: TcpListener) -> Listener {
+    #[must_use]
+    pub fn new(tcp: Box<dyn Acceptor>) -> Listener {
         Listener { tcp, tls: None, quic: None, uses_keepalive: false }
     }
-}
 
-impl Listener {
     /// Enables TLS for TCP clients. With `plaintext`, clients without TLS are accepted too.
     #[must_use]
     pub fn with_tls(mut self, tls: Arc<Tls>, plaintext: bool) -> Listener {
@@ -99,14 +99,15 @@ impl Listener {
 /// # Errors
 /// [`ListenerStopped`].
 pub async fn serve<S: Service>(
-    listener: impl Into<Listener>,
+    listener: Listener,
     service: S,
     (limits, memory): (ServerLimits, ServerMemory),
     metrics: Arc<Metrics>,
     shutdown: impl Future<Output = ()>,
     shutdown_max: Duration,
 ) -> Result<(), ListenerStopped> {
-    let Listener { tcp, tls, quic, uses_keepalive } = listener.into();
+    let Listener { mut tcp, tls, quic, uses_keepalive } = listener;
+    let bound = tcp.local_addr().map_err(ListenerStopped)?;
     let tls = tls.map(Arc::new);
     let rejection_log_limit = LogRateLimit::new(LOGGED_REJECTIONS_MAX);
     let shared = Arc::new(Shared { service, limits, memory, metrics, rejection_log_limit });
@@ -116,40 +117,39 @@ pub async fn serve<S: Service>(
     // New connections do not wait for this task, because the disk may hang.
     let mut maintenance = Tasks::new();
     let maintained = maintain(shared.memory.requests.clone(), tls.clone());
-    maintenance.spawn_noncritical("listener maintenance", maintained);
+    maintenance.spawn("listener maintenance", maintained);
     let mut shutdown = std::pin::pin!(shutdown);
     loop {
         tokio::select! {
-            () = &mut shutdown => break,
-            accepted = tcp.accept() => match accepted {
-                Ok((stream, remote)) => {
-                    connections.forget_finished();
-                    let Some(slot) = take_slot(&slots, &shared, remote) else { continue };
-                    if uses_keepalive && set_keepalive(&stream).is_err() {
-                        continue;
+        biased;
+                    () = &mut shutdown => break,
+                    accepted = poll_fn(|context| tcp.poll_accept(context)) => match accepted {
+                        Ok((socket, remote)) => {
+                            let Some(slot) = take_slot(&slots, &shared, remote) else { continue };
+                            let Ok(local) = prepare(&socket, uses_keepalive) else { continue };
+                            let tls = tls.clone();
+                            let stop = stopped.clone();
+                            let peer = Peer { remote, local: local.unwrap_or(bound), transport: TransportKind::Tcp };
+                            let served = serve_tcp(Arc::clone(&shared), socket, peer, tls, slot, stop);
+                            connections.spawn("connection", served);
+                        }
+                        Err(error) if is_transient(&error) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                        Err(error) => return Err(ListenerStopped(error)),
+                    },
+                    incoming = accept_quic(quic.as_ref()) => {
+                        let (Some(incoming), Some(quic)) = (incoming, &quic) else {
+                            return Err(ListenerStopped(io::Error::other("the QUIC port's socket failed")));
+                        };
+                        let Some(slot) = take_slot(&slots, &shared, incoming.remote()) else {
+                            incoming.refuse();
+                            continue;
+                        };
+                        let local = quic.local_addr().map_err(ListenerStopped)?;
+                        let served =
+                            incoming.serve(Arc::clone(&shared), Arc::clone(&slots), local, stopped.clone());
+                        connections.spawn("QUIC connection", async move { let _slot = slot; served.await });
                     }
-                    let tls = tls.clone();
-                    let stop = stopped.clone();
-                    connections.spawn(serve_tcp(Arc::clone(&shared), stream, remote, tls, slot, stop));
                 }
-                Err(error) if is_transient(&error) => tokio::time::sleep(ACCEPT_PAUSE).await,
-                Err(error) => return Err(ListenerStopped(error)),
-            },
-            incoming = accept_quic(quic.as_ref()) => {
-                let (Some(incoming), Some(quic)) = (incoming, &quic) else {
-                    return Err(ListenerStopped(io::Error::other("the QUIC port's socket failed")));
-                };
-                connections.forget_finished();
-                let Some(slot) = take_slot(&slots, &shared, incoming.remote()) else {
-                    incoming.refuse();
-                    continue;
-                };
-                let local = quic.local_addr().map_err(ListenerStopped)?;
-                let served =
-                    incoming.serve(Arc::clone(&shared), Arc::clone(&slots), local, stopped.clone());
-                connections.spawn(async move { let _slot = slot; served.await });
-            }
-        }
     }
     drop(tcp);
     stop.send_replace(true);
@@ -207,45 +207,51 @@ fn take_slot<S>(
     None
 }
 
+/// Sets the options of a TCP socket, and returns its local address.
+fn prepare(socket: &Socket, uses_keepalive: bool) -> io::Result<Option<SocketAddr>> {
+    let Socket::Tcp(stream) = socket else { return Ok(None) };
+    // Responses are written as a whole, so Nagle's algorithm would only delay them.
+    stream.set_nodelay(true)?;
+    if uses_keepalive {
+        set_keepalive(stream)?;
+    }
+    stream.local_addr().map(Some)
+}
+
 /// Serves one TCP connection, after a TLS handshake if the port requires one.
 async fn serve_tcp<S: Service>(
     shared: Arc<Shared<S>>,
-    stream: TcpStream,
-    remote: SocketAddr,
+    socket: Socket,
+    peer: Peer,
     tls: Option<Arc<TlsPort>>,
     slot: OwnedSemaphorePermit,
     mut stop: watch::Receiver<bool>,
 ) {
-    let Ok(local) = stream.local_addr() else { return };
-    // Responses are written as a whole, so Nagle's algorithm would only delay them.
-    if stream.set_nodelay(true).is_err() {
-        return;
-    }
-    let peer = |transport| Peer { remote, local, transport };
-    let secured = match tls {
-        None => Ok(Secured::Plain(stream)),
-        Some(port) => tokio::select! {
-            secured = port.secure(stream, shared.limits.idle) => secured,
-            _ = stop.wait_for(|stop| *stop) => return,
-        },
+    let secured = match (tls, socket) {
+        (Some(port), Socket::Tcp(stream)) => tokio::select! {
+        biased;
+                    _ = stop.wait_for(|stop| *stop) => return,
+                    secured = port.secure(stream, shared.limits.idle) => secured,
+                },
+        (_, socket) => Ok(Secured::Plain(socket)),
     };
     match secured {
-        Ok(Secured::Plain(stream)) => {
+        Ok(Secured::Plain(socket)) => {
             let _open = OpenConnection::new(&shared.metrics, TransportKind::Tcp, slot);
-            let peer = (peer(TransportKind::Tcp), None);
-            connection::run_tcp(shared, stream, peer, stop).await;
+            connection::run_plain(shared, socket, peer, stop).await;
         }
         Ok(Secured::Tls(stream)) => {
             let _open = OpenConnection::new(&shared.metrics, TransportKind::Tls, slot);
             let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-            let peer = (peer(TransportKind::Tls), shown.map(|shown| shown.clone().into_owned()));
+            let peer = Peer { transport: TransportKind::Tls, ..peer };
+            let peer = (peer, shown.map(|shown| shown.clone().into_owned()));
             let (incoming, outgoing) = tokio::io::split(stream);
             connection::run(shared, incoming, outgoing, peer, stop).await;
         }
         Err(reason) => {
             if let Some(suppressed) = shared.on_rejected(RejectReason::Handshake) {
                 tracing::warn!(
-                    remote_addr = %remote, transport = "tls", reason, suppressed,
+                    remote_addr = %peer.remote, transport = "tls", reason, suppressed,
                     "connection rejected"
                 );
             }
@@ -254,7 +260,7 @@ async fn serve_tcp<S: Service>(
 }
 
 enum Secured {
-    Plain(TcpStream),
+    Plain(Socket),
     Tls(Box<tokio_rustls::server::TlsStream<RetryingStream>>),
 }
 
@@ -272,7 +278,7 @@ impl TlsPort {
         }
         if first[0] != TLS_FIRST_BYTE {
             return if self.plaintext {
-                Ok(Secured::Plain(stream))
+                Ok(Secured::Plain(Socket::Tcp(stream)))
             } else {
                 Err(self.tls.listener_kind.advice().to_owned())
             };

@@ -39,10 +39,12 @@ mod tests;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use varve_protocol::wire::EncodedFrame;
+use varve_runtime::Executor;
 
 pub use certificate::TlsError;
 pub(crate) use certificate::{Certificate, authorities};
@@ -52,7 +54,7 @@ pub use listener::{Listener, ListenerStopped, serve};
 pub use quic::QuicError;
 pub(crate) use quic::{DATAGRAM_BYTES_MAX, widen};
 pub use tls::{ListenerKind, PeerCertificate, Tls, TlsFiles};
-pub(crate) use transport::{Incoming, Outgoing, set_keepalive};
+pub(crate) use transport::{Incoming, Outgoing};
 pub use transport_kind::TransportKind;
 
 use crate::config::BrokerConfig;
@@ -121,9 +123,9 @@ pub trait Service: Send + Sync + 'static {
     /// must not block.
     fn call(&self, peer: &Peer, session: &mut Self::Session, frame: Bytes) -> Reply;
 
-    /// The runtime on which a connection with this session must continue. `None` if it may stay on
-    /// the current one. Only plain TCP connections can change it.
-    fn next_runtime(&self, _: &Self::Session) -> Option<tokio::runtime::Handle> {
+    /// The executor on which a connection with this session must continue. `None` if it may stay on
+    /// the current one. Only connections without TLS and QUIC can change it.
+    fn next_executor(&self, _: &Self::Session) -> Option<Arc<dyn Executor>> {
         None
     }
 

@@ -191,8 +191,7 @@ impl IncomingConnection {
                 accepted = connection.accept_bi() => accepted,
                 _ = stop.wait_for(|stop| *stop) => break code::ENDED,
                 () = tokio::time::sleep(shared.limits.idle) => {
-                    streams.forget_finished();
-                    if streams.len() > 0 { continue }
+                    if streams.running_count() > 0 { continue }
                     break code::IDLE;
                 }
             };
@@ -206,7 +205,6 @@ impl IncomingConnection {
                     break code::ENDED;
                 }
             };
-            streams.forget_finished();
             let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
                 shared.connections().rejected(RejectReason::ConnectionsMax);
                 // An error means that the stream is closed already.
@@ -220,7 +218,7 @@ impl IncomingConnection {
             let peer = Peer { remote, local, transport: TransportKind::Quic };
             let peer = (peer, shown.clone());
             let (shared, stop) = (Arc::clone(&shared), stop.clone());
-            streams.spawn(async move {
+            streams.spawn("connection", async move {
                 let _open = open;
                 connection::run(shared, incoming, outgoing, peer, stop).await;
             });

@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes};
 use tokio::io::Interest;
 use tokio::net::TcpStream;
 use varve_protocol::wire::{EncodedFrame, FramePiece, RecordSource};
-use varve_storage::{DiskFile, FileSlice, RealDisk};
+use varve_storage::{AnyDisk, DiskFile, FileSlice};
 
 use crate::memory::bytes_in_memory;
 use crate::metrics::Counter;
@@ -72,8 +72,8 @@ pub(super) fn bytes_held(frame: &EncodedFrame) -> u64 {
     bytes_in_memory(frame) + small.sum::<usize>().min(GATHERED_BYTES_MAX) as u64
 }
 
-fn file_range(source: &dyn RecordSource) -> Option<(&FileSlice<RealDisk>, u64)> {
-    let slice = source.as_any().downcast_ref::<FileSlice<RealDisk>>()?;
+fn file_range(source: &dyn RecordSource) -> Option<(&FileSlice<AnyDisk>, u64)> {
+    let slice = source.as_any().downcast_ref::<FileSlice<AnyDisk>>()?;
     Some((slice, slice.file_position()))
 }
 
@@ -103,7 +103,7 @@ async fn write_gathered(
 
 async fn send_file(
     stream: &TcpStream,
-    slice: &FileSlice<RealDisk>,
+    slice: &FileSlice<AnyDisk>,
     mut position: u64,
     sent: &Counter,
 ) -> io::Result<()> {

@@ -49,8 +49,9 @@ impl Service for Moving {
 
     fn open(&self, _: &Peer, _: PeerCertificate) {}
 
-    fn next_runtime(&self, (): &()) -> Option<tokio::runtime::Handle> {
-        Some(self.0.clone())
+    fn next_executor(&self, (): &()) -> Option<Arc<dyn varve_runtime::Executor>> {
+        let _entered = self.0.enter();
+        Some(crate::spawn::executor())
     }
 
     fn call(&self, _: &Peer, (): &mut (), frame: Bytes) -> Reply {
@@ -113,12 +114,21 @@ fn with_service(
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (done, is_done) = oneshot::channel::<()>();
-        let client = crate::spawn::thread("client", move || {
+        let client = std::thread::Builder::new().spawn(move || {
             client(address);
             drop(done);
         });
         let shutdown = async { drop(is_done.await) };
-        serve(listener, service, limits, served, shutdown, Duration::from_secs(5)).await.unwrap();
+        serve(
+            Listener::new(Box::new(listener)),
+            service,
+            limits,
+            served,
+            shutdown,
+            Duration::from_secs(5),
+        )
+        .await
+        .unwrap();
         client.unwrap().join().unwrap();
     });
     metrics
@@ -328,14 +338,14 @@ fn connections_are_accepted_while_the_disk_hangs() {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().max_blocking_threads(1).build().unwrap();
     let (disk_works, is_disk_working) = std::sync::mpsc::channel::<()>();
-    crate::spawn::blocking_on(runtime.handle(), move || {
+    runtime.spawn_blocking(move || {
         let _ = is_disk_working.recv();
     });
     runtime.block_on(async move {
         let tcp = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = tcp.local_addr().unwrap();
         let (done, is_done) = oneshot::channel::<()>();
-        let client = crate::spawn::thread("client", move || {
+        let client = std::thread::Builder::new().spawn(move || {
             let _ends_with_the_client = (done, disk_works);
             // The first check of the files begins before this.
             std::thread::sleep(Duration::from_millis(100));
@@ -347,7 +357,7 @@ fn connections_are_accepted_while_the_disk_hangs() {
             requests: MemoryBudget::new(1 << 20),
             responses: MemoryBudget::new(1 << 20),
         };
-        let listener = Listener::from(tcp).with_tls(tls, true);
+        let listener = Listener::new(Box::new(tcp)).with_tls(tls, true);
         let (limits, metrics) = ((limits(), memory), Arc::new(Metrics::new()));
         let shutdown = async { drop(is_done.await) };
         serve(listener, Echo, limits, metrics, shutdown, Duration::from_secs(5)).await.unwrap();

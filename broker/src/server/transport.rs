@@ -6,7 +6,6 @@
 
 use std::future::Future;
 use std::io;
-use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::io::{
@@ -14,7 +13,7 @@ use tokio::io::{
 };
 use tokio::net::TcpStream;
 use varve_protocol::wire::{EncodedFrame, FramePiece, RecordSource};
-use varve_storage::{FileSlice, RealDisk};
+use varve_storage::{AnyDisk, FileSlice};
 
 use super::{response_writer, wake_threshold};
 use crate::memory::bytes_in_memory;
@@ -25,32 +24,6 @@ use crate::spawn;
 const PIECE_BYTES: usize = 128 << 10;
 /// Smaller pieces of a response are written together up to this size, which is one TLS record.
 const GATHERED_BYTES_MAX: usize = 16 << 10;
-
-/// A TCP connection is closed if the peer acknowledges nothing for this long. That happens only if
-/// the peer's machine or the network has failed: the system acknowledges data even if the process
-/// is slow.
-const TCP_USER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The interval of keepalive probes on an idle connection.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The connection is closed after this number of unanswered keepalive probes.
-const KEEPALIVE_PROBES_MAX: u32 = 3;
-
-/// Lets the system close a TCP connection within [`TCP_USER_TIMEOUT`] if the peer's machine does
-/// not respond. Without it, a connection with unsent data stays open for minutes after a network
-/// partition.
-///
-/// # Errors
-/// The error of the socket.
-pub(crate) fn set_keepalive(stream: &TcpStream) -> io::Result<()> {
-    use rustix::net::sockopt;
-    sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
-    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
-    sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES_MAX)?;
-    let unacknowledged_ms = u32::try_from(TCP_USER_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
-    sockopt::set_tcp_user_timeout(stream, unacknowledged_ms)?;
-    Ok(())
-}
 
 /// The receiving half of a connection.
 pub(crate) trait Incoming: Send {
@@ -93,6 +66,24 @@ impl<T: Incoming> Incoming for &mut T {
 
     fn set_wake_threshold(&mut self, bytes: usize) -> io::Result<()> {
         T::set_wake_threshold(self, bytes)
+    }
+}
+
+impl<T: Outgoing> Outgoing for &mut T {
+    fn send(
+        &mut self,
+        frame: &EncodedFrame,
+        sent: &Counter,
+    ) -> impl Future<Output = io::Result<()>> + Send {
+        T::send(self, frame, sent)
+    }
+
+    fn bytes_held(&self, frame: &EncodedFrame) -> u64 {
+        T::bytes_held(self, frame)
+    }
+
+    fn finish(&mut self) -> impl Future<Output = ()> + Send {
+        T::finish(self)
     }
 }
 
@@ -209,7 +200,7 @@ enum Source<'a> {
     Memory(Bytes),
     /// Records of a log. If they are not in the page cache, a thread that may block reads them.
     File {
-        slice: &'a FileSlice<RealDisk>,
+        slice: &'a FileSlice<AnyDisk>,
         done: usize,
     },
     Unread(&'a dyn RecordSource),
@@ -220,7 +211,7 @@ impl<'a> Pieces<'a> {
         let source = match piece {
             FramePiece::Bytes(bytes) => Source::Memory(bytes.clone()),
             FramePiece::Source(source) => {
-                match source.as_any().downcast_ref::<FileSlice<RealDisk>>() {
+                match source.as_any().downcast_ref::<FileSlice<AnyDisk>>() {
                     Some(slice) => Source::File { slice, done: 0 },
                     None => Source::Unread(source.as_ref()),
                 }
@@ -269,7 +260,7 @@ mod tests {
     use super::*;
 
     /// Appends a record of 512 KiB, and releases old data from the page cache.
-    fn append(shard: &mut LogShard<RealDisk>, tp: &TopicIdPartition) {
+    fn append(shard: &mut LogShard<AnyDisk>, tp: &TopicIdPartition) {
         let now = TimestampMs(1_000);
         let value = vec![7_u8; 512 << 10];
         let mut builder = BatchBuilder::new(Compression::None);
@@ -292,7 +283,7 @@ mod tests {
     #[tokio::test]
     async fn records_that_leave_the_page_cache_before_they_are_sent_are_not_mapped() {
         let dir = tempfile::tempdir().unwrap();
-        let disk = RealDisk::open(dir.path()).unwrap();
+        let disk = AnyDisk::Real(varve_storage::RealDisk::open(dir.path()).unwrap());
         let options = ShardOptions {
             journal_file_bytes: 1 << 20,
             page_cache_bytes_max: 1 << 20,

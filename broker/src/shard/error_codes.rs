@@ -8,7 +8,7 @@ use super::command::{DeleteRecordsError, ProduceError};
 
 /// The error code for a batch that fails validation. The codes match Kafka's `ProduceRequest` and
 /// `LogValidator`.
-pub fn batch_error(error: &BatchError) -> ErrorCode {
+pub(crate) fn batch_error(error: &BatchError) -> ErrorCode {
     match error {
         BatchError::TooSmall { .. } | BatchError::UnknownMagic { .. } | BatchError::Crc { .. } => {
             ErrorCode::CorruptMessage
@@ -37,7 +37,7 @@ pub fn batch_error(error: &BatchError) -> ErrorCode {
 }
 
 /// The error code for a batch that is not acknowledged.
-pub fn produce_error(error: &ProduceError) -> ErrorCode {
+pub(crate) fn produce_error(error: &ProduceError) -> ErrorCode {
     match error {
         ProduceError::Append(error) => append_error(error),
         ProduceError::DirectoryFailed(_) => ErrorCode::KafkaStorageError,

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::RwLock;
@@ -10,8 +10,9 @@ use tokio::sync::mpsc;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use varve_replication::Positions;
+use varve_runtime::Executor;
 use varve_storage::config::LogConfig;
-use varve_storage::{LogSetError, ProducerSummary, ReadError, RealDisk, shard_of};
+use varve_storage::{AnyDisk, LogSetError, ProducerSummary, ReadError, shard_of};
 
 use super::command::{Command, FollowerLag, NewLog, ProduceError};
 use super::message::{AnswerTo, Message, PendingAnswer};
@@ -38,7 +39,7 @@ struct PartitionShared {
     high_watermark: AtomicI64,
     last_stable: AtomicI64,
     config: ArcSwapOption<LogConfig>,
-    reader: varve_storage::LogReader<RealDisk>,
+    reader: varve_storage::LogReader<AnyDisk>,
     watch: Watch,
     outboxes: Outboxes,
     queue: mpsc::Sender<Message>,
@@ -50,7 +51,7 @@ struct PartitionShared {
 
 impl PartitionHandle {
     pub(super) fn new(
-        reader: varve_storage::LogReader<RealDisk>,
+        reader: varve_storage::LogReader<AnyDisk>,
         (role, positions): (RoleView, &Positions),
         config: Option<Arc<LogConfig>>,
         (queue, queue_capacity): (mpsc::Sender<Message>, Arc<QueueCapacity>),
@@ -163,7 +164,7 @@ impl PartitionHandle {
 
     /// A reader of the log that works without the shard.
     #[must_use]
-    pub fn reader(&self) -> &varve_storage::LogReader<RealDisk> {
+    pub fn reader(&self) -> &varve_storage::LogReader<AnyDisk> {
         &self.shared.reader
     }
 
@@ -293,19 +294,19 @@ struct Inner {
     handles: RwLock<HashMap<TopicIdPartition, PartitionHandle>>,
     /// Indexed by shard.
     queues: Vec<mpsc::Sender<Message>>,
-    /// The runtimes on the threads of the shards. Indexed by shard.
-    shard_runtimes: Vec<tokio::runtime::Handle>,
+    /// The executors of the threads of the shards. Indexed by shard.
+    shard_executors: Vec<Arc<dyn Executor>>,
     /// Receives replication events. Not set in a cluster of one broker.
-    events: OnceLock<Arc<dyn ReplicaEvents>>,
+    events: OnceLock<Weak<dyn ReplicaEvents>>,
 }
 
 impl Partitions {
     pub(super) fn new(
         queues: Vec<mpsc::Sender<Message>>,
-        shard_runtimes: Vec<tokio::runtime::Handle>,
+        shard_executors: Vec<Arc<dyn Executor>>,
     ) -> Self {
         let (handles, events) = (RwLock::default(), OnceLock::new());
-        Self { inner: Arc::new(Inner { handles, queues, shard_runtimes, events }) }
+        Self { inner: Arc::new(Inner { handles, queues, shard_executors, events }) }
     }
 
     /// Returns a partition, if this broker has a replica of it.
@@ -314,16 +315,18 @@ impl Partitions {
         self.inner.handles.read().get(partition).cloned()
     }
 
-    /// Returns all partitions, in no particular order.
+    /// Returns all partitions, sorted by their IDs.
     #[must_use]
     pub fn all(&self) -> Vec<PartitionHandle> {
-        self.inner.handles.read().values().cloned().collect()
+        let mut all: Vec<_> = self.inner.handles.read().values().cloned().collect();
+        all.sort_unstable_by_key(PartitionHandle::partition);
+        all
     }
 
-    /// Returns the ids of all partitions, in no particular order.
+    /// Returns the sorted IDs of all partitions.
     #[must_use]
     pub fn list(&self) -> Vec<TopicIdPartition> {
-        self.inner.handles.read().keys().copied().collect()
+        self.all().iter().map(PartitionHandle::partition).collect()
     }
 
     /// The number of partitions.
@@ -374,19 +377,19 @@ impl Partitions {
     }
 
     /// Sets the receiver of replication events. Call this once, before the first `set_roles`.
-    pub fn set_events(&self, events: Arc<dyn ReplicaEvents>) {
+    pub fn set_events(&self, events: Weak<dyn ReplicaEvents>) {
         let first = self.inner.events.set(events).is_ok();
         assert!(first, "replication is carried by one");
     }
 
-    pub(super) fn events(&self) -> Option<&Arc<dyn ReplicaEvents>> {
-        self.inner.events.get()
+    pub(super) fn events(&self) -> Option<Arc<dyn ReplicaEvents>> {
+        self.inner.events.get()?.upgrade()
     }
 
-    /// The runtime for the replication tasks of a shard. It runs on the thread of the shard, so
+    /// The executor for the replication tasks of a shard. It runs on the thread of the shard, so
     /// other tasks must not use it.
-    pub(crate) fn shard_runtime(&self, shard: usize) -> &tokio::runtime::Handle {
-        &self.inner.shard_runtimes[shard]
+    pub(crate) fn shard_executor(&self, shard: usize) -> &Arc<dyn Executor> {
+        &self.inner.shard_executors[shard]
     }
 
     /// The number of shards.

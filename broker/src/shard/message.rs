@@ -4,7 +4,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use varve_storage::{CommitDone, MaintenanceDone, RealDisk};
+use varve_storage::{AnyDisk, CommitDone, MaintenanceDone};
 
 use super::command::{Command, Outcome};
 use super::commit_history::CommitTime;
@@ -46,7 +46,7 @@ pub(crate) enum Message {
     /// From the sync thread. The time is `None` if there were no records to sync.
     Committed(CommitDone, Option<CommitTime>),
     /// From a thread that ran maintenance.
-    Maintained(Box<MaintenanceDone<RealDisk>>),
+    Maintained(Box<MaintenanceDone<AnyDisk>>),
     /// Commit all appends, write a checkpoint, and stop.
     Close(oneshot::Sender<()>),
 }

@@ -20,6 +20,7 @@ mod deletion;
 pub(crate) mod error_codes;
 mod handle;
 mod message;
+mod observer;
 mod outboxes;
 mod queue_capacity;
 mod replica;
@@ -35,11 +36,13 @@ mod cluster_tests;
 #[cfg(test)]
 mod tests;
 
+pub use crate::partition::Partition;
 pub(crate) use append::{StartedAppend, start_append};
 pub(crate) use command::FollowerLag;
 pub use command::{AppendResponse, DeleteRecordsError, ProduceError};
 pub(crate) use deletion::StartedDeletion;
 pub use handle::{AttachedOutbox, PartitionHandle, Partitions};
+pub use observer::{Replicas, ShardObserver};
 pub(crate) use replica::REPAIR_EPOCH;
 pub use replica::{
     DurableProgress, FetchPosition, Fetched, FollowerProgress, IsrResponse, IsrResult, Outbox,
@@ -52,5 +55,7 @@ pub(crate) use start::{ShardSettings, Shards};
 pub(crate) use watch::Watch;
 pub use watch::{Waiter, WatchGuard};
 
+#[cfg(test)]
 pub(crate) use self::core::{CoreSettings, Now, ShardCore};
+#[cfg(test)]
 pub(crate) use command::{AppendItem, Command, Effect, NewLog, Outcome};

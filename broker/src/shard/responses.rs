@@ -1,24 +1,17 @@
 //! Passes the responses of a shard thread to the tasks of the network runtime.
 //!
-//! If a thread outside the runtime wakes a task, tokio also wakes a second worker to look for more
-//! work. At low load there is none, and this wastes CPU time. So the shard thread only signals an
-//! event, and a task of the runtime wakes the others. The event is an eventfd: after a write to a
-//! pipe or a socket, Linux may start the reader only when the writer sleeps.
+//! The shard thread only sends a signal, and a task of the workers wakes the others. That costs
+//! less than waking them from outside; see [`Executor::on_signal`].
 
 use std::io;
-use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rustix::event::{EventfdFlags, eventfd};
-use tokio::io::AsyncReadExt as _;
-use tokio::net::unix::pipe;
-use tokio::runtime::Handle;
+use varve_runtime::{Executor, Signal};
 
 use super::command::Outcome;
 use super::handle::PartitionHandle;
 use super::message::AnswerTo;
-use crate::spawn;
 
 /// A message from a shard thread to tasks of the network runtime.
 #[derive(Debug)]
@@ -40,13 +33,12 @@ impl Response {
 }
 
 /// The responses that the task of the network runtime has not delivered yet.
-#[derive(Debug)]
 pub(super) struct Responses {
     /// Guards the responses: one for each completed request, and one for each change of a watched
     /// partition since the task ran last.
     pending: Arc<Mutex<Vec<Response>>>,
     /// Signalled when there are responses again.
-    event: OwnedFd,
+    signal: Signal,
 }
 
 impl Responses {
@@ -54,16 +46,14 @@ impl Responses {
     ///
     /// # Errors
     /// If the system has no file descriptors left.
-    pub(super) fn start(runtime: &Handle) -> io::Result<Responses> {
-        let event = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
-        let entered = runtime.enter();
-        // tokio has no type for eventfds, but can read them like pipes.
-        let signalled = pipe::Receiver::from_owned_fd_unchecked(event.try_clone()?)?;
-        drop(entered);
-        let pending = Arc::default();
-        let delivered = deliver_all(signalled, Arc::clone(&pending));
-        spawn::critical_on(runtime, "shard responses", delivered);
-        Ok(Responses { pending, event })
+    pub(super) fn start(workers: &dyn Executor) -> io::Result<Responses> {
+        let pending = Arc::<Mutex<Vec<Response>>>::default();
+        let delivered = Arc::clone(&pending);
+        let signal = workers.on_signal(Box::new(move || {
+            let responses = std::mem::take(&mut *delivered.lock());
+            responses.into_iter().for_each(Response::deliver);
+        }))?;
+        Ok(Responses { pending, signal })
     }
 
     /// Delivers the responses in their order.
@@ -77,17 +67,8 @@ impl Responses {
         pending.extend(responses);
         drop(pending);
         if is_first {
-            let written = rustix::io::write(&self.event, &1_u64.to_ne_bytes());
-            written.expect("the count of unread signals is far below its maximum");
+            (self.signal)();
         }
-    }
-}
-
-async fn deliver_all(mut signalled: pipe::Receiver, pending: Arc<Mutex<Vec<Response>>>) {
-    let mut signals = [0; 16];
-    while signalled.read(&mut signals).await.is_ok_and(|count| count > 0) {
-        let responses = std::mem::take(&mut *pending.lock());
-        responses.into_iter().for_each(Response::deliver);
     }
 }
 
@@ -100,7 +81,8 @@ mod tests {
     #[test]
     fn all_responses_arrive() {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-        let responses = Responses::start(runtime.handle()).unwrap();
+        let workers = runtime.block_on(async { crate::spawn::executor() });
+        let responses = Responses::start(&*workers).unwrap();
         for round in 0..1_000 {
             let (answers, received): (Vec<_>, Vec<_>) =
                 (0..round % 3 + 1).map(|_| oneshot::channel()).unzip();

@@ -17,16 +17,16 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::mpsc as std_mpsc;
 use std::time::Duration;
 
-use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use varve_protocol::vocabulary::TopicIdPartition;
+use varve_replication::sabotage::{self, Sabotage};
+use varve_runtime::Executor;
 use varve_storage::{
-    CommitDone, CommitJob, DirectoryFailed, MaintenanceDone, MaintenanceJob, MaintenanceTally,
-    RealDisk,
+    AnyDisk, CommitDone, CommitJob, DirectoryFailed, MaintenanceDone, MaintenanceJob,
+    MaintenanceTally,
 };
 
 use super::command::{Command, Effect, Outcome};
@@ -34,6 +34,7 @@ use super::commit_history::{CommitHistory, CommitTime};
 use super::core::{Now, ShardCore};
 use super::handle::{PartitionHandle, Partitions};
 use super::message::{AnswerTo, Message};
+use super::observer::{Replicas, ShardObserver};
 use super::queue_capacity::QueueCapacity;
 use super::replica::{
     DurableProgress, FetchPosition, ProposedIsr, ReplicaAppendError, ReplicaEvents,
@@ -43,7 +44,7 @@ use super::stamps::AppendStamps;
 use crate::clock;
 use crate::cluster_clock::ClusterClock;
 use crate::metrics::{CrcSource, Metrics};
-use crate::spawn::{self, AbortOnPanic};
+use crate::spawn;
 
 /// The maximum number of messages in one step.
 const BATCH_MAX: usize = 512;
@@ -56,10 +57,9 @@ const COMPACTION_PAUSE_FACTOR: u32 = 4;
 const COMPACTION_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// The state of the shard thread.
-#[derive(Debug)]
 pub(super) struct ShardThread {
     pub(super) number: usize,
-    pub(super) core: ShardCore<RealDisk, AnswerTo>,
+    pub(super) core: ShardCore<AnyDisk, AnswerTo>,
     pub(super) queue: mpsc::Receiver<Message>,
     /// Cloned for the threads that send results to this shard.
     pub(super) own_queue: mpsc::Sender<Message>,
@@ -68,13 +68,14 @@ pub(super) struct ShardThread {
     pub(super) clock: Arc<ClusterClock>,
     pub(super) metrics: Arc<Metrics>,
     /// Its blocking threads run maintenance.
-    pub(super) runtime: tokio::runtime::Handle,
+    pub(super) workers: Arc<dyn Executor>,
+    pub(super) observer: Option<Arc<dyn ShardObserver>>,
     /// `None` while the shard closes. The thread then delivers its responses itself, because the
     /// runtime may end soon.
     pub(super) responses: Option<Responses>,
-    pub(super) sync: std_mpsc::SyncSender<CommitJob<RealDisk>>,
+    pub(super) sync: mpsc::Sender<CommitJob<AnyDisk>>,
     pub(super) commit_history: CommitHistory,
-    pub(super) compaction: std_mpsc::Sender<SentJob>,
+    pub(super) compaction: mpsc::UnboundedSender<SentJob>,
     pub(super) handles: HashMap<TopicIdPartition, PartitionHandle>,
     /// The number of maintenance jobs that are running.
     pub(super) maintenance_jobs: usize,
@@ -85,38 +86,25 @@ pub(super) struct ShardThread {
 }
 
 impl ShardThread {
-    /// Runs the shard and its replication tasks on the calling thread, until a `Close` message
-    /// arrives.
-    pub(super) fn run(self, runtime: Runtime) {
-        let _abort = AbortOnPanic("log shard");
-        // The shard is a task, too, because tasks of one thread wake each other without a system
-        // call.
-        let stepped = runtime.block_on(async { spawn::started(self.step_until_closed()).await });
-        let (shard, closed) = stepped.expect("a panic ends the process");
-        // The other tasks end here. This does not wait for the other threads of the runtime.
-        runtime.shutdown_background();
-        if let Some(closed) = closed {
-            shard.close(closed);
-        }
-    }
-
-    /// Steps the core until a `Close` message arrives, or until all senders are dropped.
-    async fn step_until_closed(mut self) -> (Self, Option<oneshot::Sender<()>>) {
-        let _abort = AbortOnPanic("log shard");
+    /// Steps the core until a `Close` message arrives.
+    pub(super) async fn run(mut self) {
         let mut ticks = interval_at(Instant::from(clock::now() + TICK), TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut batch = Vec::with_capacity(BATCH_MAX);
         let mut moved = Vec::new();
         self.deliver(&mut moved);
         loop {
+            self.observe();
+            if !self.queue.is_empty() {
+                // Without this, the other tasks would wait until the queue is empty.
+                tokio::task::yield_now().await;
+            }
             let received = tokio::select! {
                 biased;
                 _ = ticks.tick() => None,
                 count = self.queue.recv_many(&mut batch, BATCH_MAX) => Some(count),
             };
-            if received == Some(0) {
-                return (self, None);
-            }
+
             let now = now();
             let mut close = None;
             let has_only_replica_appends = !batch.is_empty() && batch.iter().all(is_replica_append);
@@ -142,13 +130,15 @@ impl ShardThread {
             if self.core.is_maintenance_due() {
                 self.maintain(now);
             }
-            if close.is_some() {
-                return (self, close);
+            if let Some(closed) = close {
+                return self.close(closed).await;
             }
-            if !self.queue.is_empty() {
-                // Without this, the other tasks would wait until the queue is empty.
-                tokio::task::yield_now().await;
-            }
+        }
+    }
+
+    fn observe(&self) {
+        if let Some(observer) = &self.observer {
+            observer.on_step(self.number, Replicas(&self.core));
         }
     }
 
@@ -158,12 +148,18 @@ impl ShardThread {
             // Until the next checkpoint, a power failure would put every new log in doubt.
             return self.maintain(now);
         }
+        if let (Some(observer), Command::SetRoles { roles, .. }) = (&self.observer, &command) {
+            let partitions: Vec<_> = roles.iter().map(|role| role.partition).collect();
+            observer.on_roles(self.number, Replicas(&self.core), &partitions);
+            self.core.on_command(command, now);
+            return observer.on_roles(self.number, Replicas(&self.core), &partitions);
+        }
         if !matches!(command, Command::ReplicaAppend { .. }) {
             return self.core.on_command(command, now);
         }
         let began = clock::now();
         self.core.on_command(command, now);
-        self.metrics.storage.append_duration.observe(began.elapsed());
+        self.metrics.storage.append_duration.observe(clock::since(began));
     }
 
     fn on_append(&mut self, command: Command<AnswerTo>, stamps: &AppendStamps, now: Now) {
@@ -182,28 +178,29 @@ impl ShardThread {
             if !self.may_run_here(&job) {
                 return self.start_commit(job);
             }
+            self.observe();
             if !has_only_replica_appends {
                 // Followers copy the records during the commit. Their connections are tasks of this
                 // thread, and send the records now.
                 self.deliver(moved);
                 tokio::task::yield_now().await;
             }
-            let (done, time) = run_commit(job, &self.metrics);
+            let (done, time) = run_commit(job, &self.metrics).await;
             self.on_committed(done, time);
         }
     }
 
     /// Whether this thread may wait for the commit. Nothing else waits for this thread then.
-    fn may_run_here(&self, job: &CommitJob<RealDisk>) -> bool {
+    fn may_run_here(&self, job: &CommitJob<AnyDisk>) -> bool {
         job.synced_segment_count() == 0
             && self.queue.is_empty()
             && self.commit_history.allows_blocking(clock::now())
     }
 
-    fn start_commit(&self, job: CommitJob<RealDisk>) {
+    fn start_commit(&self, job: CommitJob<AnyDisk>) {
         // Only one commit runs at a time, so the channel has room. The sync thread stops after
         // this one.
-        self.sync.send(job).expect("the sync thread lives as long as the shard");
+        assert!(self.sync.try_send(job).is_ok(), "the sync thread waits for a commit");
     }
 
     fn on_committed(&mut self, done: CommitDone, time: Option<CommitTime>) {
@@ -216,7 +213,7 @@ impl ShardThread {
         }
     }
 
-    fn on_maintained(&mut self, done: MaintenanceDone<RealDisk>) {
+    fn on_maintained(&mut self, done: MaintenanceDone<AnyDisk>) {
         self.maintenance_jobs -= 1;
         let MaintenanceTally { segments_deleted, compaction_runs, bytes_reclaimed } = done.tally();
         let storage = &self.metrics.storage;
@@ -264,13 +261,16 @@ impl ShardThread {
         self.unreadable_logs = count;
     }
 
-    fn start(&mut self, job: MaintenanceJob<RealDisk>) {
+    fn start(&mut self, job: MaintenanceJob<AnyDisk>) {
         self.maintenance_jobs += 1;
         let sent = SentJob { job, queue: self.own_queue.clone() };
         if sent.job.is_heavy() {
             self.compaction.send(sent).expect("the thread lives as long as the shards");
         } else {
-            spawn::blocking_on(&self.runtime, move || sent.run(&mut || {}));
+            spawn::critical_on(&*self.workers, "maintenance", async move {
+                let SentJob { job, queue } = sent;
+                return_result(&queue, spawn::blocking(move || job.run()).await).await;
+            });
         }
     }
 
@@ -339,10 +339,11 @@ impl ShardThread {
         for handle in grown {
             handle.mark_outboxes();
         }
-        replication.publish(self.number, self.partitions.events());
+        replication.publish(self.number, self.partitions.events().as_ref());
         fetched.into_iter().for_each(Response::deliver);
         // A task that starts to wait later reads the state that was published above.
         let watched = moved.drain(..).filter(PartitionHandle::is_watched);
+        let watched = watched.filter(|_| !sabotage::is_on(Sabotage::WakeNoReaders));
         let changed = watched.map(Response::Changed);
         let responses = answers.into_iter().chain(changed);
         match &self.responses {
@@ -377,7 +378,7 @@ impl ShardThread {
     }
 
     /// Waits until all commits and maintenance jobs have completed, then closes the logs.
-    fn close(mut self, closed: oneshot::Sender<()>) {
+    async fn close(mut self, closed: oneshot::Sender<()>) {
         self.core.stop_compaction();
         self.responses = None;
         loop {
@@ -386,15 +387,15 @@ impl ShardThread {
             }
             let mut moved = Vec::new();
             self.deliver(&mut moved);
+            self.observe();
             if !self.core.is_commit_in_flight() && self.maintenance_jobs == 0 {
                 break;
             }
-            let now = now();
-            match self.queue.blocking_recv() {
+            match self.queue.recv().await {
                 Some(Message::Committed(done, time)) => self.on_committed(done, time),
                 Some(Message::Maintained(done)) => self.on_maintained(*done),
                 Some(Message::Command(command) | Message::Append(command, _, _)) => {
-                    self.core.on_command(command, now);
+                    self.core.on_command(command, now());
                 }
                 Some(Message::Close(_)) => {}
                 None => break,
@@ -407,6 +408,7 @@ impl ShardThread {
                 "failed to write the last checkpoint, the next start takes longer"
             );
         }
+        drop(logs);
         // The receiver may be gone.
         let _ = closed.send(());
     }
@@ -415,33 +417,33 @@ impl ShardThread {
 /// A maintenance job, and the queue of the shard that receives the result.
 #[derive(Debug)]
 pub(super) struct SentJob {
-    job: MaintenanceJob<RealDisk>,
+    job: MaintenanceJob<AnyDisk>,
     queue: mpsc::Sender<Message>,
 }
 
-impl SentJob {
-    fn run(self, pause: &mut dyn FnMut()) {
-        let done = self.job.run_paced(pause);
-        // The send fails only if the shard has stopped.
-        let _ = self.queue.blocking_send(Message::Maintained(Box::new(done)));
-    }
+async fn return_result(queue: &mpsc::Sender<Message>, done: MaintenanceDone<AnyDisk>) {
+    // The send fails only if the shard has stopped.
+    let _ = queue.send(Message::Maintained(Box::new(done))).await;
 }
 
 /// Runs the compaction jobs of all shards, on the compaction thread.
-pub(super) fn run_compaction(jobs: &std_mpsc::Receiver<SentJob>, metrics: &Metrics) {
-    let _abort = AbortOnPanic("compaction");
-    while let Ok(job) = jobs.recv() {
+pub(super) async fn run_compaction(
+    mut jobs: mpsc::UnboundedReceiver<SentJob>,
+    metrics: Arc<Metrics>,
+) {
+    while let Some(SentJob { job, queue }) = jobs.recv().await {
         let mut resumed = clock::now();
         let mut commits = metrics.storage.fsync_duration.count();
-        job.run(&mut || {
+        let done = job.run_paced(&mut || {
             // Pause only if there were commits, because they compete for the disk.
             let commits_now = metrics.storage.fsync_duration.count();
             if commits_now != std::mem::replace(&mut commits, commits_now) {
-                let pause = resumed.elapsed().saturating_mul(COMPACTION_PAUSE_FACTOR);
+                let pause = clock::since(resumed).saturating_mul(COMPACTION_PAUSE_FACTOR);
                 std::thread::sleep(pause.min(COMPACTION_PAUSE_MAX));
             }
             resumed = clock::now();
         });
+        return_result(&queue, done).await;
     }
 }
 
@@ -475,26 +477,29 @@ impl ReplicationEvents {
 }
 
 /// Runs commits on the sync thread, until the shard drops its end of the channel.
-pub(super) fn run_commits(
-    jobs: &std_mpsc::Receiver<CommitJob<RealDisk>>,
-    queue: &mpsc::Sender<Message>,
-    metrics: &Metrics,
+pub(super) async fn run_commits(
+    mut jobs: mpsc::Receiver<CommitJob<AnyDisk>>,
+    queue: mpsc::Sender<Message>,
+    metrics: Arc<Metrics>,
 ) {
-    let _abort = AbortOnPanic("sync");
-    while let Ok(job) = jobs.recv() {
-        let (done, time) = run_commit(job, metrics);
-        if queue.blocking_send(Message::Committed(done, time)).is_err() {
+    while let Some(job) = jobs.recv().await {
+        let (done, time) = run_commit(job, &metrics).await;
+        if queue.send(Message::Committed(done, time)).await.is_err() {
             return;
         }
     }
 }
 
 /// Runs a commit on the calling thread. The time is `None` if there were no records to sync.
-fn run_commit(job: CommitJob<RealDisk>, metrics: &Metrics) -> (CommitDone, Option<CommitTime>) {
+async fn run_commit(
+    job: CommitJob<AnyDisk>,
+    metrics: &Metrics,
+) -> (CommitDone, Option<CommitTime>) {
     let began = clock::now();
     let log_count = job.log_count();
+    spawn::disk_latency().await;
     let done = job.run();
-    let duration = began.elapsed();
+    let duration = clock::since(began);
     metrics.storage.fsync_duration.observe(duration);
     metrics.storage.committed_partitions.add(log_count as u64);
     (done, (log_count > 0).then_some(CommitTime { began, duration }))

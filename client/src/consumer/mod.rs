@@ -20,8 +20,6 @@ mod reading;
 mod run;
 mod session;
 mod shared;
-#[cfg(feature = "simulation")]
-pub(crate) mod simulation;
 mod state;
 mod sticky_data;
 mod stream;
@@ -34,6 +32,14 @@ pub use handle::ConsumerHandle;
 pub use run::{Concurrency, RunError};
 pub(crate) use transaction::TransactionOffsets;
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+
 use crate::admin::OffsetSpec;
 use crate::client::Client;
 use crate::clock;
@@ -44,14 +50,8 @@ use crate::spawn::spawn;
 use crate::watch;
 use chunk::Reading;
 use events::EventSource;
-use parking_lot::Mutex;
 use shared::ConsumerInner;
 use state::{Committable, State};
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::task::{Context, Poll};
-use std::time::Duration;
-use tokio::task::JoinHandle;
 
 /// Receives records. Made by [`Client::consumer`](crate::Client::consumer); fetches ahead, sends
 /// heartbeats and commits in the background.

@@ -14,11 +14,14 @@ mod tests;
 
 pub(super) use commits::Committable;
 pub(super) use fetching::FetchPlan;
-#[cfg(feature = "simulation")]
-pub(super) use fetching::RequestedPartition;
 pub(super) use handlers::{Admission, ReturnedRecord};
 pub(super) use intake::FetchContext;
 pub(super) use positions::PositionRequest;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
 
 use super::chunk::Reading;
 use super::partition::{Partition, Phase};
@@ -31,10 +34,6 @@ use crate::net::MetadataCache;
 use crate::record::{ConsumerRecord, TopicPartition};
 use crate::sabotage::{self, Sabotage};
 use crate::stats::ConsumerStats;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
-use std::task::Waker;
-use std::time::Duration;
 use table::PartitionTable;
 
 /// The maximum number of errors that wait for `recv`. The oldest ones are dropped.

@@ -42,8 +42,6 @@ pub(crate) use cluster::{Cluster, Lane, MISSING_TOPIC_TIMEOUT, Target};
 pub(crate) use connection::{Connection, PendingResponse, PendingWrite};
 pub use dial::{Dial, Dialing, Stream};
 pub(crate) use environment::Environment;
-#[cfg(feature = "simulation")]
-pub(crate) use metadata::PartitionMetadata;
 #[cfg(test)]
 pub(crate) use metadata::test_topic;
 pub(crate) use metadata::{LeaderHint, MetadataCache, TopicMetadata};

@@ -14,13 +14,16 @@ mod request;
 mod schedule;
 mod sender;
 mod shared;
-#[cfg(feature = "simulation")]
-pub(crate) mod simulation;
 mod transaction;
 
 pub use builder::ProducerBuilder;
 pub use delivery::Delivery;
 pub use transaction::Transaction;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
 
 use crate::client::Client;
 use crate::clock;
@@ -33,10 +36,7 @@ use accumulator::Accumulator;
 use delivery::Signal;
 use flush::Flush;
 use memory::{BufferMemory, BufferPermit};
-use parking_lot::Mutex;
 use shared::{ProducerInner, TryAppend};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use transaction::Transactions;
 
 /// The number of QUIC streams to one broker. A lost packet delays only the partitions of its stream.

@@ -131,6 +131,11 @@ pub trait Disk: Clone + Debug + Send + Sync + 'static {
         false
     }
 
+    /// Increases while an operation waits for a file descriptor.
+    fn descriptor_wait_count(&self) -> u64 {
+        0
+    }
+
     /// The number of threads that should use this disk at once while shards are opened.
     fn parallelism(&self) -> usize {
         1

@@ -82,12 +82,6 @@ impl RealDisk {
         &self.root
     }
 
-    /// Increases while an operation waits for a file descriptor.
-    #[must_use]
-    pub fn descriptor_wait_count(&self) -> u64 {
-        self.descriptor_waits.count()
-    }
-
     fn path(&self, path: &str) -> PathBuf {
         if path.is_empty() { self.root.to_path_buf() } else { self.root.join(path) }
     }
@@ -98,6 +92,10 @@ impl Disk for RealDisk {
 
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<RealFile> {
         self.descriptor_waits.retry(|| self.try_open(path, mode))
+    }
+
+    fn descriptor_wait_count(&self) -> u64 {
+        self.descriptor_waits.count()
     }
 
     fn try_open(&self, path: &str, mode: OpenMode) -> io::Result<RealFile> {

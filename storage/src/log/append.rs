@@ -12,6 +12,7 @@ use crate::producers::{
     ProducerStates, SequenceError, SequenceOutcome, TransactionCheck, TransactionError,
 };
 use crate::reader::LogShared;
+use crate::sabotage::{self, Sabotage};
 
 /// The result of an append. The batch is not durable yet: see `LogShard::finish_commit`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -185,7 +186,9 @@ impl NewBatch<'_> {
             }
         }
         self.check_transaction(marker, producers)?;
-        if producers.lacks_first_batch(header, log.log_end()) {
+        if producers.lacks_first_batch(header, log.log_end())
+            && !sabotage::is_on(Sabotage::AnyFirstSequence)
+        {
             return Err(unknown_producer);
         }
         Ok(None)

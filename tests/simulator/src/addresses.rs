@@ -2,10 +2,11 @@
 //! address, even one that another broker had before. Operators keep `cluster.voters` current: a
 //! broker starts with the present addresses of the voters.
 
-use varve_broker::simulation::Voter;
+use varve_broker::config::Voter;
 
 use super::coverage::Branch;
 use super::world::World;
+use crate::machine::INTERNAL_PORT;
 
 /// The number of addresses for each broker.
 const ADDRESSES_EACH: usize = 2;
@@ -22,11 +23,11 @@ impl World {
     /// Prepares the start of a broker. It gets another address if its own is taken, or sometimes if
     /// it `may_change`. It also gets the current `cluster.voters`.
     pub(super) fn prepare_address(&mut self, index: usize, may_change: bool) {
-        let is_taken = self.network.machine_at(&self.machines[index].address) != Some(index);
+        let is_taken = self.simulation.resolve(&self.machines[index].address) != Some(index);
         if is_taken || (may_change && self.profile.changes_addresses && self.random.one_in(2)) {
             let mut free = self.all_addresses();
             free.retain(|address| {
-                let owner = self.network.machine_at(address);
+                let owner = self.simulation.resolve(address);
                 owner.is_none_or(|owner| self.machines[owner].broker.is_none())
             });
             let address = free.swap_remove(self.random.index(free.len()));
@@ -62,7 +63,10 @@ impl World {
         let current = self.current_voters();
         for index in 0..self.machines.len() {
             let machine = &self.machines[index];
-            let is_new = machine.broker.as_ref().is_some_and(|broker| broker.epoch() < 0);
+            let is_new = machine
+                .broker
+                .as_ref()
+                .is_some_and(|broker| broker.is_fenced(machine.id).is_none());
             if is_new && machine.voters != current {
                 self.kill(index);
             }
@@ -70,19 +74,27 @@ impl World {
     }
 
     fn set_address(&mut self, index: usize, address: String) {
-        self.network.set_address(index, &address);
         let machine = &mut self.machines[index];
+        if self.simulation.resolve(&machine.address) == Some(index) {
+            self.simulation.set_host(&machine.address, None);
+        }
+        if self.simulation.resolve(&address).is_some() {
+            self.coverage.hit(Branch::AddressReused);
+        }
+        self.simulation.set_host(&address, Some(index));
         self.trace.line(self.now_us, format_args!("{} has the address {address}", machine.id));
         machine.address = address;
     }
 
     fn all_addresses(&self) -> Vec<String> {
         let count = self.machines.len() * ADDRESSES_EACH;
-        (1..=count).map(|number| format!("host-{number}:9093")).collect()
+        (1..=count).map(|number| format!("host-{number}")).collect()
     }
 
     fn current_voters(&self) -> Vec<Voter> {
         let machines = self.machines.iter().take_while(|one| one.id.0 <= self.profile.voters);
-        machines.map(|one| Voter { id: one.id.0, address: one.address.clone() }).collect()
+        machines
+            .map(|one| Voter { id: one.id.0, address: format!("{}:{INTERNAL_PORT}", one.address) })
+            .collect()
     }
 }

@@ -1,10 +1,10 @@
 //! The administrator, who creates topics, moves replicas, elects leaders, and deletes records.
 
 mod changes;
+pub(super) mod requests;
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
-use varve_broker::controller::Reassignment;
 use varve_broker::coordinator::groups::partition_of;
 use varve_protocol::vocabulary::TopicIdPartition;
 
@@ -16,9 +16,8 @@ pub(super) const KEYED_TOPIC: &str = "latest";
 /// The state of the administrator.
 #[derive(Debug, Default)]
 pub(super) struct Administrator {
-    next_change: u64,
-    /// Producer ids that the controller has assigned.
-    blocks: BTreeMap<i64, i64>,
+    /// The producer IDs that brokers have assigned.
+    producer_ids: BTreeSet<i64>,
     /// The partitions that store the groups.
     pub(super) group_tips: Vec<TopicIdPartition>,
     /// The partitions that transactional producers write to.
@@ -26,9 +25,7 @@ pub(super) struct Administrator {
     /// The partitions that store the state of transactions.
     pub(super) coordinator_tips: Vec<TopicIdPartition>,
     /// A reassignment that will be undone at once.
-    undo: Option<Reassignment>,
-    /// Deletions in progress, with their partition and end offset.
-    deletions: BTreeMap<u64, (TopicIdPartition, i64)>,
+    undo: Option<(TopicIdPartition, Vec<i32>)>,
 }
 
 /// The partition, among these, that stores a group or a transactional ID.

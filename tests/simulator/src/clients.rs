@@ -1,21 +1,19 @@
-//! An idempotent producer that follows only the rules of the protocol, and a reader that reads from
-//! any broker that considers itself the leader.
+//! An idempotent producer that follows only the rules of the protocol.
 
 mod requests;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use varve_broker::shard::ProduceError;
-use varve_broker::simulation::GroupResponse;
+use varve_protocol::ErrorCode;
 use varve_protocol::records::ValidatedBatch;
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 
 use super::administrator::Administrator;
-use super::consumers::FetchEvent;
-use super::crate_producer::CrateEvent;
 use super::frame_order::FrameOrder;
 use super::profile::Profile;
 use super::transactions::TransactionEvent;
+use crate::applications::ApplicationEvent;
+use crate::members::messages::GroupResponse;
 
 pub(super) const PRODUCERS: usize = 1;
 
@@ -29,21 +27,20 @@ pub(super) enum ClientEvent {
     /// A request arrives at a machine.
     Arrive { machine: usize, number: u64 },
     /// The response arrives, or `None` if there is none.
-    Answer { number: u64, result: Option<Result<Offset, ProduceError>> },
-    /// An event of the producer of the client crate.
-    Crate(CrateEvent),
-    /// The reader reads.
+    Answer { number: u64, result: Option<Result<Offset, ErrorCode>> },
+    /// An event of the applications.
+    Application(ApplicationEvent),
+    /// A reader reads.
     Read,
-    /// A record is written to the topic whose `write.caching` changes.
-    WriteCached,
+    /// A record without a producer ID is written.
+    WriteAnonymous,
     /// The administrator acts.
     Administer,
     /// A member of a group acts.
     Act(usize),
     /// A request of a member arrives at a machine.
     Ask { machine: usize, number: u64 },
-    /// An event of a member's fetch.
-    Fetch(FetchEvent),
+
     /// An event of the transactional producers.
     Transaction(TransactionEvent),
     /// The response arrives, or `None` if there is none.
@@ -95,7 +92,7 @@ pub(super) struct Clients {
     windows: Vec<Vec<Window>>,
     requests: BTreeMap<u64, Request>,
     next_request: u64,
-    positions: Vec<i64>,
+
     is_stopped: bool,
     /// By client and machine.
     request_order: BTreeMap<(usize, usize), FrameOrder>,
@@ -115,7 +112,7 @@ impl Clients {
             windows: (0..PRODUCERS).map(|_| windows()).collect(),
             requests: BTreeMap::new(),
             next_request: 1,
-            positions: vec![0; count],
+
             is_stopped: false,
             request_order: BTreeMap::new(),
             response_order: BTreeMap::new(),

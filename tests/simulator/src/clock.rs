@@ -1,9 +1,13 @@
-//! The only file of this crate that reads clocks. Only the program does, to report its speed.
+//! The only file of this crate that reads clocks.
+#![expect(clippy::disallowed_methods, reason = "the simulator reads clocks only here")]
 
-use std::time::Instant;
+/// The time of the operating system. Only the program reads it, to report its speed.
+#[must_use]
+pub fn now() -> std::time::Instant {
+    std::time::Instant::now()
+}
 
-/// The current time of the monotonic clock.
-pub(crate) fn now() -> Instant {
-    #[expect(clippy::disallowed_methods, reason = "the simulator reads the clock only here")]
-    Instant::now()
+/// The simulated time, as the tasks of clients see it.
+pub(crate) fn virtual_now() -> tokio::time::Instant {
+    tokio::time::Instant::now()
 }

@@ -5,9 +5,9 @@ use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 
 use super::clients::{ClientEvent, PRODUCERS};
 use super::coverage::Branch;
-use super::crate_producer::CrateEvent;
-use super::invariants::{CheckResult, readable};
+use super::invariants::CheckResult;
 use super::world::{Convergence, Event, World, index_of, stuck};
+use crate::applications::ApplicationEvent;
 
 /// The time limit.
 const CONVERGENCE_US_MAX: u64 = 60_000_000;
@@ -31,7 +31,7 @@ impl World {
             for producer in 0..PRODUCERS {
                 self.after(0, Event::Client(ClientEvent::Produce(producer)));
             }
-            self.after(0, Event::Client(ClientEvent::Crate(CrateEvent::Make)));
+            self.after(0, Event::Client(ClientEvent::Application(ApplicationEvent::Produce)));
         }
     }
 
@@ -53,9 +53,9 @@ impl World {
             self.after(CHECK_INTERVAL_US, Event::CheckConvergence);
             return Ok(());
         }
-        match why_not_converged {
+        match why_not_converged.or_else(|| self.read_everything()) {
             None => {
-                self.check_acknowledged_is_readable()?;
+                self.check_coordinators()?;
                 self.check_transactions()?;
                 self.coverage.hit(Branch::Healed);
                 self.trace.line(self.now_us, format_args!("AT REST"));
@@ -100,7 +100,7 @@ impl World {
         if let Some(what) = self.clients.why_not_converged(self.convergence.healed_us) {
             return Some(what);
         }
-        if let Some(what) = self.producer.why_not_converged(self.convergence.healed_us) {
+        if let Some(what) = self.applications.why_not_converged(self.convergence.healed_us) {
             return Some(what);
         }
         if let Some(what) = self.transactions.why_not_converged(self.convergence.healed_us) {
@@ -111,8 +111,11 @@ impl World {
         if let Some(what) = self.members.why_not_converged(self.convergence.healed_us) {
             return Some(what);
         }
+        if let Some(what) = self.unprocessed_records() {
+            return Some(what);
+        }
         self.members.stop();
-        if self.clients.has_unanswered() || !self.producer.is_idle() {
+        if self.clients.has_unanswered() || !self.applications.is_idle() {
             return Some("batches are not answered".to_owned());
         }
         if !self.transactions.is_idle() {
@@ -125,11 +128,11 @@ impl World {
         for machine in &self.machines {
             let id = machine.id;
             let Some(broker) = &machine.broker else { return Some(format!("{id} is not running")) };
-            if !broker.is_serving() {
+            if !broker.is_serving() || machine.is_stopping {
                 return Some(format!("{id} does not serve clients"));
             }
             let metadata = broker.metadata();
-            hashes.push((metadata.shown, metadata.image.hash()));
+            hashes.push((metadata.published, metadata.image.hash()));
             for tp in &tps {
                 let Some(partition) = metadata.image.partition(tp) else {
                     return Some(format!("{id} has no metadata for {tp}"));
@@ -171,16 +174,11 @@ impl World {
         self.compare_replicas()
     }
 
-    /// Reads the records of all partitions as a consumer does, and the offsets of all groups.
-    fn check_acknowledged_is_readable(&self) -> CheckResult {
+    /// Checks the offsets of all groups.
+    fn check_coordinators(&self) -> CheckResult {
         let invariants = &self.invariants;
         for machine in &self.machines {
             let Some(broker) = &machine.broker else { continue };
-            for tp in self.clients.all_tips() {
-                if invariants.newest.is_leader(tp, machine.id) {
-                    readable::check(tp, (machine.id, broker), invariants)?;
-                }
-            }
             for coordinator in broker.coordinators() {
                 invariants.groups.on_coordinator(machine.id, &coordinator, &invariants.newest)?;
             }

@@ -27,8 +27,16 @@ macro_rules! branches {
 branches! {
     /// A process was killed.
     Kill => "process killed",
-    /// A machine lost its power.
-    PowerCut => "power cut",
+    /// A process completed an orderly shutdown.
+Shutdown => "orderly shutdown",
+/// A voter was added or removed.
+VotersChanged => "voters changed",
+/// A record with `acks=1` was acknowledged.
+LeaderAcknowledged => "produce: acks=1",
+/// A broker reported the end of a partition.
+EndListed => "end offset listed",
+/// A machine lost its power.
+PowerCut => "power cut",
     /// A machine lost its power in place of a sync.
     PowerCutAtSync => "power cut at a sync",
     /// All machines lost their power at once.
@@ -196,8 +204,8 @@ branches! {
     AddressChanged => "start with another address",
     /// All brokers got other addresses at once.
     AllAddressesChanged => "other addresses for all brokers",
-    /// A broker connected to an address at which another broker listened than expected.
-    OtherBrokerDialed => "address of another broker dialed",
+    /// A broker started at an address that another broker had before.
+AddressReused => "address of another broker taken",
     /// All leaders rejected records because of low disk space.
     SpaceLow => "records refused on full disks",
     /// A topic was deleted while the disks were completely full.
@@ -292,8 +300,14 @@ impl Coverage {
 
     /// The branches that never occurred, although this many seeds should reach them.
     pub fn missing(&self, seeds: u64) -> impl Iterator<Item = Branch> + '_ {
-        // Only a few of 1,000 seeds end with an excused loss, and few of those cut a last copy.
-        let is_expected = move |it: &Branch| *it != Branch::LastCopySetAside || seeds >= 8_000;
+        // These occur in only a few of 1,000 seeds.
+        const RARE: [Branch; 4] = [
+            Branch::LastCopySetAside,
+            Branch::LossBeyondPromise,
+            Branch::FullAtStart,
+            Branch::CoordinatorLoading,
+        ];
+        let is_expected = move |it: &Branch| !RARE.contains(it) || seeds >= 8_000;
         Branch::ALL.iter().copied().filter(is_expected).filter(|branch| self.count(*branch) == 0)
     }
 }

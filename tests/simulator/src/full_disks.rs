@@ -15,9 +15,6 @@ use std::collections::BTreeSet;
 
 use varve_protocol::vocabulary::TopicIdPartition;
 
-/// The first number for the requests of this test.
-pub(super) const PROBES_FROM: u64 = 1 << 51;
-
 /// A way to free space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Remedy {
@@ -42,12 +39,11 @@ enum Stage {
 pub(super) struct FullDisks {
     stage: Stage,
     since_us: u64,
-    next_probe: u64,
+
     /// Partitions whose leader accepted a write in this stage, or rejected it because of low disk
     /// space.
     taken: BTreeSet<TopicIdPartition>,
     refused: BTreeSet<TopicIdPartition>,
-    probes: Vec<TopicIdPartition>,
 }
 
 impl FullDisks {

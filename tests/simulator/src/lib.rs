@@ -1,27 +1,28 @@
 //! The simulator: a cluster of three to seven brokers in one thread, controlled by one seed.
 //!
-//! The seed decides the clocks, the network, the disks, the faults and the clients. The brokers use
-//! the real cores (see `varve_broker::simulation`) and the simulated disk of `varve_storage`. The
-//! [`invariants`] check a broker after each of its steps. The simulator injects faults for a while
-//! and then repairs everything. The cluster must then become stable: all replicas are equal and in
-//! sync, and a new record is acknowledged.
+//! The seed decides the clocks, the network, the disks, the faults and the clients. The brokers are
+//! the real ones, in the environment of [`varve_test::simulation`]. The [`invariants`] check a broker
+//! after each of its steps. The simulator injects faults for a while and then repairs everything. The
+//! cluster must then become stable: all replicas are equal and in sync, and a new record is
+//! acknowledged.
 //!
-//! - `world`: the events. `event_queue`: their order. `step`: the steps of a broker. `wires`: its
-//!   messages. `machine`: its process, disk and clocks. `network`, `random` and `trace` are in
-//!   `varve_broker::simulation`. `nemesis`: the faults. `damage`: damaged disks.
-//!   `convergence`: the stable state at the end.
-//! - `clients`: a producer and a reader. `crate_producer`: the producer of the client crate.
-//!   `members`: consumer groups. `consumers`: how they read, with the consumer of the client crate.
-//!   `transactions`: transactional producers, some of which are replaced while they run, and a
-//!   `read_committed` consumer. `administrator`: topics, reassignments, and deleted records.
-//!   `operations`: settings, and hundreds of topics. `addresses`: the addresses of brokers.
-//!   `full_disks`: how operators free space. `frame_order`: the order of frames to and from
-//!   clients. Most of these files contain state that the `World` owns. Their submodules implement
-//!   how it changes.
-//! - `profile`: the kind of run for a seed. `coverage`: the faults and code paths that occurred.
-//! - `seeds`: many seeds. `sabotage`: deliberate bugs that the simulator must find.
+//! | modules | content |
+//! |---|---|
+//! | `world`, `step` | the events in their order, and what follows a step of a broker |
+//! | `machine`, `process`, `durable_log` | the settings of a broker, and what is observed of it |
+//! | `nemesis`, `damage`, `addresses`, `full_disks` | the faults |
+//! | `connections`, `frame_order` | how raw clients send requests |
+//! | `clients`, `readers`, `members`, `transactions` | raw clients, which also send what correct ones never do |
+//! | `applications` | the producer and the consumers of the client crate |
+//! | `administrator`, `operations` | topics, settings, reassignments, voters, deleted records |
+//! | `convergence` | the stable state at the end |
+//! | `profile`, `coverage`, `seeds`, `sabotage` | the kind of run, what occurred, many runs, deliberate bugs |
+//!
+//! Most of these files contain state that the `World` owns. Their submodules implement how it
+//! changes.
 #![forbid(unsafe_code)]
 
+pub mod clock;
 pub mod coverage;
 pub mod invariants;
 pub mod profile;
@@ -30,14 +31,19 @@ pub mod seeds;
 
 mod addresses;
 mod administrator;
+mod applications;
 mod clients;
-mod consumers;
+mod connections;
 mod convergence;
-mod crate_producer;
+pub mod durable_log;
+pub mod process;
+mod readers;
+
 mod damage;
-mod event_queue;
+
 mod frame_order;
 mod full_disks;
+mod logs;
 mod machine;
 mod members;
 mod nemesis;
@@ -45,10 +51,8 @@ mod operations;
 mod spawn;
 mod step;
 mod transactions;
-mod wires;
+
 mod world;
 
 pub use profile::Length;
-use varve_broker::simulation::network;
-pub use varve_broker::simulation::{random, trace};
 pub use world::{Outcome, RunOptions, simulate};

@@ -1,14 +1,14 @@
 //! Simulates clusters: many seeds, one seed with its trace, or deliberate bugs that the simulation
 //! must find.
 
-mod clock;
-
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use clap::Parser;
 use parking_lot::Mutex;
+use varve_simulator::clock;
 use varve_simulator::coverage::Branch;
 use varve_simulator::profile::Profile;
 use varve_simulator::sabotage::Bug;
@@ -19,41 +19,60 @@ use varve_simulator::{Length, RunOptions, seeds, simulate};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const USAGE: &str = "\
-usage: simulate [--seeds N] [--from SEED] [--threads N] [--failures N] [--report SECONDS] [--long] [--brokers N]
-                                                               many seeds; 0: without end
-       simulate --seed SEED [--long] [--trace] [--bug NUMBER]  one seed
-       simulate --sabotages [--rounds N] [--from SEED] [--bug NUMBER] [--skip-slow]
-                                                               deliberate bugs (feature `sabotage`)
-  --long    minutes of calm clients and rare faults, in place of seconds of busy ones and many
-  --skip-slow leaves out the bugs whose search takes minutes
-  --brokers leaves out the seeds that make larger or smaller clusters";
-
-#[derive(Default)]
+/// Simulates clusters of real brokers with faults, and checks their invariants.
+#[derive(Parser)]
 struct Arguments {
-    seeds: Option<u64>,
+    /// The number of seeds; 0: without end.
+    #[arg(long, default_value_t = 200)]
+    seeds: u64,
+    /// The first seed.
+    #[arg(long, default_value_t = 0)]
     from: u64,
-    threads: Option<u64>,
-    failures: Option<u64>,
-    seed: Option<u64>,
+    #[arg(long, default_value_t = 2)]
+    threads: usize,
+    /// Stops after this many failed seeds.
+    #[arg(long, default_value_t = 1)]
+    failures: usize,
+    /// Prints the progress at this interval.
+    #[arg(long, value_name = "SECONDS")]
     report: Option<u64>,
-    length: Length,
+    /// Minutes of calm clients and rare faults, in place of seconds of busy ones and many.
+    #[arg(long)]
+    long: bool,
+    /// Leaves out the seeds with another number of brokers.
+    #[arg(long)]
     brokers: Option<i32>,
-    is_read: bool,
-    searches_bugs: bool,
-    skips_slow_bugs: bool,
-    rounds: Option<u64>,
+    /// Runs only this seed.
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Prints the events of the seed, and the logs of its brokers and clients.
+    #[arg(long, requires = "seed")]
+    trace: bool,
+    /// Searches for the deliberate bugs.
+    #[arg(long)]
+    sabotages: bool,
+    /// Leaves out the bugs whose search takes minutes.
+    #[arg(long)]
+    skip_slow: bool,
+    /// The number of searches for each bug.
+    #[arg(long, default_value_t = 1)]
+    rounds: u64,
+    /// Enables a deliberate bug. With --sabotages, searches only for it.
+    #[arg(long, value_name = "NAME", value_parser = find_bug)]
     bug: Option<Bug>,
 }
 
+impl Arguments {
+    fn length(&self) -> Length {
+        if self.long { Length::Long } else { Length::Short }
+    }
+}
+
 fn main() -> ExitCode {
-    let Some(arguments) = parse(std::env::args().skip(1)) else {
-        eprintln!("{USAGE}");
-        return ExitCode::from(2);
-    };
+    let arguments = Arguments::parse();
     // A panic is a verdict here, and its message is part of that verdict.
     std::panic::set_hook(Box::new(|_| {}));
-    if arguments.searches_bugs {
+    if arguments.sabotages {
         return search(&arguments);
     }
     match arguments.seed {
@@ -62,39 +81,14 @@ fn main() -> ExitCode {
     }
 }
 
-fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
-    let mut arguments = Arguments::default();
-    while let Some(word) = words.next() {
-        match word.as_str() {
-            "--trace" => arguments.is_read = true,
-            "--sabotages" => arguments.searches_bugs = true,
-            "--skip-slow" => arguments.skips_slow_bugs = true,
-            "--long" => arguments.length = Length::Long,
-            _ => {
-                let number: u64 = words.next()?.parse().ok()?;
-                match word.as_str() {
-                    "--seeds" => arguments.seeds = Some(number),
-                    "--from" => arguments.from = number,
-                    "--brokers" => arguments.brokers = Some(i32::try_from(number).ok()?),
-                    "--threads" => arguments.threads = Some(number),
-                    "--failures" => arguments.failures = Some(number),
-                    "--report" => arguments.report = Some(number),
-                    "--seed" => arguments.seed = Some(number),
-                    "--rounds" => arguments.rounds = Some(number),
-                    "--bug" => {
-                        let index = usize::try_from(number).ok()?.checked_sub(1)?;
-                        arguments.bug = Some(*Bug::ALL.get(index)?);
-                    }
-                    _ => return None,
-                }
-            }
-        }
-    }
-    Some(arguments)
+fn find_bug(name: &str) -> Result<Bug, String> {
+    let names = || Bug::ALL.iter().map(|bug| bug.name).collect::<Vec<_>>().join("\n  ");
+    let found = Bug::ALL.iter().find(|bug| bug.name == name);
+    found.copied().ok_or_else(|| format!("the bugs are:\n  {}", names()))
 }
 
 fn run_one(seed: u64, arguments: &Arguments) -> ExitCode {
-    let Arguments { is_read, bug, length, .. } = *arguments;
+    let (is_read, bug, length) = (arguments.trace, arguments.bug, arguments.length());
     let options = RunOptions { is_read, bug, length };
     if is_read {
         println!("{:?}", Profile::of(seed, length));
@@ -120,8 +114,8 @@ fn run_one(seed: u64, arguments: &Arguments) -> ExitCode {
 }
 
 fn run_many(arguments: &Arguments) -> ExitCode {
-    let (from, length) = (arguments.from, arguments.length);
-    let seeds = match arguments.seeds.unwrap_or(2_000) {
+    let (from, length) = (arguments.from, arguments.length());
+    let seeds = match arguments.seeds {
         0 => u64::MAX - from,
         seeds => seeds,
     };
@@ -129,8 +123,8 @@ fn run_many(arguments: &Arguments) -> ExitCode {
         seeds: from..from + seeds,
         length,
         brokers: arguments.brokers,
-        threads: usize::try_from(arguments.threads.unwrap_or(2)).unwrap_or(2),
-        failures_max: usize::try_from(arguments.failures.unwrap_or(1)).unwrap_or(1),
+        threads: arguments.threads,
+        failures_max: arguments.failures,
     };
     let began = clock::now();
     let summary = seeds::run(&options, &reporter(arguments, began));
@@ -156,7 +150,7 @@ fn run_many(arguments: &Arguments) -> ExitCode {
 /// Reports each failure at once, and the progress from time to time. If a long run is interrupted,
 /// the reports so far remain.
 fn reporter(arguments: &Arguments, began: Instant) -> Observer {
-    let (from, length) = (arguments.from, arguments.length);
+    let (from, length) = (arguments.from, arguments.length());
     let every = arguments.report.map(Duration::from_secs);
     let reported = Mutex::new(began);
     Arc::new(move |summary, seed, outcome| {
@@ -195,10 +189,10 @@ fn search(arguments: &Arguments) -> ExitCode {
         eprintln!("bugs need `--features sabotage`");
         return ExitCode::from(2);
     }
-    let rounds = arguments.rounds.unwrap_or(1);
-    let threads = usize::try_from(arguments.threads.unwrap_or(2)).unwrap_or(2);
+    let rounds = arguments.rounds;
+    let threads = arguments.threads;
     let is_wanted = |bug: &&Bug| arguments.bug.is_none_or(|only| only.name == bug.name);
-    let is_fast_enough = |bug: &&Bug| !(arguments.skips_slow_bugs && bug.is_slow);
+    let is_fast_enough = |bug: &&Bug| !(arguments.skip_slow && bug.is_slow);
     let bugs: Vec<Bug> =
         Bug::ALL.iter().filter(is_wanted).filter(is_fast_enough).copied().collect();
     let has_missed = Arc::new(AtomicBool::new(false));

@@ -1,16 +1,16 @@
-//! Consumer groups: members that join, read, commit, and pause, and that may continue after their
-//! session has expired. `consumers` implements how they read.
+//! Raw members of consumer groups. They join, commit and pause, and may continue after their session
+//! has expired. They read no records.
 
+pub(super) mod messages;
+mod protocol;
 mod requests;
 
 use std::collections::BTreeMap;
 
-use varve_broker::coordinator::groups::JoinResponse;
-use varve_broker::simulation::GroupRequest;
-use varve_client::simulation::SteppedConsumer;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::join_group::JoinGroupResponse;
 
-use super::consumers::Application;
+use self::messages::GroupRequest;
 use super::frame_order::FrameOrder;
 use super::invariants::Asked;
 use super::profile::Profile;
@@ -24,7 +24,7 @@ pub(super) struct Members {
     members: Vec<Member>,
     requests: BTreeMap<u64, Request>,
     next_request: u64,
-    next_id: u64,
+
     is_stopped: bool,
     session_ms: i32,
     /// By member and machine.
@@ -38,7 +38,10 @@ struct Member {
     id: String,
     generation: i32,
     state: MemberState,
-    application: Application,
+    /// By partition: the last offset that the member has fetched or committed.
+    offsets: Vec<(i32, i64)>,
+    /// A commit without a response may still arrive, so the member repeats it before it goes on.
+    uncommitted: Option<Vec<(i32, i64)>>,
     coordinator: Option<usize>,
     request: Option<u64>,
     paused_until_us: u64,
@@ -73,12 +76,13 @@ struct Request {
 
 impl Members {
     pub(super) fn new(profile: &Profile) -> Self {
-        let member = |(index, group): (usize, usize)| Member {
+        let member = |group: usize| Member {
             group: format!("group-{group}"),
             id: String::new(),
             generation: -1,
             state: MemberState::NotJoined,
-            application: Application::new(index),
+            offsets: Vec::new(),
+            uncommitted: None,
             coordinator: None,
             request: None,
             paused_until_us: 0,
@@ -87,7 +91,7 @@ impl Members {
             committed_us: None,
         };
         let of_group = |group| std::iter::repeat_n(group, profile.members);
-        let members = (0..profile.groups).flat_map(of_group).enumerate().map(member).collect();
+        let members = (0..profile.groups).flat_map(of_group).map(member).collect();
         // Some frames take twenty times as long as others.
         let latency_ms = i32::try_from(profile.latency_us / 1_000).expect("it is small");
         Self { members, session_ms: profile.session_ms + 200 * latency_ms, ..Self::default() }
@@ -115,38 +119,21 @@ impl Members {
             if is_late(member.last_success_us) || member.state != MemberState::Stable {
                 return Some(format!("member {index} is not stable: {member:?}"));
             }
-            if is_late(member.committed_us) && !member.application.consumer.share().is_empty() {
+            if is_late(member.committed_us) && !member.offsets.is_empty() {
                 return Some(format!("member {index} has committed nothing new: {member:?}"));
             }
         }
         None
     }
-
-    pub(super) fn application(&mut self, member: usize) -> &mut Application {
-        &mut self.members[member].application
-    }
-
-    pub(super) fn group(&self, member: usize) -> &str {
-        &self.members[member].group
-    }
-
-    pub(super) fn consumer(&self, member: usize) -> &SteppedConsumer {
-        &self.members[member].application.consumer
-    }
-
-    /// The end of a member's pause.
-    pub(super) fn paused_until_us(&self, member: usize) -> u64 {
-        self.members[member].paused_until_us
-    }
 }
 
 impl Member {
-    fn on_joined(&mut self, answer: JoinResponse) {
-        match answer.error {
+    fn on_joined(&mut self, answer: JoinGroupResponse) {
+        match ErrorCode::from_code(answer.error_code) {
             ErrorCode::None => {
                 let is_leader = answer.leader == answer.member_id;
                 self.id = answer.member_id;
-                self.generation = answer.generation;
+                self.generation = answer.generation_id;
                 let members = answer.members.into_iter().map(|member| member.member_id);
                 let mut members: Vec<_> = members.filter(|_| is_leader).collect();
                 members.sort_unstable();
@@ -159,15 +146,10 @@ impl Member {
 
     fn on_error(&mut self, error: ErrorCode) {
         match error {
-            ErrorCode::RebalanceInProgress if self.state == MemberState::Stable => {
-                let consumer = &mut self.application.consumer;
-                consumer.mark_pending_revocation();
-                let has_offsets_to_commit = !consumer.committable().is_empty();
-                self.state = if has_offsets_to_commit {
-                    MemberState::Leaving
-                } else {
-                    MemberState::NotJoined
-                };
+            ErrorCode::RebalanceInProgress
+                if self.state == MemberState::Stable && !self.offsets.is_empty() =>
+            {
+                self.state = MemberState::Leaving;
             }
             ErrorCode::RebalanceInProgress | ErrorCode::IllegalGeneration => {
                 self.state = MemberState::NotJoined;

@@ -1,13 +1,13 @@
 //! Injects faults and repairs them.
 
-use varve_broker::simulation::SimulatedBroker;
 use varve_protocol::vocabulary::BrokerId;
+use varve_test::simulation::Node;
 
 use super::coverage::Branch;
 use super::invariants::CheckResult;
-use super::machine::{Machine, WALL_MS};
 use super::profile::Fault;
 use super::world::{Event, FaultStep, World, index_of};
+use crate::process::Process;
 
 /// The approximate number of syncs during a start.
 const STARTING_SYNCS: u64 = 30;
@@ -40,6 +40,11 @@ impl World {
         self.trace.line(self.now_us, format_args!("FAULT {fault:?} on {id}"));
         match fault {
             Fault::Kill => self.kill(target),
+            Fault::Shutdown if self.machines[target].broker.is_some() => {
+                self.machines[target].is_stopping = true;
+                self.simulation.shut_down(target);
+            }
+            Fault::Shutdown => {}
             Fault::PowerCut => self.lose_power(target),
             Fault::PowerCutAtSync => {
                 let syncs = self.random.below(12);
@@ -79,23 +84,21 @@ impl World {
             Fault::Reset => {
                 self.coverage.hit(Branch::Reset);
                 self.damages.disconnected_us = self.now_us;
-                let arrivals = self.network.reset(target, other, self.now_us);
-                self.deliver(arrivals);
+                self.simulation.reset(Node::Machine(target), Node::Machine(other));
             }
             Fault::ClockJump => {
                 self.coverage.hit(Branch::ClockJump);
                 self.damages.last_copies.on_expiry();
                 // The jump is shorter than a day, after which brokers forget an inactive producer.
                 let hours = i64::try_from(self.random.below(21)).expect("it is small") - 10;
-                self.machines[target].wall_ms += hours * 3_600_000;
-                let Machine { id, wall_ms, .. } = self.machines[target];
-                self.invariants.deletion_rules.on_clock_set(id, wall_ms - WALL_MS);
+                self.set_wall_skew(target, self.machines[target].wall_skew_ms + hours * 3_600_000);
             }
             Fault::SlowDisk => {
                 self.coverage.hit(Branch::SlowDisk);
                 let slow_us = self.random.skewed(2_000_000);
-                self.machines[target].slow_until_us =
-                    (self.now_us + slow_us).min(self.profile.faults_us);
+                let until_us = (self.now_us + slow_us).min(self.profile.faults_us);
+                self.machines[target].slow_until_us = until_us;
+                self.simulation.slow_disk_until(target, until_us);
             }
             Fault::FailSync => {
                 let syncs = self.random.below(12);
@@ -139,6 +142,10 @@ impl World {
     pub(super) fn fault_step(&mut self, fault_step: FaultStep) -> CheckResult {
         match fault_step {
             FaultStep::Flow(from, to) => self.flow(from, to),
+            FaultStep::Resume(index) if self.machines[index].paused_until_us <= self.now_us => {
+                self.simulation.resume(index);
+            }
+            FaultStep::Resume(_) => {}
             FaultStep::Room(index) => self.make_room(index),
             // A restart of the process alone would read data from the page cache that is not on the
             // disk.
@@ -223,6 +230,8 @@ impl World {
             machine.paused_until_us = machine.paused_until_us.min(self.now_us);
             machine.slow_until_us = machine.slow_until_us.min(self.now_us);
             machine.down_until_us = 0;
+            self.simulation.resume(from);
+            self.simulation.slow_disk_until(from, 0);
             if machine.broker.is_none() {
                 let delay_us = self.random.below(1_000_000);
                 self.after(delay_us, Event::Start(from));
@@ -230,6 +239,7 @@ impl World {
         }
         self.restart_unreachable();
         self.members.wake();
+        self.applications.end_faults();
         self.begin_convergence();
         Ok(())
     }
@@ -243,7 +253,7 @@ impl World {
     pub(super) fn kill_leader(&mut self) {
         let image = &self.invariants.newest.image;
         let of_partition = image.topics().find_map(|topic| topic.partitions.first()?.leader);
-        let controls = |broker: &SimulatedBroker| broker.metadata().status.role.is_leader;
+        let controls = |broker: &Process| broker.metadata().status.role.is_leader;
         let controller =
             self.machines.iter().find(|machine| machine.broker.as_ref().is_some_and(controls));
         let controller: Option<BrokerId> = controller.map(|machine| machine.id);
@@ -270,12 +280,10 @@ impl World {
         let Some(broker) = machine.broker.take() else { return };
         self.coverage.hit(Branch::Kill);
         self.trace.line(now_us, format_args!("{} is killed", machine.id));
-        self.invariants.on_crash(machine.id, &broker, false);
+        self.invariants.on_crash(machine.id, &broker, &machine.disk);
         machine.disk = machine.disk.after_kill();
-        let end = (index, machine.run);
-        let delay_us = self.random.skewed(self.profile.latency_us);
-        let arrivals = self.network.on_process_gone(end, false, (now_us, now_us + delay_us));
-        self.deliver(arrivals);
+        machine.paused_until_us = machine.paused_until_us.min(now_us);
+        self.simulation.kill(index);
         self.start_later(index);
     }
 
@@ -287,22 +295,10 @@ impl World {
         let Some(broker) = machine.broker.take() else { return };
         self.coverage.hit(Branch::PowerCut);
         self.trace.line(now_us, format_args!("{} loses its power", machine.id));
-        self.invariants.on_crash(machine.id, &broker, machine.disk.is_off());
+        self.invariants.on_crash(machine.id, &broker, &machine.disk);
         machine.disk = machine.disk.after_power_cut(draw);
-        machine.is_on = false;
         machine.paused_until_us = now_us;
-        let end = (index, machine.run);
-        // Other machines are not notified.
-        self.network.on_process_gone(end, true, (now_us, now_us));
-        self.start_later(index);
-    }
-
-    /// A broker did not start, because its disk failed during the start.
-    pub(super) fn start_again(&mut self, index: usize) {
-        let draw = self.random.draw();
-        let machine = &mut self.machines[index];
-        machine.disk = machine.disk.after_power_cut(draw);
-        machine.is_on = false;
+        self.simulation.cut_power(index);
         self.start_later(index);
     }
 
@@ -318,23 +314,32 @@ impl World {
     /// Stops a process for a while. Connections to it stay open, but it does not respond.
     fn pause(&mut self, index: usize, pause_us: u64) {
         let machine = &mut self.machines[index];
-        machine.paused_until_us = machine.paused_until_us.max(self.now_us + pause_us);
+        if machine.broker.is_some() {
+            machine.paused_until_us = machine.paused_until_us.max(self.now_us + pause_us);
+            self.simulation.pause(index);
+            self.after(pause_us, Event::FaultStep(FaultStep::Resume(index)));
+        }
+    }
+
+    pub(super) fn set_wall_skew(&mut self, index: usize, skew_ms: i64) {
+        self.machines[index].wall_skew_ms = skew_ms;
+        self.simulation.set_wall_skew(index, skew_ms);
+        self.invariants.deletion_rules.on_clock_set(self.machines[index].id, skew_ms);
     }
 
     fn stall(&mut self, directions: &[(usize, usize)]) {
         let stall_us = self.random.skewed(1_000_000);
         for (from, to) in directions {
-            self.network.stall(*from, *to);
+            self.simulation.stall(Node::Machine(*from), Node::Machine(*to));
             self.after(stall_us, Event::FaultStep(FaultStep::Flow(*from, *to)));
         }
     }
 
     fn flow(&mut self, from: usize, to: usize) {
-        if self.network.is_stalled(from, to) {
+        let (from, to) = (Node::Machine(from), Node::Machine(to));
+        if self.simulation.stalled_links().contains(&(from, to)) {
             self.damages.disconnected_us = self.now_us;
+            self.simulation.flow(from, to);
         }
-        let at_us = self.now_us + self.random.skewed(self.profile.latency_us);
-        let arrivals = self.network.flow(from, to, at_us);
-        self.deliver(arrivals);
     }
 }

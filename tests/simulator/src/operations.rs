@@ -1,29 +1,23 @@
 //! What operators do besides reassignments: they change settings, and create and delete hundreds of
-//! topics, even while some brokers are down. Meanwhile, a client writes to a topic whose
-//! `write.caching` changes.
+//! topics, even while some brokers are down. Meanwhile, a client writes without a producer ID and
+//! with any `acks`, also to a topic whose `write.caching` changes.
 
-use varve_broker::controller::{
-    AlterConfigs, ConfigChange, ConfigEdits, ConfigResource, CreateTopics, DeleteTopics, NewTopic,
-    TopicSelector,
-};
-use varve_broker::simulation::ClusterChange;
-use varve_broker::topic_config::ConfigEdit;
-use varve_protocol::records::{
-    BatchBuilder, Compression, NewRecord, ValidatedBatch, ValidationLimits, validate_batch,
-};
+use bytes::Bytes;
+use varve_protocol::messages::create_topics::CreatableTopic;
+use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
+use varve_protocol::vocabulary::Acks;
 use varve_protocol::vocabulary::TimestampMs;
 
 use super::administrator::{KEYED_TOPIC, TOPIC};
 use super::clients::ClientEvent;
 use super::coverage::Branch;
-use super::invariants::CheckResult;
-use super::machine::WALL_MS;
 use super::world::{Event, World};
+use crate::administrator::requests::new_topic;
+use crate::connections::{Route, produced};
 
 /// The topic whose `write.caching` changes.
 pub(super) const CACHED_TOPIC: &str = "cached";
-/// The first number for requests to that topic.
-pub(super) const CACHED_FROM: u64 = 1 << 50;
+
 /// The number of topics that are created at once.
 const FLOOD: usize = 200;
 const FLOOD_PREFIX: &str = "flood-";
@@ -51,8 +45,8 @@ const KEYED_SETTINGS: &[Setting] = &[
 const CACHED_SETTINGS: &[Setting] = &[("write.caching", &["true", "false"])];
 
 impl World {
-    /// The next change by an operator, if there is one.
-    pub(super) fn next_operation(&mut self) -> Option<ClusterChange> {
+    /// Returns whether an operator has requested a change.
+    pub(super) fn operate(&mut self) -> bool {
         let profile = &self.profile;
         let choices = [
             (profile.retains, TOPIC, SETTINGS),
@@ -61,70 +55,61 @@ impl World {
         ];
         for (is_there, topic, settings) in choices {
             if is_there && self.random.one_in(4) {
-                return Some(self.change_settings(topic, settings));
+                let (name, values) = settings[self.random.index(settings.len())];
+                let value = values[self.random.index(values.len())];
+                self.set_topic_config(topic, name, value);
+                return true;
             }
         }
-        if self.profile.floods && self.random.one_in(4) {
-            return Some(self.delete_flood().unwrap_or_else(|| self.create_flood()));
+        let floods = self.profile.floods && self.random.one_in(4);
+        if floods && !self.delete_flood() {
+            self.coverage.hit(Branch::TopicsCreated);
+            let new = |number: usize| CreatableTopic {
+                replication_factor: 2,
+                ..new_topic(&format!("{FLOOD_PREFIX}{number}"), 1, &[])
+            };
+            self.create_topics((0..FLOOD).map(new).collect());
         }
-        None
+        floods
     }
 
-    /// Changes one setting of a topic.
-    fn change_settings(&mut self, topic: &str, settings: &[Setting]) -> ClusterChange {
-        let (name, values) = settings[self.random.index(settings.len())];
-        let edits = vec![ConfigEdit::set(name, values[self.random.index(values.len())])];
-        let resource = ConfigResource::Topic(topic.to_owned());
-        let changes = vec![ConfigChange { resource, edits: ConfigEdits::Incremental(edits) }];
-        AlterConfigs { changes, validate_only: false }.into()
-    }
-
-    fn create_flood(&mut self) -> ClusterChange {
-        self.coverage.hit(Branch::TopicsCreated);
-        let new = |number: usize| NewTopic {
-            partition_count: Some(1),
-            replication_factor: Some(2),
-            ..NewTopic::named(format!("{FLOOD_PREFIX}{number}"))
-        };
-        let topics = (0..FLOOD).map(new).collect();
-        CreateTopics { topics, validate_only: false }.into()
-    }
-
-    /// Deletes all topics that were created at once, if there are any.
-    pub(super) fn delete_flood(&mut self) -> Option<ClusterChange> {
-        let topics = self.invariants.newest.image.topics();
-        let flood = topics.filter(|topic| topic.name.starts_with(FLOOD_PREFIX));
-        let flood: Vec<_> = flood.map(|topic| TopicSelector::Id(topic.id)).collect();
+    /// Deletes all topics that were created at once. Returns whether there are any.
+    pub(super) fn delete_flood(&mut self) -> bool {
+        let names = self.invariants.newest.image.topics().map(|topic| topic.name.to_string());
+        let flood: Vec<_> = names.filter(|name| name.starts_with(FLOOD_PREFIX)).collect();
         if flood.is_empty() {
-            return None;
+            return false;
         }
         self.coverage.hit(Branch::TopicsDeleted);
-        Some(DeleteTopics(flood).into())
+        self.delete_topics(flood);
+        true
     }
 
     pub(super) fn begin_operations(&mut self) {
-        if self.profile.caches {
-            self.after(1_000_000, Event::Client(ClientEvent::WriteCached));
-        }
+        self.after(1_000_000, Event::Client(ClientEvent::WriteAnonymous));
     }
 
-    /// Writes to the topic whose `write.caching` changes, and ignores the result.
-    pub(super) fn write_cached(&mut self) -> CheckResult {
-        let delay_us = self.random.skewed(self.profile.produce_every_us);
-        self.after(delay_us, Event::Client(ClientEvent::WriteCached));
-        let image = &self.invariants.newest.image;
-        let topic = image.topic(CACHED_TOPIC).filter(|_| !self.clients.is_stopped());
-        let Some(tp) = topic.and_then(|topic| topic.topic_id_partitions().next()) else {
-            return Ok(());
-        };
+    /// Writes a record that may be lost, and does not repeat it.
+    pub(super) fn write_anonymous(&mut self) {
+        let (topic, factor) = if self.profile.caches { (CACHED_TOPIC, 1) } else { (TOPIC, 4) };
+        let delay_us = self.random.skewed(factor * self.profile.produce_every_us);
+        self.after(delay_us, Event::Client(ClientEvent::WriteAnonymous));
+        let topic =
+            self.invariants.newest.image.topic(topic).filter(|_| !self.clients.is_stopped());
+        let Some(tp) = topic.and_then(|topic| topic.topic_id_partitions().next()) else { return };
         let index = self.look_up(tp);
-        if self.machines[index].paused_until_us > self.now_us {
-            return Ok(());
-        }
         let value_bytes = usize::try_from(self.random.between(1, 600)).expect("it is small");
-        let batch = anonymous_batch(value_bytes, TimestampMs(WALL_MS));
-        let run = self.machines[index].run;
-        self.step(index, run, "produce", |broker| broker.produce(CACHED_FROM, tp, batch, 1_000))
+        let batch = anonymous_batch(value_bytes, self.timestamp());
+        let acks = [Acks::None, Acks::Leader, Acks::All][self.random.index(3)];
+        if acks == Acks::None {
+            return self.produce_without_acks(index, tp, batch);
+        }
+        self.request(Route::to(index), &self.produce_request(tp, batch, acks), move |world, it| {
+            if acks == Acks::Leader && it.is_some_and(|response| produced(&response).is_ok()) {
+                world.coverage.hit(Branch::LeaderAcknowledged);
+            }
+            Ok(())
+        });
     }
 
     /// Returns logs of deleted topics that a broker still has.
@@ -149,11 +134,10 @@ impl World {
 }
 
 /// A batch with one record and without a producer id, so that brokers do not remember it.
-pub(super) fn anonymous_batch(value_bytes: usize, timestamp: TimestampMs) -> ValidatedBatch {
+pub(super) fn anonymous_batch(value_bytes: usize, timestamp: TimestampMs) -> Bytes {
     let value = "x".repeat(value_bytes);
     let mut builder = BatchBuilder::new(Compression::None);
     let record = NewRecord { timestamp, value: Some(value.as_bytes()), ..NewRecord::default() };
     builder.push(record).expect("the record fits the batch");
-    let bytes = builder.build().expect("a batch can be built");
-    validate_batch(bytes, &ValidationLimits::default()).expect("the batch is valid")
+    builder.build().expect("a batch can be built")
 }

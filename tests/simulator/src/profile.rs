@@ -2,7 +2,7 @@
 //! and what the clients do. The seed also decides this, so that runs differ in more than the order
 //! of events.
 
-use super::random::Random;
+use varve_test::simulation::Random;
 
 /// The length of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub struct Profile {
     pub latency_us: u64,
     /// The average duration of a sync.
     pub sync_us: u64,
-    /// The average time until committed metadata is applied.
+    /// The average delay of each step that applies committed metadata.
     pub finish_us: u64,
     /// The average duration of a maintenance task, and of the return of its result.
     pub maintain_us: u64,
@@ -52,13 +52,19 @@ pub struct Profile {
     /// `min.insync.replicas`.
     pub min_insync: usize,
     /// `replica.lag.time.max.ms`.
-    pub lag_ms_max: i64,
+    pub lag_ms_max: u64,
     /// The maximum size of a value in bytes.
     pub value_bytes_max: u64,
     /// The number of brokers. Their ids start at 1.
     pub brokers: i32,
     /// The number of voters in the quorum, which are the first brokers. The others are learners.
     pub voters: i32,
+    /// The log shards of each broker.
+    pub shards: u16,
+    /// Whether the memory budgets of the brokers are tiny.
+    pub lacks_memory: bool,
+    /// Whether voters are added and removed.
+    pub changes_voters: bool,
     /// The number of consumer groups.
     pub groups: usize,
     /// The number of members in each group.
@@ -86,7 +92,7 @@ pub struct Profile {
     /// The timestamps of the records.
     pub timestamps: Timestamps,
     /// The interval of the corruption check of all logs on a broker, in runs with damaged disks.
-    pub scrub_ms: i64,
+    pub scrub_ms: u64,
     /// Whether a disk is damaged soon after each repair, besides the random faults.
     pub repeats_damage: bool,
     /// Whether segments are closed after a short time, so that there are many files to damage.
@@ -117,6 +123,8 @@ pub enum Timestamps {
 pub enum Fault {
     /// A process is killed, but its machine continues.
     Kill,
+    /// A process shuts down in order.
+    Shutdown,
     /// A machine loses its power.
     PowerCut,
     /// A power cut in place of one of the next syncs.
@@ -151,8 +159,9 @@ pub enum Fault {
     BackToBack,
 }
 
-const FAULTS: [Fault; 17] = [
+const FAULTS: [Fault; 18] = [
     Fault::Kill,
+    Fault::Shutdown,
     Fault::PowerCut,
     Fault::PowerCutAtSync,
     Fault::PowerCutAll,
@@ -214,7 +223,7 @@ impl Profile {
             fault_every_us: pick(&[300, 800, 1_500, 3_000]) * 1_000,
             latency_us: pick(&[100, 500, 2_000, 10_000]),
             sync_us: pick(&[100, 500, 3_000]),
-            finish_us: pick(&[50, 1_000, 20_000]),
+            finish_us: pick(&[20, 400, 8_000]),
             maintain_us: pick(&[500, 2_000, 12_000, 300_000]),
             produce_every_us: pick(&[10_000, 30_000, 100_000]),
             read_every_us: 20_000,
@@ -228,11 +237,14 @@ impl Profile {
             in_flight_max: usize::try_from(pick(&[1, 2, 5])).expect("it is small"),
             partitions: i32::try_from(pick(&[1, 2])).expect("it is small"),
             min_insync: usize::try_from(pick(&[1, 2, 2])).expect("it is small"),
-            lag_ms_max: i64::try_from(pick(&[500, 2_000])).expect("it is small"),
+            lag_ms_max: pick(&[500, 2_000]),
             value_bytes_max: pick(&[20, 200, 3_000]),
             weights: Vec::new(),
             brokers: i32::try_from(pick(&[3, 3, 3, 3, 4, 5, 5, 7])).expect("it is small"),
             voters: i32::try_from(pick(&[3, 3, 5])).expect("it is small"),
+            shards: u16::try_from(pick(&[1, 1, 2])).expect("it is small"),
+            lacks_memory: pick(&[0, 0, 0, 1]) == 1,
+            changes_voters: pick(&[0, 1]) == 1,
             groups: usize::try_from(pick(&[0, 1, 1, 2])).expect("it is small"),
             members: usize::try_from(pick(&[1, 2, 3])).expect("it is small"),
             reassigns: pick(&[0, 1]) == 1,
@@ -267,6 +279,8 @@ impl Profile {
         if profile.weights.iter().all(|(_, weight)| *weight == 0) {
             profile.weights[0].1 = 1;
         }
+        // The excuses for lost metadata count the first voters.
+        profile.changes_voters &= profile.brokers > 3 && !profile.has_damage();
         // A draw from a copy, so that seeds without transactions do not depend on it.
         profile.transactions = random.clone().one_in(3);
         profile

@@ -1,6 +1,6 @@
 //! Deliberate bugs. The simulator must find each of them within a given number of seeds.
 
-use varve_client::simulation::Sabotage as ClientSabotage;
+use varve_client::Sabotage as ClientSabotage;
 use varve_replication::sabotage::Sabotage;
 use varve_storage::SimDisk;
 use varve_storage::sabotage::Sabotage as StorageSabotage;
@@ -143,10 +143,16 @@ impl Bug {
         storage("trust the own clock", StorageSabotage::TrustOwnClock, 1_000)
             .only_if(|run| run.retains && run.has(Fault::ClockJump))
             .slow(),
+        core("no lease", Sabotage::NoLease, 200),
+        storage("any first sequence", StorageSabotage::AnyFirstSequence, 500)
+            .only_if(|run| run.in_flight_max > 1 && !run.loses_records()),
+        core("ignore acks", Sabotage::IgnoreAcks, 50),
+        in_transactions("ignore the isolation level", Sabotage::IgnoreIsolationLevel, 50),
+        core("wake no readers", Sabotage::WakeNoReaders, 50).only_if(|run| run.groups > 0),
         with_damage("elect the first report", Sabotage::ElectFirstReport, 200),
         with_damage("trust any directory", Sabotage::TrustAnyDirectory, 200),
         with_damage("trust damaged metadata", Sabotage::TrustDamagedMetadata, 500),
-        with_damage("trust old metadata", Sabotage::TrustOldMetadata, 500),
+        with_damage("trust old metadata", Sabotage::TrustOldMetadata, 500).slow(),
         with_damage("vote before catching up", Sabotage::VoteBeforeCatchingUp, 500),
         core("try one address of a broker", Sabotage::TryOneAddress, 100)
             .only_if(|run| run.changes_addresses),
@@ -175,7 +181,8 @@ impl Bug {
         storage("repair without copies", StorageSabotage::RepairWithoutCopies, 200)
             .only_if(Profile::tests_one_disk),
         storage("delete instead of setting aside", StorageSabotage::SkipSetAside, 1_000)
-            .only_if(|run| run.damaged_disks_max > 1),
+            .only_if(|run| run.damaged_disks_max > 1)
+            .slow(),
     ];
 
     const fn only_if(self, is_relevant: fn(&Profile) -> bool) -> Self {
@@ -218,7 +225,7 @@ impl Armed {
             Some(Place::Storage(sabotage)) => Some(sabotage),
             _ => None,
         });
-        varve_client::simulation::set_sabotage(match bug.map(|bug| bug.place) {
+        varve_client::set_sabotage(match bug.map(|bug| bug.place) {
             Some(Place::Client(sabotage)) => Some(sabotage),
             _ => None,
         });
@@ -240,7 +247,7 @@ impl Drop for Armed {
         {
             varve_replication::sabotage::set(None);
             varve_storage::sabotage::set(None);
-            varve_client::simulation::set_sabotage(None);
+            varve_client::set_sabotage(None);
         }
     }
 }

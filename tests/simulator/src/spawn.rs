@@ -1,4 +1,4 @@
-//! The only file of this crate that starts threads.
+//! The only file of this crate that starts threads and tasks.
 
 use std::thread::JoinHandle;
 
@@ -11,4 +11,10 @@ pub(crate) fn thread<T: Send + 'static>(
     body: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
     std::thread::Builder::new().name(name).spawn(body).expect("the system can start a thread")
+}
+
+/// Starts a task of a client. It ends with the run.
+#[expect(clippy::disallowed_methods, reason = "tasks start here")]
+pub(crate) fn task(body: impl Future<Output = ()> + Send + 'static) {
+    tokio::spawn(body);
 }

@@ -7,6 +7,7 @@
 //! transaction of such a producer (KIP-890). It therefore requests a new epoch after each
 //! transaction, as clients do after an error (KIP-360).
 
+mod messages;
 mod reading;
 mod requests;
 
@@ -14,20 +15,20 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use varve_broker::coordinator::transactions::ProducerIdentity;
 use varve_broker::metadata::CONSUMER_OFFSETS;
-use varve_broker::simulation::{TransactionRequest, TransactionResponse};
+use varve_protocol::ErrorCode;
 use varve_protocol::records::ValidatedBatch;
+use varve_protocol::vocabulary::TopicIdPartition;
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
+use varve_test::simulation::Random;
 
 use super::profile::Profile;
-use super::random::Random;
 
 /// The topic that these producers write to.
 pub(super) const TRANSACTION_TOPIC: &str = "transfers";
 pub(super) const PARTITIONS: i32 = 3;
 /// The number of transactional IDs.
 const IDS: usize = 2;
-/// The first producer id. Other producers of the simulator have smaller or much larger ones.
-const PRODUCER_IDS_FROM: i64 = 1_500_000_000;
+
 /// The timeout of transactions, without the addition for network latency.
 const TIMEOUT_MS: i32 = 3_000;
 
@@ -42,7 +43,7 @@ pub(super) enum TransactionEvent {
     Arrive { machine: usize, number: u64 },
     /// The response arrives, or `None` if there is none.
     Answer { number: u64, answer: Option<TransactionResponse> },
-    /// The consumer reads.
+    /// The committed offsets of the groups are read.
     Read,
 }
 
@@ -53,12 +54,11 @@ pub(super) struct Transactions {
     /// All requests so far, because they can arrive late.
     requests: Vec<Request>,
     next_transaction: u64,
-    next_producer_id: i64,
+
     timeout_ms: i32,
     /// By transactional ID: when the last committed transaction began.
     committed_us: Vec<Option<u64>>,
-    /// The positions of the consumer.
-    positions: Vec<i64>,
+
     /// Whether no producer begins another transaction.
     is_stopped: bool,
     /// Whether one more transaction will begin that no producer ends.
@@ -71,6 +71,19 @@ struct Request {
     producer: usize,
     body: TransactionRequest,
 }
+
+/// A step, with the state of its producer at that time.
+#[derive(Clone, Debug)]
+struct TransactionRequest {
+    step: Step,
+    identity: ProducerIdentity,
+    /// The number of the transaction.
+    transaction: u64,
+    batch: Option<(TopicIdPartition, ValidatedBatch)>,
+}
+
+/// The identity that the producer continues with, or an error.
+pub(crate) type TransactionResponse = Result<ProducerIdentity, ErrorCode>;
 
 /// A step of a producer. The producer repeats it until it succeeds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,10 +149,9 @@ impl Transactions {
         let latency_ms = i32::try_from(profile.latency_us / 1_000).expect("it is small");
         Self {
             next_transaction: 1,
-            next_producer_id: PRODUCER_IDS_FROM,
+
             timeout_ms: TIMEOUT_MS + 200 * latency_ms,
             committed_us: vec![None; IDS],
-            positions: vec![0; usize::try_from(PARTITIONS).expect("it is small")],
             abandons: Random::new(seed ^ 0x7a4).one_in(4),
             ..Self::default()
         }

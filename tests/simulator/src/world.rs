@@ -1,28 +1,28 @@
 //! The events of a simulation, in order.
 
+use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use varve_broker::simulation::{ConnectionId, Dial, SimulatedBroker, StartError, Work};
-use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+use varve_protocol::vocabulary::BrokerId;
+use varve_test::simulation::{EventQueue, Random, Simulation, Timing, Trace, panic_message};
 
-use varve_storage::Disk;
+use crate::applications::Applications;
+use crate::clients::{ClientEvent, Clients};
+use crate::connections::Connections;
+use crate::coverage::{Branch, Coverage};
+use crate::damage::Damages;
+use crate::full_disks::FullDisks;
+use crate::invariants::{CheckResult, Invariants, Violation};
+use crate::logs::Logs;
+use crate::machine::Machine;
+use crate::members::Members;
+use crate::profile::{Length, Profile};
+use crate::readers::Readers;
+use crate::sabotage::{Armed, Bug};
+use crate::transactions::Transactions;
 
-use super::clients::{ClientEvent, Clients};
-use super::consumers::{FetchEvent, Fetches};
-use super::coverage::{Branch, Coverage};
-use super::crate_producer::{CrateEvent, CrateProducer};
-use super::damage::Damages;
-use super::event_queue::EventQueue;
-use super::full_disks::FullDisks;
-use super::invariants::{CheckResult, Invariants, Violation};
-use super::machine::Machine;
-use super::members::Members;
-use super::network::{Arrival, Network};
-use super::profile::{Length, Profile};
-use super::random::Random;
-use super::sabotage::{Armed, Bug};
-use super::trace::Trace;
-use super::transactions::{TransactionEvent, Transactions};
+/// More steps than this at one instant are an endless loop.
+const STEPS_AT_ONCE_MAX: u64 = 200_000;
 
 /// The result of a run.
 #[derive(Debug)]
@@ -46,28 +46,7 @@ pub struct Outcome {
 /// An event.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// The deadline of a broker.
-    Wake(usize),
     Start(usize),
-    Arrive(Arrival),
-    Dial {
-        from: (usize, u64),
-        dial: Dial,
-    },
-    Dialed {
-        from: (usize, u64),
-        dial: Dial,
-        connection: u64,
-    },
-    NotDialed {
-        from: (usize, u64),
-        dial: Dial,
-        is_refused: bool,
-    },
-    Work {
-        machine: (usize, u64),
-        work: Work,
-    },
     Client(ClientEvent),
     InjectFault,
     FaultStep(FaultStep),
@@ -81,6 +60,8 @@ pub(super) enum Event {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum FaultStep {
     Flow(usize, usize),
+    /// A paused process may continue.
+    Resume(usize),
     /// A disk has free space again.
     Room(usize),
     /// An operator restarts a machine whose disk failed.
@@ -107,16 +88,15 @@ pub(super) struct World {
     pub(super) now_us: u64,
     event_queue: EventQueue<Event>,
     pub(super) machines: Vec<Machine>,
-    pub(super) network: Network,
+    pub(super) simulation: Simulation,
+    pub(super) connections: Connections<World>,
     /// Whether the faults have ended.
     pub(super) is_healed: bool,
     pub(super) damages: Damages,
-    /// The partitions whose metadata the current broker has processed in this step.
-    pub(super) roles_changed: Vec<TopicIdPartition>,
     pub(super) clients: Clients,
-    pub(super) producer: CrateProducer,
+    pub(super) applications: Applications,
     pub(super) members: Members,
-    pub(super) fetches: Fetches,
+    pub(super) readers: Readers,
     pub(super) transactions: Transactions,
     pub(super) convergence: Convergence,
     pub(super) full_disks: FullDisks,
@@ -154,9 +134,15 @@ pub struct RunOptions {
 #[must_use]
 pub fn simulate(seed: u64, options: RunOptions) -> Outcome {
     let _armed = Armed::new(options.bug);
-    let mut world = World::new(seed, options);
-    let ran = catch_unwind(AssertUnwindSafe(|| world.run()));
-    let violation = ran.unwrap_or_else(|panic| Err(panicked(panic))).err();
+    varve_test::run(tokio::task::unconstrained(async {
+        let mut world = World::new(seed, options);
+        let ran = world.run().await;
+        outcome(world, ran.err())
+    }))
+}
+
+fn outcome(mut world: World, violation: Option<Violation>) -> Outcome {
+    world.trace.note(&[world.simulation.history()]);
     if let Some(violation) = &violation {
         let Violation { invariant, what } = violation;
         world.trace.line(world.now_us, format_args!("VIOLATED {invariant}: {what}"));
@@ -176,29 +162,41 @@ impl World {
     fn new(seed: u64, RunOptions { is_read, bug, length }: RunOptions) -> Self {
         let mut random = Random::new(seed);
         let profile = Profile::draw(&mut random, length);
-        let machine = |id| Machine::new(BrokerId(id), random.draw());
+        let machine = |id| Machine::new(BrokerId(id), random.draw(), &profile);
         let machines = (1..=profile.brokers).map(machine).collect::<Vec<_>>();
         for (machine, bug) in machines.iter().zip(std::iter::repeat(bug)) {
             if let Some(bug) = bug {
                 bug.arm(&machine.disk);
             }
         }
+        let (finish_us, maintain_us) = (profile.finish_us, profile.maintain_us);
+        let timing = Timing {
+            latency_us: profile.latency_us,
+            sync_us: profile.sync_us,
+            task_delays_us: vec![
+                ("metadata publisher", finish_us),
+                ("maintenance", maintain_us),
+                ("compaction", maintain_us),
+            ],
+        };
         let mut world = Self {
+            simulation: Simulation::new(machines.len(), timing, random.draw()),
+            connections: Connections::new(),
             seed,
             clients: Clients::new(&profile),
-            producer: CrateProducer::new(&profile, seed),
+            applications: Applications::new(&profile),
             members: Members::new(&profile),
-            fetches: Fetches::default(),
+            readers: Readers::default(),
             transactions: Transactions::new(&profile, seed),
             profile,
             random,
             now_us: 0,
             event_queue: EventQueue::default(),
             machines,
-            network: Network::default(),
+
             is_healed: false,
             damages: Damages::default(),
-            roles_changed: Vec::new(),
+
             convergence: Convergence::default(),
             full_disks: FullDisks::default(),
             invariants: Invariants::default(),
@@ -219,18 +217,34 @@ impl World {
         world
     }
 
-    fn run(&mut self) -> CheckResult {
+    async fn run(&mut self) -> CheckResult {
+        let logs = self.trace.is_read().then(Logs::collect);
+        let mut steps_at_once = 0;
         while !self.is_over {
-            let Some((at_us, event)) = self.event_queue.pop() else {
+            let Some(until_us) = self.event_queue.next_us() else {
                 return stuck("no events are left");
             };
-            self.now_us = self.now_us.max(at_us);
-            if let Some(until_us) = self.paused(&event) {
-                self.at(until_us, event);
-                continue;
+            let step = poll_fn(|context| self.simulation.poll_step(context, until_us)).await;
+            let before_us = std::mem::replace(&mut self.now_us, self.simulation.now_us());
+            steps_at_once = if self.now_us == before_us { steps_at_once + 1 } else { 0 };
+            if steps_at_once > STEPS_AT_ONCE_MAX {
+                let what = format!("{step:?} runs again and again");
+                return Err(Violation { invariant: "tasks wait before they repeat", what });
             }
             self.events += 1;
-            self.happen(event)?;
+            let broker = step.as_ref().map_or(0, |step| step.machine + 1);
+            for line in logs.iter().map(Logs::take).collect::<String>().lines() {
+                self.trace.line(self.now_us, format_args!("LOG {broker} {line}"));
+            }
+            let checked = catch_unwind(AssertUnwindSafe(|| {
+                self.receive_reports()?;
+                match step {
+                    Some(step) => self.on_step(step)?,
+                    None => self.next_event()?,
+                }
+                self.receive_responses()
+            }));
+            checked.unwrap_or_else(|panic| Err(panicked(panic_message(&*panic))))?;
         }
         Ok(())
     }
@@ -243,61 +257,11 @@ impl World {
         self.event_queue.push(at_us.max(self.now_us), event);
     }
 
-    /// If an event affects a paused process, returns the time at which the pause ends. The event is
-    /// delayed until then.
-    fn paused(&self, event: &Event) -> Option<u64> {
-        let machine = match event {
-            Event::Wake(machine) | Event::Work { machine: (machine, _), .. } => *machine,
-            Event::Dialed { from: (machine, _), .. }
-            | Event::NotDialed { from: (machine, _), .. } => *machine,
-            Event::Client(
-                ClientEvent::Arrive { machine, .. }
-                | ClientEvent::Ask { machine, .. }
-                | ClientEvent::Fetch(FetchEvent::Arrive { machine, .. })
-                | ClientEvent::Transaction(TransactionEvent::Arrive { machine, .. })
-                | ClientEvent::Crate(CrateEvent::Arrive { machine, .. }),
-            ) => *machine,
-            Event::Arrive(arrival) => self.network.get(arrival.connection)?.ends[arrival.to].0,
-            _ => return None,
-        };
-        let until_us = self.machines[machine].paused_until_us;
-        // The end of the faults also ends the pause.
-        let limit_us = if self.is_healed { until_us } else { self.profile.faults_us };
-        (until_us > self.now_us).then_some(until_us.min(limit_us))
-    }
-
-    fn happen(&mut self, event: Event) -> CheckResult {
-        match event {
-            Event::Wake(machine) => self.wake(machine),
-            Event::Start(machine) => self.start(machine),
-            Event::Arrive(arrival) => self.arrive(arrival),
-            Event::Dial { from, dial } => {
-                self.dial(from, dial);
+    fn next_event(&mut self) -> CheckResult {
+        match self.event_queue.pop_due(self.now_us).expect("the simulation has reached its time") {
+            Event::Start(machine) => {
+                self.start(machine);
                 Ok(())
-            }
-            Event::Dialed { from: (from, run), dial, connection } => {
-                let is_open = self.network.get(connection).is_some_and(|one| one.is_open[0]);
-                let connection = ConnectionId(connection);
-                if !is_open {
-                    // The other side was gone before this one learned of the connection.
-                    return self.step(from, run, "not-connected", |broker| {
-                        broker.on_dial_failed(&dial, false)
-                    });
-                }
-                self.step(from, run, "connected", |broker| broker.on_connected(&dial, connection))
-            }
-            Event::NotDialed { from: (from, run), dial, is_refused } => {
-                self.step(from, run, "not-connected", |broker| {
-                    broker.on_dial_failed(&dial, is_refused)
-                })
-            }
-            Event::Work { machine: (machine, run), work } => {
-                let name = match work {
-                    Work::Commit => "commit",
-                    Work::Finish => "finish",
-                    Work::Maintain(_) => "maintain",
-                };
-                self.step(machine, run, name, |broker| broker.run(work))
             }
             Event::Client(_) if self.damages.has_lost() => Ok(()),
             Event::Client(event) => self.client(event),
@@ -312,60 +276,21 @@ impl World {
         }
     }
 
-    fn wake(&mut self, index: usize) -> CheckResult {
-        let machine = &mut self.machines[index];
-        if machine.wake_us != Some(self.now_us) {
-            // A later event replaces this one, or a pause delayed it.
-            if machine.wake_us.is_none_or(|wake_us| wake_us > self.now_us) {
-                return Ok(());
-            }
-        }
-        machine.wake_us = None;
-        let run = machine.run;
-        self.step(index, run, "time", SimulatedBroker::on_time)
-    }
-
-    fn start(&mut self, index: usize) -> CheckResult {
-        if self.machines[index].broker.is_some() {
-            return Ok(());
-        }
+    fn start(&mut self, index: usize) {
         let down_until_us = self.machines[index].down_until_us;
+        if self.machines[index].broker.is_some() {
+            return;
+        }
         if down_until_us > self.now_us {
-            self.at(down_until_us, Event::Start(index));
-            return Ok(());
+            return self.at(down_until_us, Event::Start(index));
         }
         self.prepare_start(index);
-        let (now_us, seed) = (self.now_us, self.seed);
         let machine = &mut self.machines[index];
-        let id = machine.id;
-        let profile = &self.profile;
-        let started = machine.start(now_us, profile, seed);
-        let run = machine.run;
-        self.trace.note(&[now_us, index as u64, run]);
-        self.trace.line(now_us, format_args!("{id} starts, run {run}"));
-        if let Err(error) = started {
-            let is_failed = self.machines[index].disk.latch().is_closed();
-            if self.machines[index].disk.is_off() {
-                self.coverage.hit(Branch::PowerCutAtStart);
-            }
-            if is_failed || self.machines[index].disk.is_off() {
-                self.start_again(index);
-                return Ok(());
-            }
-            if self.machines[index].is_full {
-                self.coverage.hit(Branch::FullAtStart);
-                self.start_later(index);
-                return Ok(());
-            }
-            return Err(refused(id, &error));
-        }
+        machine.start(index, &self.simulation);
+        self.trace.line(self.now_us, format_args!("{} starts, run {}", machine.id, machine.run));
         if self.damages.has(index) {
             self.coverage.hit(Branch::StartWithDamage);
         }
-        let delay_us = self.random.below(100_000);
-        let arrivals = self.network.on_machine_back(index, now_us + delay_us);
-        self.deliver(arrivals);
-        self.step(index, run, "start", |_| Ok(()))
     }
 }
 
@@ -378,14 +303,6 @@ pub(super) fn stuck(what: impl Into<String>) -> CheckResult {
     Err(Violation { invariant: "the cluster recovers after the faults end", what: what.into() })
 }
 
-pub(super) fn refused(id: BrokerId, error: &StartError) -> Violation {
-    let what = format!("broker {id}: {error}");
-    Violation { invariant: "a broker starts after a crash", what }
-}
-
-fn panicked(panic: Box<dyn std::any::Any + Send>) -> Violation {
-    let text = panic.downcast_ref::<String>().cloned();
-    let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-    let what = text.unwrap_or_else(|| "a panic without a message".to_owned());
+pub(super) fn panicked(what: String) -> Violation {
     Violation { invariant: "assertions hold", what }
 }

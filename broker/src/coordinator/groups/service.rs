@@ -10,7 +10,7 @@ use varve_coordinator::groups::{
 };
 use varve_coordinator::{Millis, Now, Token, TransactionMarker};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{Offset, PartitionIndex, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition};
 use varve_storage::TransactionCheck;
 
 use super::batch_times::BatchTimes;
@@ -219,6 +219,11 @@ impl GroupCoordinator {
     /// not ready.
     pub(crate) fn each<T>(&self, read: impl FnMut(&Coordinator) -> T) -> Vec<Result<T, ErrorCode>> {
         self.runtime.each(read)
+    }
+
+    /// Calls `read` for every coordinator that is ready, with its partition and leader epoch.
+    pub fn each_active(&self, read: impl FnMut(TopicIdPartition, LeaderEpoch, &Coordinator)) {
+        self.runtime.each_active(read);
     }
 
     /// Whether a committed offset still belongs to the topic with this name.

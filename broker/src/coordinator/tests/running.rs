@@ -138,9 +138,9 @@ fn the_runtime_hosts_any_state_machine() {
             queue_bytes_max: 1 << 20,
             lag_ms_max: 30_000,
             metrics: Arc::new(Metrics::new()),
-            runtime: tokio::runtime::Handle::current(),
+            observer: None,
         };
-        let (shards, partitions) = Shards::start(settings).unwrap();
+        let (shards, partitions) = Shards::start(settings).await.unwrap();
         let (partition, epoch) = host(&metadata, &partitions).await;
 
         let mut broker = Broker::start(&metadata, &partitions);

@@ -157,7 +157,6 @@ pub(super) async fn run(
 ) {
     let mut tasks = Tasks::new();
     while let Some(work) = works.recv().await {
-        tasks.forget_finished();
         let task = write_markers(runtime.clone(), sender.clone(), work);
         tasks.spawn_critical("transaction markers", task);
     }

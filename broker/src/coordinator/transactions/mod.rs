@@ -6,6 +6,5 @@ mod markers;
 mod service;
 
 pub use markers::MarkerSender;
-pub(crate) use markers::{Destinations, is_written, request as marker_request};
 pub use service::TransactionCoordinator;
 pub use varve_coordinator::transactions::*;

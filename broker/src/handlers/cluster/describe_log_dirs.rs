@@ -2,7 +2,6 @@
 //! directory.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::path::Path;
 use std::sync::Arc;
 
 use varve_protocol::error_code::ErrorCode;
@@ -11,6 +10,7 @@ use varve_protocol::messages::describe_log_dirs::{
     DescribeLogDirsResponse, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use varve_protocol::vocabulary::TopicIdPartition;
+use varve_storage::Disk;
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
@@ -36,8 +36,11 @@ impl Handler for DescribeLogDirsRequest {
         let topics = describe_topics(&broker.metadata.load(), request.topics.as_deref(), size);
         let directory = &broker.config.data_dir;
         let log_dir = std::path::absolute(directory).unwrap_or_else(|_| directory.clone());
-        let (error_code, total_bytes, usable_bytes) = match volume(directory) {
-            Ok((total, usable)) => (ErrorCode::None.code(), total, usable),
+        let bytes = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
+        let (error_code, total_bytes, usable_bytes) = match broker.disk.space() {
+            Ok(space) => {
+                (ErrorCode::None.code(), bytes(space.total_bytes), bytes(space.free_bytes))
+            }
             Err(error) => {
                 tracing::warn!(%error, "failed to read free disk space");
                 (ErrorCode::None.code(), -1, -1)
@@ -92,12 +95,4 @@ fn describe_topics(
         partitions,
     };
     topics.into_iter().map(topic).collect()
-}
-
-/// Returns the size of the volume, and the space available for writing, in bytes.
-fn volume(directory: &Path) -> rustix::io::Result<(i64, i64)> {
-    let found = rustix::fs::statvfs(directory)?;
-    let bytes =
-        |blocks: u64| i64::try_from(blocks.saturating_mul(found.f_frsize)).unwrap_or(i64::MAX);
-    Ok((bytes(found.f_blocks), bytes(found.f_bavail)))
 }

@@ -11,6 +11,7 @@ use varve_protocol::messages::join_group::{
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::random;
 use crate::security::{Access, Operation, Resource};
 
 /// The first version in which a new member gets its ID first, and then joins again with it
@@ -53,7 +54,8 @@ fn join(context: &RequestContext, request: JoinGroupRequest) -> Join {
     let version = context.api_version;
     let client_id = context.client_id.clone();
     let prefix = request.group_instance_id.as_deref().unwrap_or(&client_id);
-    let new_member_id = format!("{prefix}-{}", uuid::Uuid::new_v4());
+    let uuid = uuid::Builder::from_random_bytes(random::id().to_be_bytes()).into_uuid();
+    let new_member_id = format!("{prefix}-{uuid}");
     let protocols = request.protocols.into_iter();
     Join {
         group_id: request.group_id,

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::Rng;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::{
     FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse,
@@ -16,6 +15,7 @@ use varve_protocol::vocabulary::{
     BrokerId, IsolationLevel, PartitionIndex, TopicId, TopicIdPartition,
 };
 use varve_protocol::wire::RecordSet;
+use varve_replication::sabotage::{self, Sabotage};
 
 use super::leadership::{LeaderHints, hosted_partition};
 use crate::broker::Broker;
@@ -27,6 +27,7 @@ use crate::fetch::session::{
 };
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata::MetadataImage;
+use crate::random;
 use crate::security::{Access, Operation, Resource};
 use crate::shard::{PartitionHandle, ReplicaRole};
 
@@ -62,7 +63,8 @@ impl Handler for FetchRequest {
         let limit = usize::try_from(broker.config.limits.fetch_bytes_max.0).unwrap_or(usize::MAX);
         let bounds = Bounds {
             bytes_max: usize::try_from(request.max_bytes).unwrap_or(0).min(limit),
-            is_read_committed: isolation == IsolationLevel::ReadCommitted,
+            is_read_committed: isolation == IsolationLevel::ReadCommitted
+                && !sabotage::is_on(Sabotage::IgnoreIsolationLevel),
             allows_follower: !request.rack_id.is_empty(),
         };
         let rack = std::mem::take(&mut request.rack_id);
@@ -116,7 +118,7 @@ impl Handler for FetchRequest {
             }
             results.push((target.marked, data));
         }
-        let draw = || rand::rng().next_u32().cast_signed();
+        let draw = || random::number() as i32;
         let now_ms = clock::monotonic_ms();
         let (session_id, changed) = broker.fetch_sessions.finish(session, results, now_ms, draw);
         let image = broker.metadata.load();
@@ -285,9 +287,10 @@ async fn read_until(
         }
         let is_timeout = context.remotely(async {
             tokio::select! {
-                () = session.waiter().woken() => false,
-                () = &mut time_over => true,
-            }
+            biased;
+                            () = &mut time_over => true,
+            () = session.waiter().woken() => false,
+                        }
         });
         is_over = is_timeout.await;
         partitions = session.take_changed();

@@ -24,6 +24,7 @@ use varve_protocol::records::{
 use varve_protocol::vocabulary::{
     Acks, LeaderEpoch, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
 };
+use varve_replication::sabotage::{self, Sabotage};
 use varve_storage::AppendError;
 use varve_storage::config::LogConfig;
 
@@ -151,7 +152,10 @@ pub(crate) fn start(
     }
     drop(image);
     let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
-    let acks = acks.unwrap_or(Acks::All);
+    let acks = match acks.unwrap_or(Acks::All) {
+        Acks::All if sabotage::is_on(Sabotage::IgnoreAcks) => Acks::Leader,
+        acks => acks,
+    };
     let batches = batches.start(transactional_id, acks, timeout);
     StartedProduce { topics, targets, batches }
 }

@@ -11,7 +11,6 @@ use varve_protocol::messages::metadata::{
     MetadataResponsePartition, MetadataResponseTopic,
 };
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicId};
-use varve_protocol::wire::decode_body;
 
 use super::response_cache::{EncodedResponse, ResponseCache, encode};
 use crate::broker::Broker;
@@ -78,18 +77,6 @@ const TOPIC_ID_VERSION_MIN: i16 = 12;
 /// Responses with fewer partitions are not cached, because a lookup would take longer than creating
 /// the response.
 const CACHED_PARTITIONS_MIN: usize = 100;
-
-/// Returns the response as the client decodes it, for simulations.
-pub(crate) async fn respond(
-    metadata: &MetadataHandle,
-    listener: &str,
-    version: i16,
-    request: MetadataRequest,
-) -> MetadataResponse {
-    let cache = ResponseCache::default();
-    let response = respond_cached(metadata, &cache, listener, version, request).await;
-    decode_body(response.body, version).expect("the response was just encoded")
-}
 
 pub(super) async fn respond_cached(
     metadata: &MetadataHandle,

@@ -212,7 +212,7 @@ async fn request_metadata(
         allow_auto_topic_creation: create,
         ..MetadataRequest::default()
     };
-    metadata::respond(handle, "kafka", version, request).await
+    respond(handle, "kafka", version, request).await
 }
 
 #[test]
@@ -246,7 +246,7 @@ fn metadata_of_all_and_of_none() {
     with_topic(async |handle| {
         let respond = async |version, topics| {
             let request = MetadataRequest { topics, ..MetadataRequest::default() };
-            metadata::respond(&handle, "kafka", version, request).await.topics.len()
+            respond(&handle, "kafka", version, request).await.topics.len()
         };
         assert_eq!(respond(0, Some(Vec::new())).await, 1, "v0 had no null");
         assert_eq!(respond(1, Some(Vec::new())).await, 0);
@@ -287,7 +287,7 @@ fn metadata_by_id() {
             let topic = MetadataRequestTopic { topic_id, name: name.map(str::to_owned) };
             let request =
                 MetadataRequest { topics: Some(vec![topic]), ..MetadataRequest::default() };
-            let response = metadata::respond(&handle, "kafka", version, request).await;
+            let response = respond(&handle, "kafka", version, request).await;
             (response.topics[0].error_code, response.topics[0].name.clone())
         };
         let known = || Some("odd-a".to_owned());
@@ -338,8 +338,20 @@ fn metadata_returns_authorized_operations_on_request() {
             include_topic_authorized_operations: true,
             ..MetadataRequest::default()
         };
-        let response = metadata::respond(&handle, "kafka", 10, request).await;
+        let response = respond(&handle, "kafka", 10, request).await;
         assert_eq!(response.cluster_authorized_operations, 8096);
         assert_eq!(response.topics[0].topic_authorized_operations, 3576);
     });
+}
+
+/// Returns the response as the client decodes it.
+async fn respond(
+    metadata: &crate::metadata::MetadataHandle,
+    listener: &str,
+    version: i16,
+    request: MetadataRequest,
+) -> MetadataResponse {
+    let cache = super::ResponseCache::default();
+    let response = metadata::respond_cached(metadata, &cache, listener, version, request).await;
+    varve_protocol::wire::decode_body(response.body, version).unwrap()
 }

@@ -18,9 +18,8 @@ pub(crate) mod write_txn_markers;
 
 use varve_protocol::error_code::ErrorCode;
 
-pub(crate) use partition_check::{has_partitions, is_not_ready, names, with_code};
 pub(crate) use produced_batches::{NotAppended, ProducedBatches, StartedBatches};
-pub(crate) use verified_partitions::{Verified, VerifiedPartitions};
+pub(crate) use verified_partitions::VerifiedPartitions;
 
 /// The first version of AddPartitionsToTxn, AddOffsetsToTxn and EndTxn with PRODUCER_FENCED.
 const FENCED_VERSION_MIN: i16 = 2;

@@ -239,6 +239,8 @@ pub(crate) fn with_metadata_of<F: Future<Output = ()>>(
         cluster_id: None,
         is_alone: true,
         fsync_duration: Arc::default(),
+        snapshot_bytes_min: 0,
+        observer: None,
     };
     let recovered = {
         let state = log.shared.lock();
@@ -260,7 +262,8 @@ pub(crate) fn with_metadata_of<F: Future<Output = ()>>(
     let started = opened.start(Arc::new(NoTransport), ids).unwrap();
     let writer = started.writer;
     std::thread::scope(|threads| {
-        threads.spawn(move || writer.run());
+        let own = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        threads.spawn(move || own.block_on(writer.run()));
         runtime.block_on(async {
             let publisher = started.publisher.run(host.clone());
             let handle = started.handle;

@@ -19,7 +19,7 @@ impl Relay {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (resets, reset) = watch::channel(0);
-        spawn::detached(accept(listener, to, reset));
+        spawn::noncritical("test", accept(listener, to, reset));
         Relay { address, resets }
     }
 
@@ -34,7 +34,7 @@ async fn accept(listener: TcpListener, to: SocketAddr, mut reset: watch::Receive
         tokio::select! {
             accepted = listener.accept() => {
                 let (from, _) = accepted.unwrap();
-                spawn::detached(relay(from, to, reset.clone()));
+                spawn::noncritical("test", relay(from, to, reset.clone()));
             }
             changed = reset.changed() => if changed.is_err() { return },
         }

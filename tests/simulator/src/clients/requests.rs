@@ -1,26 +1,25 @@
-//! The requests of the producer and the reader, and their results.
+//! The requests of the producer, and their results.
 
-use varve_broker::shard::ProduceError;
+use varve_protocol::ErrorCode;
 use varve_protocol::records::{
     BatchBuilder, Compression, NewRecord, ValidatedBatch, ValidationLimits, validate_batch,
 };
+use varve_protocol::vocabulary::Acks;
 use varve_protocol::vocabulary::{
     Offset, ProducerEpoch, ProducerId, TimestampMs, TopicIdPartition,
 };
-use varve_storage::AppendError;
+use varve_test::simulation::WALL_MS;
 
 use super::{ClientEvent, Open, PRODUCERS, Request};
+use crate::connections::{Route, produced};
 use crate::coverage::Branch;
-use crate::full_disks::PROBES_FROM;
-use crate::invariants::{CheckResult, Demand, Sent, Violation, spurious, stable_reads};
-use crate::machine::WALL_MS;
-use crate::operations::CACHED_FROM;
+use crate::invariants::{CheckResult, Demand, Sent, spurious};
 use crate::profile::Timestamps;
 use crate::world::{Event, World, index_of};
 
 /// How long a producer waits for a response.
 const PATIENCE_US: u64 = 1_500_000;
-const TIMEOUT_MS: i64 = 1_000;
+
 /// The number of keys in the compacted topic.
 const KEYS: u64 = 12;
 
@@ -30,7 +29,7 @@ impl World {
             let delay_us = self.random.below(500_000);
             self.after(delay_us, Event::Client(ClientEvent::Produce(producer)));
         }
-        self.begin_crate_producer();
+        self.begin_applications();
         self.after(300_000, Event::Client(ClientEvent::Administer));
         self.after(600_000, Event::Client(ClientEvent::Read));
         self.begin_members();
@@ -40,29 +39,21 @@ impl World {
 
     pub(crate) fn client(&mut self, event: ClientEvent) -> CheckResult {
         match event {
-            ClientEvent::Produce(producer) => {
-                self.make_batch(producer);
-                Ok(())
-            }
-            ClientEvent::Retry(producer, partition) => {
-                self.send_again(producer, partition);
-                Ok(())
-            }
+            ClientEvent::Produce(producer) => self.make_batch(producer),
+            ClientEvent::Retry(producer, partition) => self.send_again(producer, partition),
             ClientEvent::Arrive { machine, number } => self.on_request(machine, number),
-            ClientEvent::Answer { number, result } => {
-                self.on_answer(number, result);
-                Ok(())
-            }
-            ClientEvent::Crate(event) => self.crate_producer(event),
+            ClientEvent::Answer { number, result } => self.on_answer(number, result),
+            ClientEvent::Application(event) => return self.on_application_event(event),
             ClientEvent::Read => self.read(),
-            ClientEvent::WriteCached => self.write_cached(),
+            ClientEvent::WriteAnonymous => self.write_anonymous(),
             ClientEvent::Administer => self.administer(),
             ClientEvent::Act(member) => self.act(member),
             ClientEvent::Ask { machine, number } => self.on_asked(machine, number),
-            ClientEvent::Fetch(event) => self.on_fetch(event),
-            ClientEvent::Transaction(event) => self.on_transaction_event(event),
+
+            ClientEvent::Transaction(event) => return self.on_transaction_event(event),
             ClientEvent::GroupResponse { number, answer } => self.on_group_response(number, answer),
         }
+        Ok(())
     }
 
     fn make_batch(&mut self, producer: usize) {
@@ -73,9 +64,10 @@ impl World {
         }
         let partition = self.random.index(self.clients.target_count());
         let window = &self.clients.windows[producer][partition];
-        // Like Kafka, brokers accept any first sequence of an unknown producer. If the first batch
-        // were rejected while a second one is in flight, this would leave a gap.
-        let is_known = window.acknowledged_made_us.is_some();
+        // A log that has lost records accepts any first sequence of an unknown producer. If the first
+        // batch were rejected while a second one is in flight, this would leave a gap.
+        let may_forget = self.profile.loses_records() || partition >= self.clients.tps.len();
+        let is_known = window.acknowledged_made_us.is_some() || !may_forget;
         let in_flight_max = if is_known { self.profile.in_flight_max } else { 1 };
         if window.is_broken || window.is_forgotten || window.open.len() >= in_flight_max {
             return;
@@ -162,7 +154,12 @@ impl World {
         let at_us = self.now_us + self.random.skewed(self.profile.latency_us);
         let order = self.clients.request_order.entry((producer, machine)).or_default();
         let at_us = order.next_arrival_us(at_us);
-        self.at(at_us, Event::Client(ClientEvent::Arrive { machine, number }));
+        // A correct client loses no request in the middle of a connection. Later ones must not
+        // overtake it all the same.
+        let is_first = number <= self.clients.target_count() as u64 && sequence == 0;
+        if !(is_first && self.random.one_in(2)) {
+            self.at(at_us, Event::Client(ClientEvent::Arrive { machine, number }));
+        }
         self.after(PATIENCE_US, Event::Client(ClientEvent::Answer { number, result: None }));
     }
 
@@ -176,127 +173,69 @@ impl World {
         leader.map_or_else(|| self.random.index(self.machines.len()), index_of)
     }
 
-    /// Schedules the event of a refused connection, for a machine whose broker does not run. A
-    /// machine without power sends no response.
-    pub(crate) fn refuse_connection(&mut self, machine: usize, event: Event) {
-        if self.machines[machine].is_on {
-            let delay_us = self.random.skewed(self.profile.latency_us);
-            self.after(delay_us, event);
-        }
-    }
-
-    fn on_request(&mut self, machine: usize, number: u64) -> CheckResult {
-        let Some(request) = self.clients.requests.get(&number) else { return Ok(()) };
+    fn on_request(&mut self, machine: usize, number: u64) {
+        let Some(request) = self.clients.requests.get(&number) else { return };
         let Request { producer, partition, sequence } = *request;
         let tp = self.clients.target(partition);
         let window = &self.clients.windows[producer][partition];
-        let Some(open) = window.open.iter().find(|open| open.sequence == sequence) else {
-            return Ok(());
-        };
-        let batch = open.batch.clone();
-        let machine_run = self.machines[machine].run;
-        if self.machines[machine].broker.is_none() {
-            let event = ClientEvent::Answer { number, result: None };
-            self.refuse_connection(machine, Event::Client(event));
-            return Ok(());
-        }
-        self.step(machine, machine_run, "produce", |broker| {
-            broker.produce(number, tp, batch, TIMEOUT_MS)
-        })
+        let Some(open) = window.open.iter().find(|open| open.sequence == sequence) else { return };
+        let request = self.produce_request(tp, open.batch.bytes.clone(), Acks::All);
+        let sent = Sent::of(tp, &open.batch.header, self.now_us);
+        self.request(Route::to(machine).pipeline(producer), &request, move |world, response| {
+            let result = response.as_ref().map(produced);
+            if let Some(result) = result {
+                world.check_produced(machine, sent, result)?;
+            }
+            let at_us = world.now_us + world.random.skewed(world.profile.latency_us);
+            let order = world.clients.response_order.entry((producer, machine)).or_default();
+            let at_us = order.next_arrival_us(at_us);
+            world.at(at_us, Event::Client(ClientEvent::Answer { number, result }));
+            Ok(())
+        });
     }
 
-    /// Handles the response of a leader.
-    pub(crate) fn on_produced(
-        &mut self,
-        index: usize,
-        number: u64,
-        result: Result<Offset, ProduceError>,
-    ) -> CheckResult {
-        if number >= PROBES_FROM {
-            self.on_probed(number, &result);
-            return Ok(());
-        }
-        if number >= CACHED_FROM {
-            return Ok(());
-        }
-        if self.producer.owns(number) {
-            return self.on_crate_produced(index, number, result);
-        }
-        let id = self.machines[index].id;
-        self.trace.line(self.now_us, format_args!("  {id} answers {number}: {result:?}"));
-        let delay_us = self.random.skewed(self.profile.latency_us);
-        if let Ok(offset) = &result {
-            self.trace.note(&[number, u64::try_from(offset.0).unwrap_or(u64::MAX)]);
-            if let Some(request) = self.clients.requests.get(&number) {
-                let tp = self.clients.target(request.partition);
-                let window = &self.clients.windows[request.producer][request.partition];
-                let open = window.open.iter().find(|open| open.sequence == request.sequence);
-                if let Some(open) = open {
-                    self.coverage.hit(Branch::Acknowledged);
-                    let header = &open.batch.header;
-                    let sent = Sent {
-                        tp,
-                        crc: header.crc,
-                        producer: header.producer_id.0,
-                        sequence: header.base_sequence,
-                    };
-                    self.check_acknowledged(index, sent, *offset)?;
-                }
-            }
-        }
-        if let Err(ProduceError::Append(
-            AppendError::OutOfOrderSequence { .. } | AppendError::UnknownProducer { .. },
-        )) = &result
-            && let Some(request) = self.clients.requests.get(&number)
-            // A replica that copies a compacted log learns only the last batch of each producer.
-            && request.partition < self.clients.tps.len()
-        {
-            let tp = self.clients.target(request.partition);
-            let window = &self.clients.windows[request.producer][request.partition];
-            if let Some(open) = window.open.iter().find(|open| open.sequence == request.sequence) {
-                let asked = (open.batch.header.producer_id.0, open.batch.header.crc);
-                spurious::check(tp, id, asked, &self.invariants.replicas)?;
-            }
-        }
-        let event = ClientEvent::Answer { number, result: Some(result) };
-        let mut at_us = self.now_us + delay_us;
-        if let Some(request) = self.clients.requests.get(&number) {
-            let order = self.clients.response_order.entry((request.producer, index)).or_default();
-            at_us = order.next_arrival_us(at_us);
-        }
-        self.at(at_us, Event::Client(event));
-        Ok(())
-    }
-
-    /// Checks a batch that a broker has just acknowledged.
-    pub(crate) fn check_acknowledged(
+    /// Checks the result for a batch with `acks=all`, which a broker has just sent.
+    pub(crate) fn check_produced(
         &mut self,
         index: usize,
         sent: Sent,
-        offset: Offset,
+        result: Result<Offset, ErrorCode>,
     ) -> CheckResult {
+        let machine = &self.machines[index];
+        self.trace
+            .line(self.now_us, format_args!("  {} responds to {sent:?}: {result:?}", machine.id));
+        let offset = match result {
+            Ok(offset) => offset,
+            // A replica that copies a compacted log learns only the last batch of each producer.
+            Err(ErrorCode::OutOfOrderSequenceNumber) if self.clients.tps.contains(&sent.tp) => {
+                return spurious::check(machine.id, sent, &self.invariants.replicas);
+            }
+            Err(_) => return Ok(()),
+        };
+        self.coverage.hit(Branch::Acknowledged);
         let ids: Vec<_> = self.machines.iter().map(|machine| machine.id).collect();
         let known = (&self.invariants.committed, &self.invariants.replicas);
-        let view = self.machines[index].broker.as_ref().and_then(|it| it.replica(&sent.tp));
+        let view = machine.broker.as_ref().and_then(|it| it.replica(&sent.tp));
         let leads = view.is_some_and(|it| self.invariants.newest.is_led_by(sent.tp, &it));
+        let changed_us = machine.roles_changed_us.get(&sent.tp);
         let demand = Demand {
             brokers: &ids,
             min_insync: self.profile.min_insync,
-            is_behind: !leads || self.roles_changed.contains(&sent.tp),
+            is_behind: !leads || changed_us.is_some_and(|changed_us| *changed_us >= sent.at_us),
         };
         self.invariants.acknowledged.on_answer(sent, offset, known, &demand)
     }
 
-    fn on_answer(&mut self, number: u64, result: Option<Result<Offset, ProduceError>>) {
+    fn on_answer(&mut self, number: u64, result: Option<Result<Offset, ErrorCode>>) {
         let Some(request) = self.clients.requests.get(&number) else { return };
         let Request { producer, partition, sequence } = *request;
         match &result {
             None => self.coverage.hit(Branch::Unanswered),
-            Some(Err(ProduceError::NotLeader)) => self.coverage.hit(Branch::NotLeader),
-            Some(Err(
-                ProduceError::NotEnoughReplicas | ProduceError::NotEnoughReplicasAfterAppend,
-            )) => self.coverage.hit(Branch::NotEnoughReplicas),
-            Some(Err(ProduceError::Append(AppendError::DiskFull | AppendError::SpaceLow))) => {
+            Some(Err(ErrorCode::NotLeaderOrFollower)) => self.coverage.hit(Branch::NotLeader),
+            Some(Err(ErrorCode::NotEnoughReplicas | ErrorCode::NotEnoughReplicasAfterAppend)) => {
+                self.coverage.hit(Branch::NotEnoughReplicas)
+            }
+            Some(Err(ErrorCode::KafkaStorageError)) => {
                 self.coverage.hit(Branch::DiskFull);
             }
             Some(_) => {}
@@ -322,11 +261,8 @@ impl World {
             window.is_broken = true;
             window.leader = None;
         }
-        let is_gap = |error: &ProduceError| {
-            matches!(error, ProduceError::Append(AppendError::OutOfOrderSequence { .. }))
-        };
         let may_forget = self.profile.loses_records() || partition >= self.clients.tps.len();
-        if may_forget && matches!(&result, Some(Err(error)) if is_gap(error)) {
+        if may_forget && result == Some(Err(ErrorCode::OutOfOrderSequenceNumber)) {
             window.is_forgotten = true;
             window.open.clear();
             return;
@@ -349,49 +285,6 @@ impl World {
             self.send_batch(producer, partition, place);
         }
     }
-
-    fn read(&mut self) -> CheckResult {
-        let delay_us = self.random.skewed(self.profile.read_every_us);
-        self.after(delay_us, Event::Client(ClientEvent::Read));
-        if self.clients.tps.is_empty() {
-            return Ok(());
-        }
-        let partition = self.random.index(self.clients.target_count());
-        let tp = self.clients.target(partition);
-        let position = self.clients.positions[partition];
-        // Every broker that considers itself the leader responds, even if it was deposed.
-        let machine = match self.random.one_in(2) {
-            true => self.look_up(tp),
-            false => self.random.index(self.machines.len()),
-        };
-        if let Some(next) = self.read_from(machine, tp, position)? {
-            self.clients.positions[partition] = next;
-        }
-        if self.random.one_in(50) {
-            self.clients.positions[partition] = 0;
-        }
-        Ok(())
-    }
-
-    /// Reads whole batches and checks that each of them is committed. Returns the next position.
-    fn read_from(
-        &self,
-        machine: usize,
-        tp: TopicIdPartition,
-        position: i64,
-    ) -> Result<Option<i64>, Violation> {
-        let Some(broker) = self.machines[machine].responding_broker(self.now_us) else {
-            return Ok(None);
-        };
-        let Some((records, _)) = broker.fetch(&tp, Offset(position), 8 << 10) else {
-            // The records may have been deleted in the meantime.
-            let log_start = broker.replica(&tp).map(|replica| replica.log.0.0);
-            return Ok(log_start.filter(|log_start| *log_start > position));
-        };
-        let id = self.machines[machine].id;
-        let is_compacted = self.invariants.compaction.is_compacted(tp);
-        stable_reads::check((tp, is_compacted), id, records, &self.invariants.committed)
-    }
 }
 
 fn batch(
@@ -411,7 +304,11 @@ fn batch(
 
 fn finished(mut builder: BatchBuilder, producer: usize, sequence: i32) -> ValidatedBatch {
     let id = i64::try_from(producer).expect("producers are few");
-    builder.set_producer(ProducerId(1_000_000_000 + id), ProducerEpoch(0), sequence);
+    builder.set_producer(
+        ProducerId(crate::invariants::PRODUCER_IDS_FROM + id),
+        ProducerEpoch(0),
+        sequence,
+    );
     let bytes = builder.build().expect("a batch can be built");
     validate_batch(bytes, &ValidationLimits::default()).expect("the batch is valid")
 }

@@ -108,7 +108,7 @@ impl World {
             _ => self.damage_file(index, &mut damage),
         }
         let machine = &mut self.machines[index];
-        machine.on_damaged();
+        machine.was_damaged = true;
         damage.run = machine.run;
         damage.cached_until_us = self.now_us + self.random.skewed(500_000);
         self.invariants.on_damaged(machine.id, damage.may_hide_records);
@@ -176,7 +176,8 @@ impl World {
         let (disk, run) = (backup.disk.copy(), backup.run);
         let is_marked = self.random.one_in(2);
         if is_marked {
-            mark_restored(&disk, 1, "metadata").expect("a backup has no faults");
+            mark_restored(&disk, self.profile.shards.into(), "metadata")
+                .expect("a backup has no faults");
         }
         self.coverage.hit(if is_marked { Branch::MarkedCopy } else { Branch::UnmarkedCopy });
         self.restore(index, &disk);

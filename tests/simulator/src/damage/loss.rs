@@ -11,13 +11,15 @@
 //! too, and the brokers run for some more seconds. They must not panic, their in-sync replicas must
 //! agree, and they must keep the last copy of each record.
 
+use varve_protocol::vocabulary::Acks;
 use varve_protocol::vocabulary::{BrokerId, TimestampMs, TopicIdPartition};
+use varve_test::simulation::WALL_MS;
 
 use super::Aftermath;
+use crate::connections::Route;
 use crate::coverage::Branch;
 use crate::invariants::{CheckResult, Violation, is_about_quorum, violated};
-use crate::machine::WALL_MS;
-use crate::operations::{CACHED_FROM, anonymous_batch};
+use crate::operations::anonymous_batch;
 use crate::world::{Event, World, index_of};
 
 /// How long the brokers run after a loss.
@@ -110,7 +112,8 @@ impl World {
     fn is_reachable_from(&self, damaged: usize, has_all: impl Fn(BrokerId) -> bool) -> bool {
         let since_us = self.now_us.saturating_sub(REACHABLE_US);
         let since_us = since_us.max(self.machines[damaged].started_us);
-        let is_connected = self.network.is_flowing() && self.damages.disconnected_us < since_us;
+        let is_connected =
+            self.simulation.stalled_links().is_empty() && self.damages.disconnected_us < since_us;
         let intact = self.machines.iter().filter(|one| !self.damages.has(index_of(one.id)));
         let mut reachable = intact.filter(|machine| machine.has_worked_since(since_us));
         is_connected && reachable.any(|machine| has_all(machine.id))
@@ -128,15 +131,11 @@ impl World {
             return Ok(true);
         }
         let has_writes = aftermath.has_writes;
-        // A broker exits if it finds that its metadata has diverged. Its operator restarts it.
-        if aftermath.has_lost_metadata && self.random.one_in(4) {
-            let index = self.random.index(self.machines.len());
-            self.kill(index);
-        }
         for tp in if has_writes { self.clients.tps() } else { Vec::new() } {
             let (index, batch) = (self.look_up(tp), anonymous_batch(100, TimestampMs(WALL_MS)));
-            let run = self.machines[index].run;
-            self.step(index, run, "produce", |it| it.produce(CACHED_FROM, tp, batch, 1_000))?;
+            self.request(Route::to(index), &self.produce_request(tp, batch, Acks::All), |_, _| {
+                Ok(())
+            });
         }
         Ok(false)
     }
@@ -147,7 +146,7 @@ impl World {
             return Ok(());
         }
         let brokers = self.machines.iter().filter_map(|machine| machine.broker.as_ref());
-        let newest = brokers.max_by_key(|broker| broker.metadata_version());
+        let newest = brokers.max_by_key(|broker| broker.metadata().status.applied);
         let image = newest.map(|broker| broker.metadata().image).unwrap_or_default();
         let Some(partition) = image.partition(tp) else { return Ok(()) };
         let in_sync = partition.isr.iter().filter_map(|id| {

@@ -3,10 +3,10 @@
 //! The simulator does not trust the broker's own view. A disk is repaired when a broker that has
 //! read it from the start, without a page cache, is in sync and can read all its logs.
 
-use varve_broker::simulation::SimulatedBroker;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
 use crate::coverage::Branch;
+use crate::process::Process;
 use crate::world::{Event, World};
 
 const CHECK_INTERVAL_US: u64 = 100_000;
@@ -58,7 +58,7 @@ impl World {
             return Some("the broker does not serve".to_owned());
         };
         let metadata = broker.metadata();
-        if metadata.shown < self.invariants.newest.index || metadata.status.is_catching_up {
+        if metadata.published < self.invariants.newest.index || metadata.status.is_catching_up {
             return Some(format!("its metadata is behind: {:?}", metadata.status));
         }
         let tps = self.clients.all_tips();
@@ -67,7 +67,7 @@ impl World {
 
     fn why_incomplete(
         &self,
-        (id, broker): (BrokerId, &SimulatedBroker),
+        (id, broker): (BrokerId, &Process),
         tp: &TopicIdPartition,
     ) -> Option<String> {
         let partition = self.invariants.newest.image.partition(tp)?;

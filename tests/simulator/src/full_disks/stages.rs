@@ -1,20 +1,20 @@
 //! The stages of the test with full disks.
 
-use varve_broker::controller::{
-    AlterConfigs, ConfigChange, ConfigEdits, ConfigResource, CreateTopics, DeleteTopics, NewTopic,
-    TopicSelector,
-};
-use varve_broker::shard::ProduceError;
-use varve_broker::simulation::ReplicaView;
-use varve_broker::topic_config::ConfigEdit;
+use varve_protocol::ErrorCode;
+use varve_protocol::messages::create_topics::CreatableTopic;
+use varve_protocol::vocabulary::Acks;
 use varve_protocol::vocabulary::{Offset, TimestampMs, TopicIdPartition};
-use varve_storage::{AppendError, AppendOrigin, Disk};
+use varve_storage::{AppendOrigin, Disk};
+use varve_test::simulation::WALL_MS;
 
-use super::{FullDisks, PROBES_FROM, Remedy, Stage};
+use super::{FullDisks, Remedy, Stage};
+use crate::administrator::requests::new_topic;
+use crate::connections::{Route, produced};
 use crate::coverage::Branch;
-use crate::invariants::{CheckResult, Violation};
-use crate::machine::{Machine, WALL_MS};
+use crate::invariants::Violation;
+use crate::machine::Machine;
 use crate::operations::anonymous_batch;
+use crate::process::ReplicaView;
 use crate::world::{World, index_of, stuck};
 
 /// The topic that uses the space.
@@ -40,13 +40,13 @@ impl World {
             Stage::Before if self.profile.fills_disks => Some(Stage::Filling),
             Stage::Before | Stage::After => return Ok(true),
             _ if !all_serve => None,
-            Stage::Filling => self.write_bulk()?.then_some(Stage::Full),
-            Stage::Full => self.are_writes_refused()?.then(|| {
+            Stage::Filling => self.write_bulk().then_some(Stage::Full),
+            Stage::Full => self.are_writes_refused().then(|| {
                 let remedies = [Remedy::DeleteTopic, Remedy::DeleteRecords, Remedy::LowerRetention];
                 Stage::Freeing(remedies[self.random.index(remedies.len())])
             }),
-            Stage::Freeing(remedy) => self.free_space(remedy)?.then_some(Stage::Resuming),
-            Stage::Resuming => self.are_writes_taken()?.then_some(Stage::After),
+            Stage::Freeing(remedy) => self.free_space(remedy).then_some(Stage::Resuming),
+            Stage::Resuming => self.are_writes_taken().then_some(Stage::After),
         };
         let Some(next) = next else {
             if self.now_us > self.full_disks.since_us + STAGE_US_MAX {
@@ -61,10 +61,9 @@ impl World {
 
     fn enter(&mut self, next: Stage) {
         self.trace.line(self.now_us, format_args!("full disks: {next:?}"));
-        let FullDisks { next_probe, probes, .. } = std::mem::take(&mut self.full_disks);
+
         let since_us = self.now_us;
-        self.full_disks =
-            FullDisks { stage: next, since_us, next_probe, probes, ..FullDisks::default() };
+        self.full_disks = FullDisks { stage: next, since_us, ..FullDisks::default() };
         match next {
             // Pending faults would look like the effect of a full disk.
             Stage::Filling => {
@@ -96,20 +95,20 @@ impl World {
     }
 
     /// Creates both topics and fills one of them.
-    fn write_bulk(&mut self) -> Result<bool, Violation> {
+    fn write_bulk(&mut self) -> bool {
         let (bulk, resumed) = (self.partitions_of(BULK_TOPIC), self.partitions_of(RESUMED_TOPIC));
         if bulk.is_empty() || resumed.is_empty() {
             let topics = [BULK_TOPIC, RESUMED_TOPIC].map(|name| self.disk_topic(name)).to_vec();
-            self.submit(CreateTopics { topics, validate_only: false })?;
-            return Ok(false);
+            self.create_topics(topics);
+            return false;
         }
         let mut is_full = true;
         for tp in bulk {
             let views: Vec<_> = self.replicas_of(tp).collect();
             let sizes = views.iter().map(|view| view.size_bytes);
             if sizes.max().is_none_or(|size_bytes| size_bytes < BULK_BYTES) {
-                self.probe(tp, VALUE_BYTES)?;
-                self.probe(tp, VALUE_BYTES)?;
+                self.probe(tp, VALUE_BYTES);
+                self.probe(tp, VALUE_BYTES);
             }
             let has_all = |view: &ReplicaView| {
                 view.size_bytes >= BULK_BYTES && view.positions.high_watermark == view.log.2
@@ -117,109 +116,86 @@ impl World {
             let is_whole = views.len() == usize::try_from(REPLICAS).expect("it is small");
             is_full &= is_whole && views.iter().all(has_all);
         }
-        Ok(is_full)
+        is_full
     }
 
     /// Whether every leader rejects records, even those that would fit into its current file.
-    fn are_writes_refused(&mut self) -> Result<bool, Violation> {
+    fn are_writes_refused(&mut self) -> bool {
         // Other programs use the space that checkpoints and closed segments free in the meantime.
         for machine in &self.machines {
             machine.disk.set_capacity(Some(machine.disk.bytes_used()));
         }
         let refuses = |machine: &Machine| machine.disk.space_guard().refuses(AppendOrigin::Leader);
         if !self.machines.iter().all(refuses) {
-            return Ok(false);
+            return false;
         }
         let tps = self.partitions_of(RESUMED_TOPIC);
         if tps.iter().all(|tp| self.full_disks.refused.contains(tp)) {
             self.coverage.hit(Branch::SpaceLow);
-            return Ok(true);
+            return true;
         }
-        self.probe_all(&tps)?;
-        Ok(false)
+        tps.into_iter().for_each(|tp| self.probe(tp, 1));
+        false
     }
 
     /// Frees space in one way. Returns whether that is complete.
-    fn free_space(&mut self, remedy: Remedy) -> Result<bool, Violation> {
+    fn free_space(&mut self, remedy: Remedy) -> bool {
         let bulk = self.partitions_of(BULK_TOPIC);
         match remedy {
             Remedy::DeleteTopic => {
                 if bulk.is_empty() {
                     self.coverage.hit(Branch::TopicDeletedOnFullDisk);
-                    return Ok(true);
+                    return true;
                 }
-                let topic = TopicSelector::Id(bulk[0].topic_id);
-                self.submit(DeleteTopics(vec![topic]))?;
+                self.delete_topics(vec![BULK_TOPIC.to_owned()]);
             }
             Remedy::DeleteRecords => {
                 if bulk.iter().all(|tp| self.replicas_of(*tp).all(|it| it.log.0 == it.log.2)) {
                     self.coverage.hit(Branch::RecordsDeletedOnFullDisk);
-                    return Ok(true);
+                    return true;
                 }
                 for tp in bulk {
                     let end = self.invariants.committed.end(tp);
-                    self.request_deletion(tp, end)?;
+                    self.request_deletion(tp, end);
                 }
             }
             Remedy::LowerRetention => {
                 if bulk.iter().all(|tp| self.replicas_of(*tp).all(|it| it.log.0 > Offset(0))) {
                     self.coverage.hit(Branch::RetentionLoweredOnFullDisk);
-                    return Ok(true);
+                    return true;
                 }
-                let resource = ConfigResource::Topic(BULK_TOPIC.to_owned());
+
                 // Records do not expire on a broker with a wrong clock, so the operator corrects it.
-                for machine in &mut self.machines {
-                    machine.wall_ms = WALL_MS;
-                    self.invariants.deletion_rules.on_clock_set(machine.id, 0);
-                }
-                let edits = ConfigEdits::Incremental(vec![ConfigEdit::set("retention.ms", "1000")]);
-                let changes = vec![ConfigChange { resource, edits }];
-                self.submit(AlterConfigs { changes, validate_only: false })?;
+                (0..self.machines.len()).for_each(|index| self.set_wall_skew(index, 0));
+                self.set_topic_config(BULK_TOPIC, "retention.ms", "1000");
             }
         }
-        Ok(false)
+        false
     }
 
-    fn are_writes_taken(&mut self) -> Result<bool, Violation> {
+    fn are_writes_taken(&mut self) -> bool {
         let tps = self.partitions_of(RESUMED_TOPIC);
         if tps.iter().all(|tp| self.full_disks.taken.contains(tp)) {
-            return Ok(true);
+            return true;
         }
-        self.probe_all(&tps)?;
-        Ok(false)
-    }
-
-    fn probe_all(&mut self, tps: &[TopicIdPartition]) -> CheckResult {
-        for tp in tps {
-            self.probe(*tp, 1)?;
-        }
-        Ok(())
+        tps.into_iter().for_each(|tp| self.probe(tp, 1));
+        false
     }
 
     /// Writes one record to the leader of a partition.
-    fn probe(&mut self, tp: TopicIdPartition, value_bytes: usize) -> CheckResult {
+    fn probe(&mut self, tp: TopicIdPartition, value_bytes: usize) {
         let partition = self.invariants.newest.image.partition(&tp);
-        let Some(leader) = partition.and_then(|partition| partition.leader) else { return Ok(()) };
-        let index = index_of(leader);
-        let number = PROBES_FROM + self.full_disks.next_probe;
-        self.full_disks.next_probe += 1;
-        self.full_disks.probes.push(tp);
+        let Some(leader) = partition.and_then(|partition| partition.leader) else { return };
         let batch = anonymous_batch(value_bytes, TimestampMs(OLD_MS));
-        let run = self.machines[index].run;
-        self.step(index, run, "produce", |broker| broker.produce(number, tp, batch, 1_000))
-    }
-
-    /// Handles the response to such a write.
-    pub(crate) fn on_probed(&mut self, number: u64, result: &Result<Offset, ProduceError>) {
-        let index = usize::try_from(number - PROBES_FROM).expect("there are few");
-        let tp = self.full_disks.probes[index];
-        match result {
-            Ok(_) => drop(self.full_disks.taken.insert(tp)),
-            Err(ProduceError::Append(AppendError::SpaceLow)) => {
-                self.full_disks.refused.insert(tp);
-            }
-            Err(_) => {}
-        }
+        let request = self.produce_request(tp, batch, Acks::All);
+        self.request(Route::to(index_of(leader)), &request, move |world, response| {
+            match response.as_ref().map(produced) {
+                Some(Ok(_)) => world.full_disks.taken.insert(tp),
+                Some(Err(ErrorCode::KafkaStorageError)) => world.full_disks.refused.insert(tp),
+                _ => false,
+            };
+            Ok(())
+        });
     }
 
     fn partitions_of(&self, topic: &str) -> Vec<TopicIdPartition> {
@@ -233,17 +209,12 @@ impl World {
     }
 
     /// A topic with as many partitions as there are brokers, so that each broker has some of them.
-    fn disk_topic(&self, name: &str) -> NewTopic {
-        let config = |name: &str, value: &str| (name.to_owned(), Some(value.to_owned()));
-        NewTopic {
-            partition_count: Some(self.profile.brokers),
-            replication_factor: Some(REPLICAS),
-            configs: vec![
-                config("internal.segment.bytes", "16384"),
-                config("message.timestamp.before.max.ms", "9223372036854775807"),
-                config("retention.ms", "-1"),
-            ],
-            ..NewTopic::named(name)
-        }
+    fn disk_topic(&self, name: &str) -> CreatableTopic {
+        let configs = [
+            ("internal.segment.bytes", "16384"),
+            ("message.timestamp.before.max.ms", "9223372036854775807"),
+            ("retention.ms", "-1"),
+        ];
+        new_topic(name, self.profile.brokers, &configs)
     }
 }

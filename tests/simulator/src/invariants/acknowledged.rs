@@ -6,6 +6,7 @@
 //! its earlier reports. Second, a replica with a damaged disk can lose records at a restart, which
 //! its leader may not know yet.
 
+use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{BrokerId, Offset, TopicIdPartition};
 
 use super::committed::Committed;
@@ -19,8 +20,8 @@ pub struct Demand<'a> {
     pub brokers: &'a [BrokerId],
     /// `min.insync.replicas`.
     pub min_insync: usize,
-    /// The leader has not processed the newest metadata of the partition, or processed it in this
-    /// step. In both cases, it may have decided with older metadata.
+    /// The leader has not processed the newest metadata of the partition, or processed it after
+    /// the batch was sent. In both cases, it may have decided with older metadata.
     pub is_behind: bool,
 }
 
@@ -35,6 +36,16 @@ pub struct Sent {
     pub producer: i64,
     /// The first sequence.
     pub sequence: i32,
+    /// When the batch was sent.
+    pub at_us: u64,
+}
+
+impl Sent {
+    #[must_use]
+    pub fn of(tp: TopicIdPartition, header: &BatchHeader, at_us: u64) -> Self {
+        let (producer, sequence) = (header.producer_id.0, header.base_sequence);
+        Self { tp, crc: header.crc, producer, sequence, at_us }
+    }
 }
 
 /// Counts acknowledgements.

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use varve_broker::metadata::MetadataImage;
-use varve_broker::simulation::ReplicaView;
 use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
 
 use super::replica_log::Records;
 use super::{CheckResult, Seen, violated};
 use crate::coverage::{Branch, Coverage};
+use crate::process::ReplicaView;
 
 const SETTING: &str = "write.caching";
 
@@ -19,8 +19,6 @@ const SETTING: &str = "write.caching";
 #[derive(Debug, Default)]
 pub(super) struct Caching {
     topics: BTreeSet<TopicId>,
-    /// By broker: the topics without caching, according to its metadata after its last step.
-    syncing: BTreeMap<BrokerId, BTreeSet<TopicId>>,
     /// The brokers whose disk has ever been damaged.
     pub(super) damaged: BTreeSet<BrokerId>,
     replicas: BTreeMap<(TopicIdPartition, BrokerId), ReplicaState>,
@@ -52,15 +50,6 @@ impl Caching {
         own.for_each(|(_, replica)| replica.kept = 0);
     }
 
-    pub(super) fn after_step(&mut self, seen: &Seen) {
-        if seen.is_metadata_new {
-            let topics = seen.metadata.image.topics();
-            let syncs =
-                topics.filter(|topic| topic.configs.get(SETTING).is_some_and(|on| on == "false"));
-            self.syncing.insert(seen.id, syncs.map(|topic| topic.id).collect());
-        }
-    }
-
     pub(super) fn check(
         &mut self,
         seen: &Seen,
@@ -68,7 +57,10 @@ impl Caching {
         (view, records): (&ReplicaView, Records<'_>),
         coverage: &mut Coverage,
     ) -> CheckResult {
-        let syncs = self.syncing.get(&seen.id).is_some_and(|all| all.contains(&tp.topic_id));
+        let syncs = seen.in_effect.iter().all(|image| {
+            let setting = image.topic_by_id(tp.topic_id).and_then(|it| it.configs.get(SETTING));
+            setting.is_some_and(|on| on == "false")
+        });
         let (start, durable_end, end) = (view.log.0, view.log.1.0, view.log.2.0);
         let replica = self.replicas.entry((tp, seen.id)).or_default();
         if replica.run == seen.run && replica.created_version != view.created_version {

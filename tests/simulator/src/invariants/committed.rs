@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use varve_broker::shard::ReplicaRole;
-use varve_broker::simulation::ReplicaView;
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use super::records::Records;
 use super::replica_log::{BatchMark, ReplicaLog, Replicas};
 use super::{CheckResult, Seen, violated};
+use crate::process::ReplicaView;
 
 /// By partition: the committed batches, and the next sequence of each producer.
 #[derive(Debug, Default)]

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use varve_broker::coordinator::groups::{Commit, partition_of};
-use varve_broker::simulation::CoordinatorView;
+use varve_broker::coordinator::groups::partition_of;
 use varve_protocol::vocabulary::BrokerId;
 
 use super::{CheckResult, violated};
+use crate::process::CoordinatorView;
 
 const NAME: &str = "B1: committed offsets never decrease";
 
@@ -27,16 +27,21 @@ impl CommittedOffsets {
     }
 
     /// A commit is acknowledged. `floor` has the acknowledged offsets at the time of its request.
-    pub(super) fn on_acknowledged(&mut self, commit: &Commit, floor: &Floor) -> CheckResult {
-        let known = self.acknowledged.entry(commit.group_id.clone()).or_default();
-        for offset in &commit.offsets {
-            let before = floor.get(&offset.partition).copied().unwrap_or(0);
-            if offset.offset < before {
-                let what = format!("{commit:?} after {before}");
+    pub(super) fn on_acknowledged(
+        &mut self,
+        group: &str,
+        offsets: &[(i32, i64)],
+        floor: &Floor,
+    ) -> CheckResult {
+        let known = self.acknowledged.entry(group.to_owned()).or_default();
+        for (partition, offset) in offsets {
+            let before = floor.get(partition).copied().unwrap_or(0);
+            if *offset < before {
+                let what = format!("{group} commits {offsets:?} after {before}");
                 return violated(NAME, what);
             }
-            let highest = known.entry(offset.partition).or_insert(0);
-            *highest = (*highest).max(offset.offset);
+            let highest = known.entry(*partition).or_insert(0);
+            *highest = (*highest).max(*offset);
         }
         Ok(())
     }
@@ -69,12 +74,10 @@ impl CommittedOffsets {
             if partition_of(group, partitions) != coordinator.partition.partition.0 {
                 continue;
             }
-            let known = coordinator.groups.iter().find(|known| known.group == *group);
+
             for (partition, before) in floor {
-                let offset = known.and_then(|known| {
-                    known.offsets.iter().find(|(_, other, _)| other == partition)
-                });
-                if offset.is_none_or(|(.., offset)| offset < before) {
+                let offset = coordinator.offsets.get(&(group.clone(), *partition));
+                if offset.is_none_or(|offset| offset < before) {
                     let what = format!(
                         "{group}, partition {partition}: {id} has {offset:?}, {before} was \
                          acknowledged"

@@ -6,16 +6,15 @@
 //! what its leader has deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use varve_broker::metadata::{MetadataImage, TopicImage};
+use varve_broker::metadata::TopicImage;
 use varve_broker::shard::ReplicaRole;
-use varve_broker::simulation::ReplicaView;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
 use super::replica_log::Changed;
 use super::{BatchMark, CheckResult, Committed, Compaction, Seen, violated};
 use crate::coverage::{Branch, Coverage};
+use crate::process::ReplicaView;
 
 const NAME: &str = "only an active deletion rule removes records";
 
@@ -25,8 +24,6 @@ type Replica = (TopicIdPartition, BrokerId);
 /// The deletions that were allowed so far.
 #[derive(Debug, Default)]
 pub struct DeletionRules {
-    /// By broker: its metadata after its last step.
-    shown: BTreeMap<BrokerId, Arc<MetadataImage>>,
     /// By replica: the highest allowed start of its log.
     allowed: BTreeMap<Replica, i64>,
     /// By partition: the highest log start of a leader.
@@ -93,6 +90,12 @@ impl DeletionRules {
         self.requested.get(&tp).copied().unwrap_or(0)
     }
 
+    /// The highest log start of any leader.
+    #[must_use]
+    pub fn deleted(&self, tp: TopicIdPartition) -> i64 {
+        self.led.get(&tp).copied().unwrap_or(0)
+    }
+
     /// Whether retention has deleted records of a partition.
     pub(super) fn has_retained(&self, tp: TopicIdPartition) -> bool {
         self.retained.contains(&tp)
@@ -117,13 +120,6 @@ impl DeletionRules {
         for batch in batches[changed.known..].iter().filter(|batch| batch.max_timestamp < 0) {
             let known = self.appended_ms.entry((changed.tp, seen.id)).or_default();
             known.entry(batch.base).or_insert(appended_ms);
-        }
-    }
-
-    /// Updates the rules after the replicas of the step were checked.
-    pub(super) fn after_step(&mut self, seen: &Seen) {
-        if seen.is_metadata_new {
-            self.shown.insert(seen.id, Arc::clone(&seen.metadata.image));
         }
     }
 
@@ -180,8 +176,7 @@ impl DeletionRules {
         let known = &known[..known.partition_point(|batch| batch.base < start)];
         let all = &known[known.partition_point(|batch| batch.next <= before)..];
         let gone = &known[known.partition_point(|batch| batch.next <= from)..];
-        let images = self.shown.get(&seen.id).into_iter().chain([&seen.metadata.image]);
-        let topics = images.filter_map(|image| image.topic_by_id(tp.topic_id));
+        let topics = seen.in_effect.iter().filter_map(|image| image.topic_by_id(tp.topic_id));
         let rules: Vec<_> =
             topics.map(|topic| Retention::of(topic)).filter(|rule| rule.deletes).collect();
         let is_beyond = |behind_bytes: u64| {

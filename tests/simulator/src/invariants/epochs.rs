@@ -1,10 +1,9 @@
 //! R9: the epoch cache matches the epochs of the batches. It may also have epochs without records.
 //! Epochs and offsets both increase (KIP-101, KIP-279).
 
-use varve_broker::simulation::ReplicaView;
-
 use super::replica_log::{BatchMark, Changed};
 use super::{CheckResult, Compaction, violated};
+use crate::process::ReplicaView;
 
 pub(super) fn check(
     changed: &Changed,

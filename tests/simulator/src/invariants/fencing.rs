@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use varve_broker::coordinator::groups::Commit;
-
 use super::{CheckResult, violated};
 
 /// By group: the newest generation in which a member received its assignment.
@@ -26,9 +24,9 @@ impl Fencing {
     }
 
     /// A commit is acknowledged. `complete` was the newest generation at the time of its request.
-    pub(super) fn on_acknowledged(&self, commit: &Commit, complete: i32) -> CheckResult {
-        if commit.generation < complete {
-            let what = format!("{commit:?}, when {complete} was complete");
+    pub(super) fn on_acknowledged(&self, generation: i32, complete: i32) -> CheckResult {
+        if generation < complete {
+            let what = format!("generation {generation}, when {complete} was complete");
             return violated("B2: commits of an old generation are refused", what);
         }
         Ok(())

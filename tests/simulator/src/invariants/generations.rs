@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use varve_broker::coordinator::groups::JoinResponse;
+use varve_protocol::messages::join_group::JoinGroupResponse;
 
 use super::{CheckResult, violated};
 
@@ -22,8 +22,8 @@ pub(super) struct Generations {
 
 impl Generations {
     /// A member receives its generation.
-    pub(super) fn on_joined(&mut self, group: &str, answer: &JoinResponse) -> CheckResult {
-        let known = self.known.entry((group.to_owned(), answer.generation)).or_default();
+    pub(super) fn on_joined(&mut self, group: &str, answer: &JoinGroupResponse) -> CheckResult {
+        let known = self.known.entry((group.to_owned(), answer.generation_id)).or_default();
         if known.leader.is_empty() {
             known.leader.clone_from(&answer.leader);
         }

@@ -1,6 +1,5 @@
 //! The state that all invariants of groups share.
 
-use varve_broker::simulation::{CoordinatorView, GroupRequest, GroupResponse};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
@@ -9,6 +8,8 @@ use super::fencing::Fencing;
 use super::generations::Generations;
 use super::{CheckResult, Newest};
 use crate::coverage::{Branch, Coverage};
+use crate::members::messages::{GroupRequest, GroupRequestKind, GroupResponse};
+use crate::process::CoordinatorView;
 
 /// The known state at the time of a member's request.
 #[derive(Clone, Debug)]
@@ -16,6 +17,8 @@ pub struct Asked {
     tp: TopicIdPartition,
     floor: Floor,
     complete: i32,
+    /// A fenced broker has no lease, so it must not return outdated offsets.
+    was_fenced: bool,
 }
 
 /// The state of all groups.
@@ -29,16 +32,10 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// The highest acknowledged offset of a group for a partition.
-    #[must_use]
-    pub fn committed(&self, group: &str, partition: i32) -> Option<i64> {
-        self.offsets.of(group).get(&partition).copied()
-    }
-
     /// A member of a group sends a request to its coordinator.
     #[must_use]
-    pub fn on_asked(&self, group: &str, tp: TopicIdPartition) -> Asked {
-        Asked { tp, floor: self.offsets.of(group), complete: self.fencing.of(group) }
+    pub fn on_asked(&self, group: &str, tp: TopicIdPartition, was_fenced: bool) -> Asked {
+        Asked { tp, floor: self.offsets.of(group), complete: self.fencing.of(group), was_fenced }
     }
 
     /// Checks a coordinator after a step.
@@ -64,46 +61,41 @@ impl Groups {
     ///
     /// # Errors
     /// The first violation.
-    pub fn on_answer(
+    pub(crate) fn on_answer(
         &mut self,
         id: BrokerId,
         (request, asked): (&GroupRequest, &Asked),
         answer: &GroupResponse,
         (newest, coverage): (&Newest, &mut Coverage),
     ) -> CheckResult {
-        match (request, answer) {
-            (GroupRequest::Join(join), GroupResponse::Join(answer))
-                if answer.error == ErrorCode::None =>
-            {
-                self.generations.on_joined(&join.group_id, answer)?;
+        let group = &request.group;
+        match (&request.kind, answer) {
+            (_, GroupResponse::Joined(answer)) if answer.error_code == 0 => {
+                self.generations.on_joined(group, answer)?;
             }
-            (GroupRequest::Sync(sync), GroupResponse::Sync(answer))
-                if answer.error == ErrorCode::None =>
-            {
+            (_, GroupResponse::Assigned(assignment)) => {
                 coverage.hit(Branch::Assigned);
                 if self.coordinator.replace(id).is_some_and(|other| other != id) {
                     coverage.hit(Branch::CoordinatorMoved);
                 }
-                self.fencing.on_assigned(&sync.group_id, sync.generation);
-                let assignment = String::from_utf8_lossy(&answer.assignment);
-                let generation = (sync.group_id.as_str(), sync.generation);
-                self.generations.on_assigned(generation, &sync.member_id, &assignment)?;
+                self.fencing.on_assigned(group, request.generation);
+                let generation = (group.as_str(), request.generation);
+                self.generations.on_assigned(generation, &request.member, assignment)?;
             }
-            (GroupRequest::Commit(commit), GroupResponse::Commit(ErrorCode::None)) => {
+            (GroupRequestKind::Commit(offsets), GroupResponse::Done) => {
                 coverage.hit(Branch::OffsetsCommitted);
-                self.fencing.on_acknowledged(commit, asked.complete)?;
-                self.offsets.on_acknowledged(commit, &asked.floor)?;
+                self.fencing.on_acknowledged(request.generation, asked.complete)?;
+                self.offsets.on_acknowledged(group, offsets, &asked.floor)?;
             }
             (
-                _,
-                GroupResponse::Commit(ErrorCode::IllegalGeneration | ErrorCode::UnknownMemberId),
+                GroupRequestKind::Commit(_),
+                GroupResponse::Failed(ErrorCode::IllegalGeneration | ErrorCode::UnknownMemberId),
             ) => coverage.hit(Branch::CommitFenced),
-            (_, GroupResponse::Commit(ErrorCode::CoordinatorLoadInProgress))
-            | (_, GroupResponse::Offsets(Err(ErrorCode::CoordinatorLoadInProgress))) => {
+            (_, GroupResponse::Failed(ErrorCode::CoordinatorLoadInProgress)) => {
                 coverage.hit(Branch::CoordinatorLoading);
             }
-            (GroupRequest::Fetch { group, .. }, GroupResponse::Offsets(Ok(found)))
-                if newest.is_leader(asked.tp, id) =>
+            (_, GroupResponse::Offsets(found))
+                if asked.was_fenced || newest.is_leader(asked.tp, id) =>
             {
                 self.offsets.on_fetched(group, found, &asked.floor)?;
             }

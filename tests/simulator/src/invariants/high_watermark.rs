@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use varve_broker::simulation::ReplicaView;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, TopicIdPartition};
 
 use super::membership::Newest;
 use super::replica_log::Replicas;
 use super::{CheckResult, Seen, violated};
+use crate::process::ReplicaView;
 
 const NAME: &str = "R6: the high watermark is durable on all in-sync replicas";
 

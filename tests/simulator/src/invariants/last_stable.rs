@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use varve_broker::shard::ReplicaRole;
-use varve_broker::simulation::ReplicaView;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, TopicIdPartition};
 
 use super::{CheckResult, Seen, violated};
+use crate::process::ReplicaView;
 
 /// The run of the process and the log, and the leader epoch.
 type Term = (u64, u64, LeaderEpoch);

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use varve_broker::shard::ReplicaRole;
-use varve_broker::simulation::ReplicaView;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, TopicIdPartition};
 
 use super::{CheckResult, Seen, violated};
+use crate::process::ReplicaView;
 
 #[derive(Debug, Default)]
 pub(super) struct Leaders {

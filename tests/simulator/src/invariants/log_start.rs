@@ -8,11 +8,11 @@
 use std::collections::BTreeMap;
 
 use varve_broker::shard::ReplicaRole;
-use varve_broker::simulation::ReplicaView;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, TopicIdPartition};
 
 use super::{CheckResult, DeletionRules, Newest, Seen, violated};
 use crate::coverage::{Branch, Coverage};
+use crate::process::ReplicaView;
 
 #[derive(Debug, Default)]
 pub(super) struct LogStarts {

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use varve_broker::metadata::{MetadataImage, PartitionImage};
 use varve_broker::shard::ReplicaRole;
-use varve_broker::simulation::ReplicaView;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
 use super::{CheckResult, Seen, Violation, violated};
 use crate::coverage::{Branch, Coverage};
+use crate::process::ReplicaView;
 
 /// The newest metadata of any broker.
 #[derive(Debug, Default)]
@@ -26,6 +26,12 @@ impl Newest {
     #[must_use]
     pub fn holds(&self, tp: TopicIdPartition, id: BrokerId) -> bool {
         self.image.partition(&tp).is_some_and(|partition| partition.isr.contains(&id))
+    }
+
+    /// Whether a broker is registered and fenced.
+    #[must_use]
+    pub fn is_fenced(&self, id: BrokerId) -> bool {
+        self.image.broker(id).is_some_and(|broker| broker.is_fenced)
     }
 
     /// Whether a broker is the leader of a partition.
@@ -59,13 +65,13 @@ impl Newest {
         seen: &Seen,
         coverage: &mut Coverage,
     ) -> Result<bool, Violation> {
-        if seen.metadata.shown <= self.index {
+        if seen.metadata.status.applied <= self.index {
             return Ok(false);
         }
         let new = Arc::clone(&seen.metadata.image);
         let old = std::mem::replace(&mut self.image, Arc::clone(&new));
-        let steps = seen.metadata.shown - self.index;
-        self.index = seen.metadata.shown;
+        let steps = seen.metadata.status.applied - self.index;
+        self.index = seen.metadata.status.applied;
         for broker in new.brokers() {
             let before = old.broker(broker.id);
             if before.is_none() && !seen.metadata.status.membership.voters.contains(&broker.id) {

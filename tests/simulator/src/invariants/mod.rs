@@ -22,7 +22,7 @@ mod membership;
 mod monotonic;
 mod quorum_commit;
 mod quorum_log;
-pub(crate) mod readable;
+
 mod records;
 mod replica_log;
 mod seen;
@@ -37,18 +37,18 @@ mod violation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use varve_broker::simulation::{DurableLogState, MetadataView, ReplicaView, SimulatedBroker};
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use varve_replication::quorum::QuorumStatus;
-use varve_storage::Disk;
+use varve_storage::{Disk, SimDisk};
 
 pub use acknowledged::{Acknowledged, Demand, Sent};
 pub use committed::Committed;
 pub use compaction::Compaction;
-pub use consumed::{Consumed, Reader};
+pub use consumed::Consumed;
 pub use deletion_rules::DeletionRules;
 pub use groups::{Asked, Groups};
 pub use membership::Newest;
+pub use records::PRODUCER_IDS_FROM;
 use replica_log::Records;
 pub use replica_log::{BatchMark, Replicas};
 pub use seen::Seen;
@@ -57,6 +57,8 @@ pub use violation::{CheckResult, Violation};
 pub(super) use violation::{is_about_quorum, violated};
 
 use super::coverage::{Branch, Coverage};
+use crate::durable_log::DurableLogState;
+use crate::process::{MetadataView, Process, ReplicaView};
 
 /// The versions of a broker's state that were checked last. Unchanged state is not checked again.
 #[derive(Debug, Default)]
@@ -65,8 +67,9 @@ struct LastSeen {
     durable_log: u64,
     shard: u64,
     status: Option<Arc<QuorumStatus>>,
-    shown: u64,
-    replicas: BTreeMap<TopicIdPartition, ReplicaView>,
+    published: u64,
+    /// The versions of the views.
+    replicas: BTreeMap<TopicIdPartition, u64>,
 }
 
 /// All invariants with their state.
@@ -101,8 +104,8 @@ pub struct Invariants {
     pub acknowledged: Acknowledged,
     /// The responses that group members received.
     pub groups: Groups,
-    /// The records that group members received.
-    pub consumed: Consumed,
+    /// By partition: the records that the consumers of the client crate received.
+    pub consumed: BTreeMap<i32, Consumed>,
     /// The transactions, and what consumers see of them.
     pub transactions: Transactions,
 }
@@ -117,7 +120,7 @@ impl Invariants {
         &mut self,
         (id, run, wall_ms): (BrokerId, u64, i64),
         (broker, metadata, role_views): (
-            &SimulatedBroker,
+            &Process,
             MetadataView,
             Vec<(TopicIdPartition, ReplicaView)>,
         ),
@@ -132,13 +135,14 @@ impl Invariants {
         let reads_shard = is_new_run || last_seen.shard != shard_version;
         let is_status_known =
             last_seen.status.as_ref().is_some_and(|known| Arc::ptr_eq(known, &metadata.status));
-        let is_metadata_new = is_new_run || !is_status_known || last_seen.shown != metadata.shown;
+        let is_metadata_new =
+            is_new_run || !is_status_known || last_seen.published != metadata.published;
         if is_metadata_new {
             last_seen.status = Some(Arc::clone(&metadata.status));
         }
         (last_seen.run, last_seen.durable_log, last_seen.shard) =
             (run, durable_log_version, shard_version);
-        last_seen.shown = metadata.shown;
+        last_seen.published = metadata.published;
         if is_metadata_new {
             // The rules for a replica also depend on the metadata, so all replicas are checked
             // again.
@@ -147,17 +151,18 @@ impl Invariants {
         let reads_shard = reads_shard && shard_version > 0;
         let partitions = reads_shard.then(|| broker.partitions());
         let mut replicas = Vec::new();
-        for tp in partitions.iter().flatten() {
-            if let Some(replica) = broker.changed_replica(tp, last_seen.replicas.get(tp)) {
-                last_seen.replicas.insert(*tp, replica.clone());
-                replicas.push((*tp, replica));
+        for (tp, version) in partitions.iter().flatten() {
+            if last_seen.replicas.insert(*tp, *version) != Some(*version) {
+                replicas.extend(broker.replica(tp).map(|view| (*tp, view)));
             }
         }
+        let partitions = partitions.map(|all| all.into_iter().map(|(tp, _)| tp).collect());
         let seen = Seen {
             id,
             run,
             wall_ms,
             metadata,
+            in_effect: broker.images_in_effect(),
             is_metadata_new,
             durable_log,
             role_views,
@@ -225,8 +230,7 @@ impl Invariants {
             let is_changed = |tp| is_changed || changed.contains(&tp);
             strong_isr::check(&self.newest, &self.replicas, &self.committed, is_changed)?;
         }
-        self.deletion_rules.after_step(&seen);
-        self.caching.after_step(&seen);
+
         Ok(())
     }
 
@@ -327,14 +331,16 @@ impl Invariants {
         self.caching.on_interrupted(id);
     }
 
-    /// A broker has crashed. `is_interrupted` means that this happened during a step.
-    pub fn on_crash(&mut self, id: BrokerId, broker: &SimulatedBroker, is_interrupted: bool) {
-        self.durable_logs.insert(id, broker.durable_log());
-        if broker.disk().latch().is_closed() {
+    /// The process of a broker has ended. If the disk is off, that happened during a step.
+    pub fn on_crash(&mut self, id: BrokerId, broker: &Process, disk: &SimDisk) {
+        if broker.has_metadata() {
+            self.durable_logs.insert(id, broker.durable_log());
+        }
+        if disk.latch().is_closed() {
             // Changes since the disk failure were neither durable nor acknowledged.
             self.log_starts.retain(id, &[]);
         }
-        if is_interrupted {
+        if disk.is_off() {
             self.replicas.on_interrupted(id);
             self.caching.on_interrupted(id);
         }

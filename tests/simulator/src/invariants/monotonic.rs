@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use varve_broker::simulation::DurableLogState;
 use varve_protocol::vocabulary::BrokerId;
 
 use super::{CheckResult, Seen, violated};
 use crate::coverage::{Branch, Coverage};
+use crate::durable_log::DurableLogState;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Known {
@@ -15,7 +15,7 @@ struct Known {
     term: u64,
     commit: u64,
     applied: u64,
-    shown: u64,
+    published: u64,
     snapshot: u64,
 }
 
@@ -73,7 +73,7 @@ impl Monotonic {
             term: status.role.term,
             commit: status.commit,
             applied: status.applied,
-            shown: seen.metadata.shown,
+            published: seen.metadata.published,
             snapshot,
         };
         let before = std::mem::replace(known, now);
@@ -81,7 +81,7 @@ impl Monotonic {
             ("term", before.term, now.term),
             ("commit", before.commit, now.commit),
             ("applied", before.applied, now.applied),
-            ("shown", before.shown, now.shown),
+            ("published", before.published, now.published),
         ] {
             if now < before {
                 let what = format!("broker {}'s {what} went from {before} to {now}", seen.id);

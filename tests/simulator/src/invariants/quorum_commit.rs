@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use varve_broker::simulation::{DurableEntry, DurableLogState};
 use varve_protocol::vocabulary::BrokerId;
 
 use super::{CheckResult, Seen, violated};
 use crate::coverage::{Branch, Coverage};
+use crate::durable_log::{DurableEntry, DurableLogState};
 
 #[derive(Debug, Default)]
 pub(super) struct QuorumCommit {
@@ -19,6 +19,8 @@ pub(super) struct QuorumCommit {
     terms: BTreeMap<u64, u64>,
     /// The last entry that is known to be committed.
     commit: u64,
+    /// The voters at that time. They also commit the entry that replaces them.
+    voters: Vec<BrokerId>,
     /// The last term in which each broker led.
     led: BTreeMap<BrokerId, u64>,
     /// The logs that brokers had before they restarted with a damaged disk. A leader may still
@@ -130,7 +132,8 @@ impl QuorumCommit {
                 })
             };
             let holders = voters.iter().filter(holds).count();
-            if holders * 2 <= voters.len() {
+            let had_majority = self.voters.iter().filter(holds).count() * 2 > self.voters.len();
+            if holders * 2 <= voters.len() && !had_majority {
                 let what = format!(
                     "broker {} reports entry {index} as committed, but {holders} of {} have it",
                     seen.id,
@@ -142,6 +145,7 @@ impl QuorumCommit {
             self.terms.insert(index, status.role.term);
         }
         self.commit = status.commit;
+        self.voters.clone_from(voters);
         Ok(())
     }
 }

@@ -1,10 +1,10 @@
 //! Votes and entries are durable before any message that depends on them is sent. Everything that a
 //! member's log reported as durable exists after a power cut.
 
-use varve_broker::simulation::DurableLogState;
 use varve_protocol::vocabulary::BrokerId;
 
 use super::{CheckResult, violated};
+use crate::durable_log::DurableLogState;
 
 const NAME: &str = "the quorum's log keeps votes and durable entries";
 

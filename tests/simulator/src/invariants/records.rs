@@ -7,9 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use varve_protocol::vocabulary::TopicId;
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use super::{BatchMark, CheckResult, violated};
+
+/// The first ID of raw producers. Brokers assign smaller ones.
+pub const PRODUCER_IDS_FROM: i64 = 1_000_000_000;
 
 /// The identity of a sent batch.
 type Sent = (TopicIdPartition, i64, i16, i32, u32);
@@ -17,8 +21,8 @@ type Sent = (TopicIdPartition, i64, i16, i32, u32);
 /// The records of one producer.
 #[derive(Debug, Default)]
 pub struct Records {
-    /// The first id of this producer.
-    ids_from: Option<i64>,
+    /// The topic that the producer writes to.
+    topic: Option<TopicId>,
     /// The records of each batch that was sent.
     sent: BTreeMap<Sent, Vec<u64>>,
     /// The offset of each committed record that is not deleted.
@@ -30,9 +34,9 @@ pub struct Records {
 }
 
 impl Records {
-    /// Sets the first id of this producer. Other producers have smaller ids.
-    pub fn set_ids(&mut self, from: i64) {
-        self.ids_from = Some(from);
+    /// Sets the topic of the producer. No other producer with an ID from a broker writes to it.
+    pub fn set_topic(&mut self, topic: TopicId) {
+        self.topic = Some(topic);
     }
 
     /// A batch with these records is sent.
@@ -74,7 +78,7 @@ impl Records {
         batch: &BatchMark,
         start: i64,
     ) -> CheckResult {
-        if self.ids_from.is_none_or(|from| batch.producer < from) {
+        if self.topic != Some(tp.topic_id) || !(0..PRODUCER_IDS_FROM).contains(&batch.producer) {
             return Ok(());
         }
         let name = (tp, batch.producer, batch.producer_epoch, batch.sequence, batch.crc);

@@ -1,7 +1,12 @@
 //! The state of a broker that the invariants check.
 
-use varve_broker::simulation::{DurableLogState, MetadataView, ReplicaView};
+use std::sync::Arc;
+
+use varve_broker::metadata::MetadataImage;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+
+use crate::durable_log::DurableLogState;
+use crate::process::{MetadataView, ReplicaView};
 
 /// The state of one broker after a step.
 #[derive(Debug)]
@@ -14,6 +19,8 @@ pub struct Seen {
     pub wall_ms: i64,
     /// Its metadata.
     pub metadata: MetadataView,
+    /// The images whose settings its logs may have.
+    pub in_effect: Vec<Arc<MetadataImage>>,
     /// Whether its metadata has changed.
     pub is_metadata_new: bool,
     /// The contents of its metadata log, if they have changed.

@@ -1,8 +1,9 @@
 //! C4: a leader recognizes a duplicate of any of the last five batches of a producer, and never
 //! treats it as out of order (KIP-98, KAFKA-5494). Deleted batches may be forgotten.
 
-use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+use varve_protocol::vocabulary::BrokerId;
 
+use super::acknowledged::Sent;
 use super::{BatchMark, CheckResult, Replicas, violated};
 
 /// The number of batches that a broker remembers for each producer.
@@ -10,9 +11,8 @@ const WINDOW: usize = 5;
 
 /// Checks a batch that broker `id` has just rejected as out of order.
 pub(crate) fn check(
-    tp: TopicIdPartition,
     id: BrokerId,
-    (producer, crc): (i64, u32),
+    Sent { tp, producer, crc, .. }: Sent,
     replicas: &Replicas,
 ) -> CheckResult {
     let Some(log) = replicas.get(tp, id) else { return Ok(()) };

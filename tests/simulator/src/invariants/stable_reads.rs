@@ -7,13 +7,14 @@ use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
 use super::{Committed, Violation};
 
-/// Checks what a consumer read from broker `id`. Returns the next position, if there were records.
+/// Checks what a consumer read from broker `id` at `position`. Returns the next position, if there were records.
 ///
 /// # Errors
 /// If the records are not committed.
 pub(crate) fn check(
     (tp, is_compacted): (TopicIdPartition, bool),
     id: BrokerId,
+    position: i64,
     records: Bytes,
     committed: &Committed,
 ) -> Result<Option<i64>, Violation> {
@@ -32,6 +33,11 @@ pub(crate) fn check(
         if !is_known {
             let (base, crc) = (header.base_offset, header.crc);
             return Err(wrong(format!("{tp} on {id}: a batch at {base}, crc {crc}, is read")));
+        }
+        if header.base_offset.0 > next.unwrap_or(position) && !is_compacted {
+            let what =
+                format!("{tp} on {id}: a read at {position} skips to {}", header.base_offset);
+            return Err(Violation { invariant: "a read skips no records", what });
         }
         next = Some(header.next_offset().0);
     }

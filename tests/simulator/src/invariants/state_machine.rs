@@ -14,7 +14,7 @@ pub(super) struct StateMachine {
 
 impl StateMachine {
     pub(super) fn on_image(&mut self, seen: &Seen) -> CheckResult {
-        let index = seen.metadata.shown;
+        let index = seen.metadata.status.applied;
         if self.shown.insert(seen.id, (seen.run, index)) == Some((seen.run, index)) || index == 0 {
             return Ok(());
         }

@@ -2,13 +2,12 @@
 //! replica that is not in sync and follows a deposed leader, because the records that the new
 //! leader commits do not need to exist there.
 
-use varve_broker::simulation::ReplicaView;
-
 use super::committed::Committed;
 use super::membership::Newest;
 use super::replica_log::Changed;
 use super::{CheckResult, violated};
 use crate::coverage::{Branch, Coverage};
+use crate::process::ReplicaView;
 
 pub(super) fn check(
     changed: &Changed,

@@ -1,26 +1,22 @@
 //! The steps of the producers: their requests, and the responses.
 
-use varve_broker::coordinator::groups::{Commit, CommitOffset, TransactionalCommit};
-use varve_broker::simulation::{TransactionRequest, TransactionResponse};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::records::{
     BatchBuilder, Compression, NewRecord, ValidatedBatch, ValidationLimits, validate_batch,
 };
-use varve_protocol::vocabulary::{ProducerId, TimestampMs, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
 
-use super::{
-    IDS, Producer, Request, Step, TRANSACTION_TOPIC, Transaction, TransactionEvent, Transactions,
-    id_name,
-};
+use super::{IDS, Producer, Request, Step, Transaction, TransactionEvent, Transactions, id_name};
+use super::{TransactionRequest, TransactionResponse};
 use crate::administrator::partition_for;
 use crate::clients::ClientEvent;
 use crate::coverage::Branch;
-use crate::invariants::{CheckResult, Sent};
+use crate::invariants::CheckResult;
 use crate::world::{Event, World};
 
 /// How long a producer waits for a response.
 const PATIENCE_US: u64 = 1_500_000;
-const APPEND_TIMEOUT_MS: i64 = 1_000;
+
 /// The average pause between two steps.
 const STEP_PAUSE_US: u64 = 20_000;
 /// The average pause between two transactions.
@@ -54,9 +50,12 @@ impl World {
                 self.take_step(index);
                 Ok(())
             }
-            TransactionEvent::Arrive { machine, number } => self.on_step_arrived(machine, number),
+            TransactionEvent::Arrive { machine, number } => {
+                self.on_step_arrived(machine, number);
+                Ok(())
+            }
             TransactionEvent::Answer { number, answer } => self.on_step_answered(number, answer),
-            TransactionEvent::Read => self.read_committed(),
+            TransactionEvent::Read => self.read_offsets(),
         }
     }
 
@@ -162,117 +161,47 @@ impl World {
         let timestamp = self.timestamp();
         let value_bytes = self.random.between(1, self.profile.value_bytes_max);
         let administrator = &self.clients.administrator;
-        let transactions = &mut self.transactions;
-        let producer = &mut transactions.producers[index];
-        let transactional_id = id_name(producer.id);
-        let coordinator = partition_for(&administrator.coordinator_tips, &transactional_id);
+        let producer = &mut self.transactions.producers[index];
+        let name = id_name(producer.id);
         let step = producer.steps.front().cloned().expect("a producer acts while it has steps");
+        let (mut tp, mut batch) = (partition_for(&administrator.coordinator_tips, &name), None);
         match step {
-            Step::Init { continues } => {
-                let fresh = ProducerId(transactions.next_producer_id);
-                transactions.next_producer_id += 1;
-                let expected = continues.then_some(producer.identity);
-                let timeout_ms = transactions.timeout_ms;
-                let init =
-                    TransactionRequest::Init { transactional_id, timeout_ms, expected, fresh };
-                (coordinator, init)
-            }
-            Step::Add { topic, partition } => {
-                let partitions = vec![(topic.to_owned(), partition)];
-                let producer = producer.identity;
-                let add =
-                    TransactionRequest::AddPartitions { transactional_id, producer, partitions };
-                (coordinator, add)
-            }
             Step::Write { partition, count } => {
-                let batch = producer.batch(partition, count, (value_bytes, timestamp));
-                let index = usize::try_from(partition).expect("it is an index");
-                let partition = administrator.transaction_tips[index];
-                let produce = TransactionRequest::Produce {
-                    transactional_id,
-                    partition,
-                    batch,
-                    adds_partition: producer.is_version_2(),
-                    timeout_ms: APPEND_TIMEOUT_MS,
-                };
-                (partition, produce)
+                tp = administrator.transaction_tips[partition.unsigned_abs() as usize];
+                batch = Some((tp, producer.batch(partition, count, (value_bytes, timestamp))));
             }
-            Step::CommitOffset { partition } => {
-                let group = partition_for(&administrator.group_tips, &transactional_id);
-                let topic_id = administrator.transaction_tips[0].topic_id;
-                let commit = producer.offset_commit(topic_id, partition);
-                let adds_partition = producer.is_version_2();
-                let commit =
-                    TransactionRequest::CommitOffsets { transactional_id, commit, adds_partition };
-                (group, commit)
+            Step::CommitOffset { .. } => tp = partition_for(&administrator.group_tips, &name),
+            Step::End { is_commit: true } => {
+                let Transaction { number, records, offsets, .. } = &producer.transaction;
+                self.invariants.transactions.on_commit_requested(*number, *records, offsets);
             }
-            Step::End { is_commit } => {
-                if is_commit {
-                    let Transaction { number, records, offsets, .. } = &producer.transaction;
-                    self.invariants.transactions.on_commit_requested(*number, *records, offsets);
-                }
-                let end = TransactionRequest::End {
-                    transactional_id,
-                    producer: producer.identity,
-                    is_commit,
-                    bumps_epoch: producer.is_version_2(),
-                };
-                (coordinator, end)
-            }
+            _ => {}
         }
-    }
-
-    fn on_step_arrived(&mut self, machine: usize, number: u64) -> CheckResult {
-        let body = self.transactions.request(number).body.clone();
-        let run = self.machines[machine].run;
-        if self.machines[machine].broker.is_none() {
-            let event = TransactionEvent::Answer { number, answer: None };
-            self.refuse_connection(machine, Event::Client(ClientEvent::Transaction(event)));
-            return Ok(());
-        }
-        self.step(machine, run, "transact", |broker| broker.transact(number, body))
+        let (identity, transaction) = (producer.identity, producer.transaction.number);
+        (tp, TransactionRequest { step, identity, transaction, batch })
     }
 
     /// Handles the response of a broker.
-    pub(crate) fn on_transacted(
+    pub(super) fn on_transacted(
         &mut self,
         index: usize,
         number: u64,
-        answer: TransactionResponse,
+        answer: Option<TransactionResponse>,
     ) -> CheckResult {
         let id = self.machines[index].id;
         self.trace.line(self.now_us, format_args!("  {id} answers step {number}: {answer:?}"));
-        self.trace.note(&[number, index as u64]);
-        match (self.transactions.request(number).body.clone(), answer) {
-            (
-                TransactionRequest::Init { expected, .. },
-                TransactionResponse::Producer(Ok(identity)),
-            ) => {
+        match (&self.transactions.request(number).body.step, answer) {
+            (Step::Init { continues }, Some(Ok(identity))) => {
                 let tips = self.clients.administrator.transaction_tips.iter();
                 let ends = tips.map(|tp| (*tp, self.invariants.committed.end(*tp))).collect();
-                let is_new = expected.is_none();
-                self.invariants.transactions.on_initialized(identity, is_new, ends)?;
+                self.invariants.transactions.on_initialized(identity, !continues, ends)?;
             }
-            (TransactionRequest::End { .. }, TransactionResponse::Producer(Ok(identity))) => {
+            (Step::End { .. }, Some(Ok(identity))) => {
                 self.invariants.transactions.on_new_epoch(identity);
-            }
-            (
-                TransactionRequest::Produce { partition, batch, .. },
-                TransactionResponse::Produced(Ok(offset)),
-            ) => {
-                let header = &batch.header;
-                let sent = Sent {
-                    tp: partition,
-                    crc: header.crc,
-                    producer: header.producer_id.0,
-                    sequence: header.base_sequence,
-                };
-                self.check_acknowledged(index, sent, offset)?;
             }
             _ => {}
         }
         let delay_us = self.random.skewed(self.profile.latency_us);
-        let answer = Some(answer);
         self.transaction_event(delay_us, TransactionEvent::Answer { number, answer });
         Ok(())
     }
@@ -289,24 +218,14 @@ impl World {
             return Ok(());
         }
         producer.request = None;
-        let error = match answer {
-            None => None,
-            Some(TransactionResponse::Producer(Ok(identity))) => {
-                producer.identity = identity;
-                producer.sequences.clear();
-                return self.on_step_done(index);
-            }
-            Some(TransactionResponse::Produced(Ok(_)) | TransactionResponse::Done(Ok(()))) => {
-                return self.on_step_done(index);
-            }
-            Some(
-                TransactionResponse::Producer(Err(error))
-                | TransactionResponse::Produced(Err(error))
-                | TransactionResponse::Done(Err(error)),
-            ) => Some(error),
+        let Some(Ok(identity)) = answer else {
+            self.on_step_failed(index, answer.and_then(Result::err));
+            return Ok(());
         };
-        self.on_step_failed(index, error);
-        Ok(())
+        if std::mem::replace(&mut producer.identity, identity) != identity {
+            producer.sequences.clear();
+        }
+        self.on_step_done(index)
     }
 
     fn on_step_done(&mut self, index: usize) -> CheckResult {
@@ -412,7 +331,7 @@ fn is_retriable(error: ErrorCode) -> bool {
 }
 
 impl Transactions {
-    fn request(&self, number: u64) -> &Request {
+    pub(super) fn request(&self, number: u64) -> &Request {
         &self.requests[usize::try_from(number).expect("it is an index")]
     }
 }
@@ -445,28 +364,5 @@ impl Producer {
             validate_batch(bytes, &ValidationLimits::default()).expect("the batch is valid");
         self.batch = Some(batch.clone());
         batch
-    }
-
-    /// Commits the number of the transaction as the offset of its group for a partition.
-    fn offset_commit(&self, topic_id: TopicId, partition: i32) -> TransactionalCommit {
-        let (producer_id, producer_epoch) = self.identity;
-        let offset = CommitOffset {
-            topic: TRANSACTION_TOPIC.to_owned(),
-            topic_id,
-            partition,
-            offset: i64::try_from(self.transaction.number).expect("transactions are few"),
-            leader_epoch: -1,
-            metadata: String::new(),
-        };
-        let commit = Commit {
-            group_id: id_name(self.id),
-            member_id: String::new(),
-            instance_id: None,
-            generation: -1,
-            offsets: vec![offset],
-            retention_ms: None,
-            knows_group_id_not_found: true,
-        };
-        TransactionalCommit { commit, producer_id, producer_epoch }
     }
 }

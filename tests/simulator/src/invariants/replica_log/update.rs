@@ -1,13 +1,13 @@
 //! Updates the contents of a replica after a step of its broker.
 
 use bytes::Bytes;
-use varve_broker::simulation::ReplicaView;
 use varve_protocol::records::Batches;
 use varve_protocol::vocabulary::{BrokerId, Offset, TopicIdPartition};
 
 use super::{BatchMark, Changed, Records, ReplicaLog, Replicas, Written, mark};
 use crate::coverage::Coverage;
 use crate::invariants::{Committed, Compaction, Seen, Violation};
+use crate::process::ReplicaView;
 
 impl Replicas {
     pub(in crate::invariants) fn on_view(

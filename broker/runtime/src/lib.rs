@@ -1,0 +1,19 @@
+//! Everything that a broker gets from outside: clocks, randomness, tasks, connections and the disk.
+//!
+//! All of it comes from one [`Environment`]. That is the operating system, unless a simulator has
+//! [entered](enter) another one. Timers are tokio's in both cases, and a simulator pauses tokio's
+//! clock.
+#![forbid(unsafe_code)]
+
+pub mod clock;
+mod current;
+mod environment;
+mod os;
+pub mod random;
+pub mod spawn;
+
+pub use current::{enter, with_environment};
+pub use environment::{
+    Acceptor, BoxFuture, Environment, Executor, Job, Resources, Signal, Socket, Stream, ThreadKind,
+};
+pub use os::set_keepalive;
