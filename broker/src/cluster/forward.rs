@@ -160,9 +160,10 @@ impl Forwarder {
                 // Another broker has become the controller. Ask that one at once.
                 None => continue,
             }
-            let changed = controllers.changed();
-            // An error means that the broker is shutting down.
-            let _ = tokio::time::timeout(PAUSE, changed).await;
+            if let Ok(Err(_)) = tokio::time::timeout(PAUSE, controllers.changed()).await {
+                // The broker is shutting down.
+                return Err(ForwardError::NoController);
+            }
         }
     }
 
