@@ -14,7 +14,8 @@ use crate::controller::BrokerRegistration;
 
 /// The pause before another attempt to register.
 const REGISTER_PAUSE: Duration = Duration::from_millis(50);
-/// After this time, the start fails if another broker has rejected this one and none is connected.
+/// The start fails if other brokers reject this one for this long, and none is connected. A shorter
+/// rejection can come from a broker that is still connected to the previous process.
 const REFUSED_MS_MAX: i64 = 3_000;
 /// The start fails if the controller reports a duplicate for this long. A new controller cannot
 /// distinguish a running process from a dead one before it has missed its heartbeats.
@@ -34,16 +35,22 @@ impl Membership {
         let began_ms = clock::monotonic_ms();
         let mut logged_ms = 0;
         let mut duplicate_since_ms = None;
+        let mut rejected_since_ms = None;
         loop {
             let waited_ms = clock::monotonic_ms() - began_ms;
             if waited_ms > logged_ms + WAITING_LOG_INTERVAL_MS {
                 logged_ms = waited_ms;
                 self.log_missing_brokers();
             }
+            let rejection = self.peers.refusals().into_iter().next();
+            let rejection = rejection.filter(|_| self.peers.connected_count() == 0);
+            rejected_since_ms = rejection.as_ref().map(|_| rejected_since_ms.unwrap_or(waited_ms));
+            if let Some((rejection, since_ms)) = rejection.zip(rejected_since_ms)
+                && waited_ms - since_ms > REFUSED_MS_MAX
+            {
+                return Err(JoinError::Refused(rejection.to_string()));
+            }
             let Some(cluster_id) = self.cluster_id() else {
-                if waited_ms > REFUSED_MS_MAX {
-                    self.check_refusals()?;
-                }
                 tokio::time::sleep(REGISTER_PAUSE).await;
                 continue;
             };
@@ -76,9 +83,6 @@ impl Membership {
                     return Err(JoinError::Refused(words));
                 }
                 _ => tokio::time::sleep(REGISTER_PAUSE).await,
-            }
-            if clock::monotonic_ms() - began_ms > REFUSED_MS_MAX {
-                self.check_refusals()?;
             }
         }
     }
@@ -141,17 +145,6 @@ impl Membership {
              and connected to each other. Start the missing voters; if they have other addresses \
              than those tried, correct cluster.voters"
         );
-    }
-
-    /// Fails if another broker has rejected this one and none is connected.
-    fn check_refusals(&self) -> Result<(), JoinError> {
-        let refusals = self.peers.refusals();
-        match refusals.first() {
-            Some(refused) if self.peers.connected_count() == 0 => {
-                Err(JoinError::Refused(refused.to_string()))
-            }
-            _ => Ok(()),
-        }
     }
 
     /// Returns once this broker's metadata contains a registration with this epoch or a later one.

@@ -281,11 +281,10 @@ impl Link {
     fn log_refusals(&self, failures: &[Failure], refusals: &mut u32) {
         let is_config_error =
             !failures.is_empty() && failures.iter().all(|failure| failure.is_config_error);
+        let refused = failures.iter().find_map(|failure| failure.refused.as_ref());
+        self.dialer.shared.on_connect_result(self.peer, refused.filter(|_| is_config_error));
         if !is_config_error {
             return;
-        }
-        if let Some(refused) = failures.iter().find_map(|failure| failure.refused.as_ref()) {
-            self.dialer.shared.on_connect_result(self.peer, Some(refused));
         }
         if refusals.is_multiple_of(REFUSALS_LOGGED_EVERY) {
             for Failure { address, error, .. } in failures {
