@@ -7,7 +7,9 @@ use rustix::fs::FlockOperation;
 use varve_protocol::vocabulary::TimestampMs;
 
 use crate::config::ShardId;
-use crate::disk::{AnyDisk, Disk, RealDisk, is_full, is_unreadable, read_file, replace_file};
+use crate::disk::{
+    AnyDisk, Disk, RESERVE_FILE, RealDisk, is_full, is_unreadable, read_file, replace_file,
+};
 use crate::format::layout::{
     FORMAT_FILE, LOCK_FILE, PARTITIONS_DIR, SET_ASIDE_DIR, parse_shard_dir,
 };
@@ -100,7 +102,7 @@ impl DataDir {
         if !is_intact {
             match write_format(&disk, shard_count) {
                 // The shards show their number again at the next start.
-                Err(error) if is_full(&error) && !is_new(&disk) => {}
+                Err(error) if is_full(&error) && !has_only(&disk, &[]) => {}
                 written => written.map_err(explain)?,
             }
         }
@@ -145,11 +147,13 @@ impl DataDir {
     }
 }
 
-/// Whether the directory contains only what a new file system has, or an interrupted start leaves.
-fn is_new<D: Disk>(disk: &D) -> bool {
+/// Whether the directory contains nothing but these names, what a new file system has, and what an
+/// interrupted start leaves.
+fn has_only(disk: &impl Disk, names: &[&str]) -> bool {
     let scratch = format!("{FORMAT_FILE}.new");
+    let known = [&[LOCK_FILE, &scratch, "lost+found"], names].concat();
     let entries = disk.list("").unwrap_or_default();
-    entries.iter().all(|entry| [LOCK_FILE, &scratch, "lost+found"].contains(&entry.name.as_str()))
+    entries.iter().all(|entry| known.contains(&entry.name.as_str()))
 }
 
 /// The lock file has no content, so a damaged one is simply replaced.
@@ -225,7 +229,11 @@ fn read_format(disk: &impl Disk, path: &Path) -> Result<Option<(u32, bool)>, Dat
         .map(|checkpoint| checkpoint.shard_count)
         .or(shards.iter().max().map(|last| last.0.saturating_add(1)));
     // Before its first shard opens, a directory works with any number of shards.
-    let is_ours = is_new(disk) || names.iter().any(|entry| entry.name == FORMAT_FILE);
+    let has = |name| names.iter().any(|entry| entry.name == name);
+    let metadata = disk.list("metadata").unwrap_or_default();
+    let has_metadata =
+        has("metadata.synced") || metadata.iter().any(|it| it.name.starts_with("entries-"));
+    let is_ours = has(FORMAT_FILE) || has_metadata || has_only(disk, &[RESERVE_FILE, "metadata"]);
     match shard_count {
         None if !is_ours => Err(DataDirError::Foreign { path: path.to_owned() }),
         found => Ok(found.map(|shard_count| (shard_count, false))),
@@ -316,6 +324,18 @@ mod tests {
     fn the_root_of_a_new_file_system_counts_as_empty() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("lost+found")).unwrap();
+        assert_eq!(DataDir::lock(dir.path(), 2).unwrap().shard_count(), 2);
+    }
+
+    /// Regression: a broker that lost its format file before it had a shard did not start again.
+    #[test]
+    fn the_metadata_log_identifies_a_directory_without_a_format_file() {
+        let dir = tempfile::tempdir().unwrap();
+        for name in ["metadata", "runtime"] {
+            std::fs::create_dir(dir.path().join(name)).unwrap();
+        }
+        assert!(matches!(DataDir::lock(dir.path(), 2), Err(DataDirError::Foreign { .. })));
+        std::fs::write(dir.path().join("metadata/entries-0"), "").unwrap();
         assert_eq!(DataDir::lock(dir.path(), 2).unwrap().shard_count(), 2);
     }
 

@@ -18,7 +18,7 @@ pub(crate) use file::{is_full, is_unreadable};
 pub use mem::{DiskFault, SimCounts, SimDisk, SimFile};
 pub use mmap::{RealDisk, RealFile};
 pub use reserve::RESERVE_BYTES;
-pub(crate) use reserve::with_reserve;
+pub(crate) use reserve::{RESERVE_FILE, with_reserve};
 pub(crate) use small_file::{read_file, read_lossy, replace_file, replace_unsynced};
 pub use space::{AppendOrigin, DiskSpace, SpaceGuard, SpaceLimits};
 pub(crate) use write_back::{

@@ -17,7 +17,7 @@ use crate::disk::space::{DiskSpace, Reserve, SpaceGuard, SpaceLimits};
 /// The size of a broker's reserve. It has space for the checkpoints of some ten thousand logs and
 /// for some thousand metadata changes.
 pub const RESERVE_BYTES: u64 = 16 << 20;
-const RESERVE_FILE: &str = "reserve";
+pub(crate) const RESERVE_FILE: &str = "reserve";
 
 /// The reserve is released in this many parts.
 const RESERVE_PARTS: u64 = 16;
