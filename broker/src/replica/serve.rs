@@ -438,7 +438,9 @@ fn read(
 ) -> Result<RecordSet, ReadError> {
     let Target { handle, position, has_positions, .. } = target;
     let (reader, from) = (handle.reader(), position.fetch_offset);
-    let read = match has_positions {
+    // No CRC covers the leader epoch of a batch. A follower can check it only if one value is possible.
+    let has_one_epoch = position.last_fetched_epoch == position.leader_epoch;
+    let read = match *has_positions && has_one_epoch {
         true => reader.read_for_follower(from, bytes_max, log_end, is_first),
         false => reader.read(from, bytes_max, log_end, is_first),
     };

@@ -146,6 +146,7 @@ impl<D: Disk, A> ShardCore<D, A> {
                 follower.ok_or(gone.clone())?.on_reset_to_leader(log_start);
             }
             Ok(FollowerStep::Append) => {
+                check_epochs(&records, leader_epoch)?;
                 if let LeaderResponse::Records { high_watermark, .. } = response {
                     self.check_committed_end(&tp, high_watermark)?;
                 }
@@ -407,6 +408,21 @@ impl<D: Disk, A> ShardCore<D, A> {
             self.decide(waiting.request, waiting.index, Err(error.clone()));
         }
     }
+}
+
+/// Rejects batches of a later epoch than that of their leader. No CRC covers the epoch, and the log
+/// rejects only those that go back.
+fn check_epochs(mut records: &[u8], leader_epoch: LeaderEpoch) -> Result<(), ReplicaAppendError> {
+    while let Ok(header) = BatchHeader::parse(records) {
+        let (found, offset) = (header.partition_leader_epoch, header.base_offset);
+        if found > leader_epoch {
+            return Err(ReplicaAppendError::CorruptRecords(format!(
+                "the batch at offset {offset} has epoch {found}, but the leader has {leader_epoch}"
+            )));
+        }
+        records = records.get(header.size()..).unwrap_or_default();
+    }
+    Ok(())
 }
 
 /// Splits a response into its positions, its records and the leader's cleaned end.
