@@ -127,12 +127,14 @@ impl Bug {
         storage("no timestamp is 1970", StorageSabotage::MissingTimestampIsZero, 500)
             .only_if(|run| matches!(run.timestamps, Timestamps::Missing | Timestamps::Odd)),
         storage("replace the journal early", StorageSabotage::ReplaceJournalEarly, 1_500)
-            .only_if(|run| run.resizes && run.has(Fault::PowerCutAtSync)),
+            .only_if(|run| run.resizes && run.has(Fault::PowerCutAtSync))
+            .slow(),
         // A record must follow the change of `write.caching` before the next sync.
         storage("journal behind the cache", StorageSabotage::JournalBehindCache, 1_000)
             .only_if(|run| run.caches && run.produce_every_us <= 10_000),
         storage("forget the log start", StorageSabotage::ForgetLogStart, 2_000)
-            .only_if(Profile::loses_records),
+            .only_if(Profile::loses_records)
+            .slow(),
         storage("drop the latest record", StorageSabotage::DropLatestRecord, 50)
             .only_if(|run| run.compacts),
         storage("remove tombstones alone", StorageSabotage::RemoveTombstonesAlone, 500)
