@@ -1,4 +1,4 @@
-//! The environment in production. No other file of a broker reads a clock or starts a task.
+//! The environment in production: the operating system, with tokio as the executor.
 #![expect(clippy::disallowed_methods, reason = "this is the one file that reads clocks and spawns")]
 
 mod cgroup;

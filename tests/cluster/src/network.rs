@@ -26,7 +26,7 @@ const HELD_US: u64 = 100_000;
 pub enum Node {
     /// The machine with this index.
     Machine(usize),
-    /// All clients.
+    /// The applications. One stalled link separates all of them from a machine.
     Clients,
     /// A client whose bytes arrive at once, whatever the state of the links.
     Direct,

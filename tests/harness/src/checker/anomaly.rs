@@ -61,7 +61,7 @@ pub enum Kind {
     /// Transactions wrote before one another in a cycle (Jepsen: G0). Allowed.
     WriteCycle,
     /// Transactions wrote before one another and read from one another in a cycle (Jepsen: G1c).
-    /// Allowed.
+    /// The guarantees allow it, so it does not fail the check.
     WriteReadCycle,
     /// A record outside of transactions was never acknowledged. Only with [`Progress::Complete`].
     Unacknowledged,
