@@ -27,7 +27,7 @@ nightly *steps:
 
 # Generates config/varve.toml and docs/configuration.md from the schema
 reference:
-    BLESS=1 cargo test -p varve-broker --lib config
+    BLESS=1 cargo test -p varve-config
 
 # The documentation as a website in target/book (needs mdbook)
 book:

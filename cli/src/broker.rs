@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::oneshot;
 use tracing_subscriber::EnvFilter;
-use varve_broker::broker::{self, RunningBroker, StartError};
-use varve_broker::config::{ConfigError, EXIT_CONFIG, Loaded, LogOutputConfig, Sources};
+use varve_config::{ConfigError, EXIT_CONFIG, Loaded, LogOutputConfig, Sources};
+use varve_server::lifecycle::{self, RunningBroker};
+use varve_server::start_error::StartError;
 
 use super::child::Ports;
 use super::exit::CliError;
@@ -59,7 +60,7 @@ pub(crate) fn run(arguments: &BrokerArgs) -> Result<(), CliError> {
     let parent_is_gone = arguments.supervised.then(|| watch_parent(Arc::clone(&serves)));
     let config = Arc::new(loaded.config.clone());
     let data_dir = config.data_dir.clone();
-    let running = broker::start(config).map_err(start_failed)?;
+    let running = lifecycle::start(config).map_err(start_failed)?;
     if let Err(error) = write_ports(&data_dir, &running) {
         // The broker must start even if the disk is full, because operators free space through it.
         tracing::warn!(%error, "failed to write runtime/ports.json");

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use serde_json::json;
-use varve_broker::config::{BrokerConfig, KeyInfo, Origin, Sources, cluster_setting, nearest};
-use varve_broker::topic_config::{
+use varve_client::{Admin, ConfigChange, ConfigEntry, ConfigResource, ConfigSource};
+use varve_config::{BrokerConfig, KeyInfo, Origin, Sources, cluster_setting, nearest};
+use varve_metadata::topic_config::{
     BROKER_CONFIGS, ConfigDefinition, ConfigScope, Support, TOPIC_CONFIGS, Validator,
     broker_config, is_cluster_setting, topic_config,
 };
-use varve_client::{Admin, ConfigChange, ConfigEntry, ConfigResource, ConfigSource};
 
 use super::connection::ConnectionArgs;
 use super::exit::CliError;
@@ -289,7 +289,7 @@ fn of_node(info: &KeyInfo, arguments: &ExplainArgs) -> Result<Facts, CliError> {
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let loaded = builder.env(variables).build().load().map_err(|error| {
         eprintln!("{error}");
-        CliError::reported(varve_broker::config::EXIT_CONFIG)
+        CliError::reported(varve_config::EXIT_CONFIG)
     })?;
     let value = loaded.config.values().into_iter().find(|(name, _)| *name == info.name);
     let origin = loaded.origins.get(&info.name).unwrap_or(&Origin::Default);

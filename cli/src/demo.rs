@@ -11,11 +11,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use varve_broker::config::BrokerConfig;
 use varve_client::{
     Client, CommitPolicy, Consumer, ConsumerRecord, NewTopic, OffsetReset, Producer,
     ProducerRecord, TopicPartition,
 };
+use varve_config::BrokerConfig;
 
 use super::child::BrokerChild;
 use super::clock;

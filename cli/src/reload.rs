@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::EnvFilter;
-use varve_broker::config::{ConfigError, Loaded, LogOutputConfig};
-use varve_broker::metrics::Metrics;
+use varve_config::{ConfigError, Loaded, LogOutputConfig};
+use varve_runtime::metrics::Metrics;
 
 /// The only key that changes without a restart.
 const LOG_FILTER: &str = "log.filter";
@@ -99,7 +99,7 @@ fn changes(known: &Loaded, fresh: &Loaded) -> Vec<Change> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use varve_broker::config::Sources;
+    use varve_config::Sources;
 
     #[test]
     fn only_the_filter_changes_at_once() {

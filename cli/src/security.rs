@@ -10,8 +10,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
-use varve_broker::config::BrokerConfig;
-use varve_broker::peers::ID_PLACEHOLDER;
+use varve_config::{BrokerConfig, ID_PLACEHOLDER};
 
 use super::clock;
 use super::exit::CliError;

@@ -1,7 +1,7 @@
 //! `varve storage`: checks and prints the files of a data directory, and marks one that was
 //! restored. The broker does not have to run.
 //!
-//! `varve_broker::data_dir` reads and checks the files. This module only prints the results.
+//! `varve_server::data_dir` reads and checks the files. This module only prints the results.
 
 mod set_aside;
 
@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use serde_json::{Map, Value, json};
-use varve_broker::data_dir::{self, CheckReport, DumpLine, Problem, RealDisk, Severity};
+use varve_server::data_dir::{self, CheckReport, DumpLine, Problem, RealDisk, Severity};
 
 use super::exit::{CliError, EXIT_UNHEALTHY};
 use super::output::{OutputArgs, print_json, print_text};

@@ -3,11 +3,16 @@
 //! All of it comes from one [`Environment`]. That is the operating system, unless a simulator has
 //! [entered](enter) another one. Timers are tokio's in both cases, and a simulator pauses tokio's
 //! clock.
+//!
+//! The crate also has what all parts of a broker share: [`metrics`] and the budgets for [`memory`].
 #![forbid(unsafe_code)]
 
 pub mod clock;
 mod current;
 mod environment;
+pub mod log_rate_limit;
+pub mod memory;
+pub mod metrics;
 mod os;
 pub mod random;
 pub mod spawn;

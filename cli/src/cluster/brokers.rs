@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use serde_json::json;
-use varve_broker::overview::PartitionOverview;
-use varve_broker::topic_config::MAINTENANCE;
 use varve_client::{Admin, ConfigChange, ConfigResource, TopicPartition};
+use varve_metadata::topic_config::MAINTENANCE;
+use varve_server::overview::PartitionOverview;
 
 use super::gather::{Gathered, gather, is_in_maintenance};
 use super::health::unknown_broker;

@@ -5,9 +5,9 @@ use std::future::Future;
 use std::task::Poll;
 use std::time::Duration;
 
-use varve_broker::overview::{BrokerOverview, ClusterOverview, PartitionOverview, WARNINGS};
-use varve_broker::topic_config::MAINTENANCE;
 use varve_client::{Admin, ClusterDescription, ConfigEntry, ConfigResource, Reassignment};
+use varve_metadata::topic_config::MAINTENANCE;
+use varve_server::overview::{BrokerOverview, ClusterOverview, PartitionOverview, WARNINGS};
 
 use crate::exit::CliError;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use serde_json::json;
-use varve_broker::overview::ClusterHealth;
 use varve_client::{Admin, QuorumMember};
+use varve_server::overview::ClusterHealth;
 
 use super::gather::{RESPONSE_TIMEOUT, describe_brokers, gather};
 use super::voters::{self, VoterCommand};

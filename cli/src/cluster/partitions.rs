@@ -1,8 +1,8 @@
 //! `varve cluster partitions`: lists partitions by state, elects leaders and moves replicas.
 
 use clap::Subcommand;
-use varve_broker::overview::{PartitionOverview, PartitionState};
 use varve_client::{Admin, AdminError, ElectionType, TopicPartition};
+use varve_server::overview::{PartitionOverview, PartitionState};
 
 use super::brokers::until_moved;
 use super::gather::gather;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use varve_broker::overview::{BrokerOverview, ClusterOverview, PartitionOverview};
+use varve_server::overview::{BrokerOverview, ClusterOverview, PartitionOverview};
 
 /// Returns the new replicas of every partition that has a replica on broker `id`. The replica moves
 /// to a rack without a replica of the partition, if there is one, and there to the broker with the

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 
 use tokio::sync::mpsc;
-use varve_broker::config::{BrokerConfig, Voter};
+use varve_config::{BrokerConfig, Voter};
 
 use super::folder::{BrokerEntry, write_brokers};
 use super::internal_transport::InternalTransport;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use varve_broker::config::InternalListenerConfig;
+use varve_config::InternalListenerConfig;
 
 use crate::exit::CliError;
 use crate::security::{CA, DevCertificates, broker_file, broker_key_file};

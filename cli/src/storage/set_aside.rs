@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::PathBuf;
 
-use varve_broker::data_dir::{self, RealDisk, SET_ASIDE_DIR, SetAsideItem};
+use varve_server::data_dir::{self, RealDisk, SET_ASIDE_DIR, SetAsideItem};
 
 use crate::exit::CliError;
 use crate::format::{Format, RecordView};

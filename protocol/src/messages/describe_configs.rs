@@ -2,6 +2,9 @@
 
 use crate::codec::message;
 
+/// The `resource_type` of a broker.
+pub const BROKER_RESOURCE: i8 = 4;
+
 message! {
     /// Returns settings and the sources of their values.
     pub struct DescribeConfigsRequest, versions 1..=4, flexible 4 {

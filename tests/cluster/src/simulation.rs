@@ -18,9 +18,10 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Sleep;
-use varve_broker::broker::{Broker, Setup, launch};
-use varve_broker::config::BrokerConfig;
+use varve_config::BrokerConfig;
 use varve_runtime::Executor;
+use varve_server::broker::Broker;
+use varve_server::lifecycle::{Setup, launch};
 use varve_storage::SimDisk;
 
 use self::process::SimThread;

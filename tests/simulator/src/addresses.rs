@@ -2,7 +2,7 @@
 //! address, even one that another broker had before. Operators keep `cluster.voters` current: a
 //! broker starts with the present addresses of the voters.
 
-use varve_broker::config::Voter;
+use varve_config::Voter;
 
 use super::coverage::Branch;
 use super::world::World;

@@ -5,8 +5,8 @@ pub(super) mod requests;
 
 use std::collections::BTreeSet;
 
-use varve_broker::coordinator::groups::partition_of;
 use varve_protocol::vocabulary::TopicIdPartition;
+use varve_server::coordinator::groups::partition_of;
 
 /// The topic that producers write to.
 pub(super) const TOPIC: &str = "events";

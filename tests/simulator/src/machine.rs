@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use varve_broker::broker::Setup;
-use varve_broker::config::{BrokerConfig, ByteSize, DurationMs, Voter};
+use varve_config::{BrokerConfig, ByteSize, DurationMs, Voter};
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+use varve_server::lifecycle::Setup;
 use varve_storage::{Disk, ShardOptions, SimDisk};
 use varve_test::simulation::{KAFKA_PORT, Random, Simulation, host};
 

@@ -13,12 +13,11 @@ mod requests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use varve_broker::coordinator::transactions::ProducerIdentity;
-use varve_broker::metadata::CONSUMER_OFFSETS;
+use varve_metadata::CONSUMER_OFFSETS;
 use varve_protocol::ErrorCode;
 use varve_protocol::records::ValidatedBatch;
-use varve_protocol::vocabulary::TopicIdPartition;
-use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
+use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TopicIdPartition};
+use varve_server::coordinator::transactions::ProducerIdentity;
 use varve_test::simulation::Random;
 
 use super::profile::Profile;

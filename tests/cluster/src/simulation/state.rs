@@ -6,8 +6,9 @@ use std::task::Waker;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use varve_broker::broker::{Broker, StartError};
 use varve_runtime::Environment;
+use varve_server::broker::Broker;
+use varve_server::start_error::StartError;
 
 use crate::network::Network;
 use crate::random::Random;

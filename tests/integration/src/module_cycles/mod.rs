@@ -17,7 +17,7 @@ use module_tree::{Imports, Sources, imports};
 
 /// The crates that still have a cycle between their top-level modules. The list must be exact, so
 /// remove a crate from it together with its last cycle.
-const CRATES_WITH_MODULE_CYCLES: &[&str] = &["broker", "tests/simulator"];
+const CRATES_WITH_MODULE_CYCLES: &[&str] = &["tests/simulator"];
 
 #[test]
 fn files_do_not_import_one_another_in_cycles() {

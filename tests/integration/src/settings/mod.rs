@@ -18,7 +18,7 @@ mod trial;
 
 use std::collections::BTreeSet;
 
-use varve_broker::config::BrokerConfig;
+use varve_config::BrokerConfig;
 use varve_harness::certificates::Certificates;
 use varve_harness::ports::free_addresses;
 use varve_harness::process::BrokerProcess;
@@ -260,24 +260,24 @@ static UNSEEN: &[(&str, &str, &str)] = &[
         "cluster.replica_lag_max_ms",
         "a follower that responds to heartbeats and does not fetch takes a fault in its code; \
          `replication` tests what the value decides",
-        "broker/src/broker/start.rs",
+        "broker/server/src/lifecycle/start.rs",
     ),
     (
         "memory.page_cache_bytes_max",
         "file systems in memory ignore it; the tests of the storage crate check what stays in the \
          page cache",
-        "broker/src/broker/start.rs",
+        "broker/server/src/lifecycle/start.rs",
     ),
     (
         "storage.compaction_bytes_max",
         "it changes only the number of passes; the tests of the storage crate measure the memory",
-        "broker/src/broker/start.rs",
+        "broker/server/src/lifecycle/start.rs",
     ),
     (
         "groups.offsets_retention_ms",
         "the broker checks for expired offsets every ten minutes; the scripts of the group \
          coordinator test what the value decides",
-        "broker/src/config/static_config.rs",
+        "broker/config/src/static_config.rs",
     ),
 ];
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use varve_broker::topic_config::{Support, TOPIC_CONFIGS};
 use varve_harness::certificates::Certificates;
 use varve_harness::clock::wait_for;
 use varve_harness::connection::Connection;
 use varve_harness::process::BrokerProcess;
+use varve_metadata::topic_config::{Support, TOPIC_CONFIGS};
 use varve_protocol::records::{BatchHeader, Batches, DecompressLimits};
 
 use super::comparison::{both, check_all, check_seen, check_used};
@@ -131,7 +131,7 @@ static UNSEEN: &[(&str, &str, &str)] = &[
     (
         "follower.replication.throttled.replicas",
         "it slows a replica that returns; a cluster's tests move replicas with throttles",
-        "broker/src/replica/throttle.rs",
+        "broker/partition/src/replica_fetch/throttle.rs",
     ),
     (
         "leader.election.wait.ms",
@@ -141,7 +141,7 @@ static UNSEEN: &[(&str, &str, &str)] = &[
     (
         "leader.replication.throttled.replicas",
         "it slows a replica that returns; a cluster's tests move replicas with throttles",
-        "broker/src/replica/throttle.rs",
+        "broker/partition/src/replica_fetch/throttle.rs",
     ),
     (
         "unclean.leader.election.enable",

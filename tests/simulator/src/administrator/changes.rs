@@ -1,6 +1,6 @@
 //! The changes that the administrator requests.
 
-use varve_broker::metadata::TRANSACTION_STATE;
+use varve_metadata::TRANSACTION_STATE;
 use varve_protocol::messages::create_topics::CreatableTopic;
 use varve_protocol::vocabulary::TopicIdPartition;
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use varve_broker::metadata::MetadataImage;
+use varve_metadata::MetadataImage;
 use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
 
 use super::replica_log::Records;

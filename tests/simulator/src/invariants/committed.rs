@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use varve_broker::shard::ReplicaRole;
+use varve_partition::shard::ReplicaRole;
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use super::records::Records;

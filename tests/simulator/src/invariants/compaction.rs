@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use varve_broker::metadata::MetadataImage;
+use varve_metadata::MetadataImage;
 use varve_protocol::records::{Batches, Compression, DecompressLimits, RecordBatch};
 use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
 

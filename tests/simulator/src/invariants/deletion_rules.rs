@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use varve_broker::metadata::TopicImage;
-use varve_broker::shard::ReplicaRole;
+use varve_metadata::TopicImage;
+use varve_partition::shard::ReplicaRole;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
 use super::replica_log::Changed;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use varve_broker::shard::ReplicaRole;
+use varve_partition::shard::ReplicaRole;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, TopicIdPartition};
 
 use super::{CheckResult, Seen, violated};

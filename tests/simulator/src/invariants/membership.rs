@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use varve_broker::metadata::{MetadataImage, PartitionImage};
-use varve_broker::shard::ReplicaRole;
+use varve_metadata::{MetadataImage, PartitionImage};
+use varve_partition::shard::ReplicaRole;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
 use super::{CheckResult, Seen, Violation, violated};

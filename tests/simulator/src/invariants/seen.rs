@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use varve_broker::metadata::MetadataImage;
+use varve_metadata::MetadataImage;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
 use crate::durable_log::DurableLogState;

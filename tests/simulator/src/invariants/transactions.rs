@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use varve_broker::coordinator::transactions::ProducerIdentity;
 use varve_protocol::vocabulary::TopicIdPartition;
+use varve_server::coordinator::transactions::ProducerIdentity;
 
 use super::{CheckResult, Committed, violated};
 

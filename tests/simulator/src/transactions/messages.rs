@@ -1,6 +1,6 @@
 //! The requests of transactional producers, and their form in Kafka's protocol.
 
-use varve_broker::metadata::CONSUMER_OFFSETS;
+use varve_metadata::CONSUMER_OFFSETS;
 use varve_protocol::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
 use varve_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnTopic,

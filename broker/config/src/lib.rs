@@ -1,0 +1,39 @@
+//! The configuration of a broker, which is read at its start.
+//!
+//! The structs in `schema` define the name, type, default and documentation of every key. The
+//! loader, `--dump-config`, `config/varve.toml` and `docs/configuration.md` are based on them.
+//! `validation` checks the values.
+//!
+//! The configuration of topics and of the whole cluster is stored in the metadata log and changed by
+//! commands. The keys in `cluster_keys` supply its first values. For other such keys, the error
+//! message names the command.
+#![forbid(unsafe_code)]
+
+mod cluster_keys;
+mod foreign;
+mod load;
+mod nearest;
+mod peer_names;
+mod problem;
+mod reference;
+mod schema;
+mod static_config;
+mod validation;
+mod value;
+mod voter;
+
+#[cfg(test)]
+mod tests;
+
+pub use cluster_keys::cluster_setting;
+pub use cluster_keys::warn_about_ignored_keys;
+pub use load::{Loaded, Origin, Sources, SourcesBuilder};
+pub use nearest::nearest;
+pub use peer_names::{ID_PLACEHOLDER, PeerNames};
+pub use problem::{ConfigError, Problem};
+pub use schema::*;
+pub use value::{ByteSize, ConfigValue, DurationMs, Raw, ReplicaCount};
+pub use voter::Voter;
+
+/// The exit code for an invalid configuration (`EX_CONFIG` in sysexits.h).
+pub const EXIT_CONFIG: u8 = 78;

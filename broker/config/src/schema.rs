@@ -1,0 +1,435 @@
+//! All keys of the configuration file, with their types, defaults and documentation.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use crate::cluster_keys::cluster_setting;
+use crate::value::{ByteSize, ConfigValue, DurationMs, Raw, ReplicaCount};
+use crate::voter::Voter;
+
+/// A key, as described in the reference and in error messages.
+#[derive(Clone, Debug, PartialEq)]
+pub struct KeyInfo {
+    /// The full name, such as `listeners.kafka.bind`.
+    pub name: String,
+    /// The default, as written in the file.
+    pub default: String,
+    /// The documentation.
+    pub doc: String,
+    /// The expected form of a value, such as "a size such as 64MiB".
+    pub expected: &'static str,
+    /// The documentation of its section.
+    pub section_doc: String,
+}
+
+/// Why a value was rejected.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum SetError {
+    /// There is no key with this name.
+    Unknown,
+    /// The name is a section, not a key.
+    IsSection,
+    /// The value has the wrong type or form.
+    Expected(&'static str),
+}
+
+/// A section of the configuration file.
+pub(super) trait Section: Default {
+    /// Appends every key below `prefix`.
+    fn describe(prefix: &str, out: &mut Vec<KeyInfo>);
+    /// Sets the key at `path`.
+    fn set(&mut self, path: &[&str], raw: &Raw) -> Result<(), SetError>;
+    /// Appends every key below `prefix` with its value as TOML.
+    fn show(&self, prefix: &str, out: &mut Vec<(String, String)>);
+}
+
+macro_rules! settings {
+    ($(
+        $(#[doc = $section_doc:literal])+
+        $section:ident {
+            $( $(#[doc = $doc:literal])+ $key:ident : $kind:ty = $default:expr; )*
+            $( sections { $( $(#[doc = $sub_doc:literal])+ $sub:ident: $sub_kind:ident; )* } )?
+        }
+    )+) => {$(
+        $(#[doc = $section_doc])+
+        #[derive(Clone, Debug, PartialEq)]
+        pub struct $section {
+            $( $(#[doc = $doc])+ pub $key: $kind, )*
+            $($( $(#[doc = $sub_doc])+ pub $sub: $sub_kind, )*)?
+        }
+
+        impl Default for $section {
+            fn default() -> Self {
+                Self { $( $key: $default, )* $($( $sub: $sub_kind::default(), )*)? }
+            }
+        }
+
+        impl Section for $section {
+            fn describe(prefix: &str, out: &mut Vec<KeyInfo>) {
+                let section_doc = [$($section_doc.trim()),+].join(" ");
+                let _ = (prefix, &out, &section_doc);
+                $( out.push(KeyInfo {
+                    name: format!("{prefix}{}", stringify!($key)),
+                    default: { let value: $kind = $default; value.show() },
+                    doc: [$($doc.trim()),+].join(" "),
+                    expected: <$kind as ConfigValue>::EXPECTED,
+                    section_doc: section_doc.clone(),
+                }); )*
+                $($( $sub_kind::describe(&format!("{prefix}{}.", stringify!($sub)), out); )*)?
+            }
+
+            fn set(&mut self, path: &[&str], raw: &Raw) -> Result<(), SetError> {
+                let (first, rest) = path.split_first().ok_or(SetError::IsSection)?;
+                $( if *first == stringify!($key) && rest.is_empty() {
+                    self.$key = <$kind as ConfigValue>::read(raw)
+                        .ok_or(SetError::Expected(<$kind as ConfigValue>::EXPECTED))?;
+                    return Ok(());
+                } )*
+                $($( if *first == stringify!($sub) { return self.$sub.set(rest, raw); } )*)?
+                Err(SetError::Unknown)
+            }
+
+            fn show(&self, prefix: &str, out: &mut Vec<(String, String)>) {
+                $( out.push((format!("{prefix}{}", stringify!($key)), self.$key.show())); )*
+                $($( self.$sub.show(&format!("{prefix}{}.", stringify!($sub)), out); )*)?
+            }
+        }
+    )+};
+}
+
+const fn loopback(port: u16) -> SocketAddr {
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port)
+}
+
+settings! {
+    /// General settings of the broker.
+    BrokerConfig {
+        /// Failure domain of this broker, such as a rack or an availability zone.
+        rack: Option<String> = None;
+        /// Directory for the logs and the metadata. Only one process can use it at a time.
+        data_dir: PathBuf = PathBuf::from("varve-data");
+        /// Number of log shards: threads that each own a part of the partitions. 0: chosen by the
+        /// number of CPUs.
+        shards: u16 = 0;
+        /// Threads of the network runtime. 0: chosen by the number of CPUs.
+        workers: u16 = 0;
+        /// Creates an unknown topic when a client requests it, as Kafka does.
+        auto_create_topics: bool = true;
+        /// Allows clients to delete topics.
+        delete_topics: bool = true;
+        /// Number of partitions of topics that are created without one.
+        num_partitions: i32 = 1;
+        /// Number of replicas of topics that are created without one. "auto": the number of voters,
+        /// but at most 3.
+        default_replication_factor: Option<ReplicaCount> = None;
+        sections {
+        /// The identity of this broker.
+        node: NodeConfig;
+        /// The cluster that this broker belongs to.
+        cluster: ClusterConfig;
+        /// Listeners for clients and other brokers.
+        listeners: ListenersConfig;
+        /// The HTTP port for health checks, metrics and the state of the cluster.
+        http: HttpConfig;
+        /// Listeners without authentication.
+        security: SecurityConfig;
+        /// Memory limits.
+        memory: MemoryConfig;
+        /// Limits for clients.
+        limits: LimitsConfig;
+        /// Storage of the logs.
+        storage: StorageConfig;
+        /// Consumer groups.
+        groups: GroupsConfig;
+        /// Transactions.
+        transactions: TransactionsConfig;
+        /// Default configuration of topics.
+        topic_defaults: TopicDefaults;
+        /// The broker's own log, on standard error.
+        log: LogOutputConfig;
+        }
+    }
+
+    /// The identity of this broker.
+    NodeConfig {
+        /// The broker id. It must never change for a data directory.
+        id: i32 = 1;
+    }
+
+    /// The cluster that this broker belongs to.
+    ClusterConfig {
+        /// The cluster id. A new cluster gets this id; a broker whose data directory or voters
+        /// belong to another cluster does not start. If unset, the first controller chooses an id.
+        id: Option<String> = None;
+        /// The voters of the metadata quorum, each as "ID@HOST:PORT" with the address of its
+        /// internal listener. Set one, three or five voters, and the same list on every broker,
+        /// also on brokers that are not voters. Empty: a cluster of only this broker.
+        voters: Vec<Voter> = Vec::new();
+        /// A follower leaves the ISR when it has not caught up with its leader for this time.
+        replica_lag_max_ms: DurationMs = DurationMs::seconds(30);
+    }
+
+    /// Listeners for clients and other brokers.
+    ListenersConfig {
+        sections {
+            /// The listener for Kafka clients.
+            kafka: KafkaListenerConfig;
+            /// The listener for the other brokers of the cluster.
+            internal: InternalListenerConfig;
+        }
+    }
+
+    /// The listener for the other brokers of the cluster. It is off while `cluster.voters` is
+    /// empty.
+    InternalListenerConfig {
+        /// Address to listen on; off while `cluster.voters` is empty. An address other than
+        /// loopback needs `tls` or `security.allow_insecure_internal`.
+        bind: SocketAddr = loopback(9192);
+        /// The `host:port` that other brokers connect to. If unset, the bound address.
+        advertised: Option<String> = None;
+        /// Uses QUIC between brokers, on the UDP port with the same number. A TCP connection with
+        /// TLS stays open to detect when a broker process dies. Needs `tls`. Set the same value on
+        /// all brokers.
+        quic: bool = false;
+        sections {
+            /// TLS between brokers.
+            tls: InternalTlsConfig;
+        }
+    }
+
+    /// TLS between brokers. It is on when `cert`, `key` and `ca` are set; set them on all brokers
+    /// or on none. Both sides verify certificates. `varve security cert dev-ca` creates a
+    /// certificate for each broker.
+    InternalTlsConfig {
+        /// PEM file with this broker's certificate, followed by any intermediate certificates. The
+        /// certificate needs the extended key usages serverAuth and clientAuth, and the name
+        /// `peer_name`.
+        cert: Option<PathBuf> = None;
+        /// PEM file with the private key of the certificate.
+        key: Option<PathBuf> = None;
+        /// PEM file with the CAs of the brokers. Connections without a certificate from one of them
+        /// are rejected.
+        ca: Option<PathBuf> = None;
+        /// DNS name in the certificate of each broker; {id} is the broker id. Other brokers
+        /// identify a broker by this name, not by its host name.
+        peer_name: String = "broker-{id}.varve.internal".to_owned();
+    }
+
+    /// The listener for Kafka clients.
+    KafkaListenerConfig {
+        /// Address to listen on. An address other than loopback needs `tls.client_ca` or
+        /// `security.allow_insecure_kafka`.
+        bind: SocketAddr = loopback(9092);
+        /// The `host:port` that clients connect to. If unset, the bound address.
+        advertised: Option<String> = None;
+        /// Also accepts QUIC, on the UDP port with the same number. Needs `tls.cert` and `tls.key`.
+        quic: bool = false;
+        /// Maximum number of open streams of one QUIC connection. Each stream counts as a
+        /// connection.
+        quic_streams_max: u32 = 64;
+        sections {
+            /// TLS on the listener for Kafka clients.
+            tls: ListenerTlsConfig;
+        }
+    }
+
+    /// TLS on the listener for Kafka clients. It is on when `cert` and `key` are set. `varve
+    /// security cert dev-ca` creates certificates for development.
+    ListenerTlsConfig {
+        /// PEM file with the broker's certificate, followed by any intermediate certificates.
+        cert: Option<PathBuf> = None;
+        /// PEM file with the private key of the certificate.
+        key: Option<PathBuf> = None;
+        /// PEM file with the CAs of clients. If set, clients without a certificate from one of them
+        /// are rejected, over TCP and over QUIC.
+        client_ca: Option<PathBuf> = None;
+        /// Also accepts clients without TLS on the same TCP port.
+        plaintext: bool = false;
+    }
+
+    /// The HTTP port for health checks, metrics and the state of the cluster.
+    HttpConfig {
+        /// Address to listen on, or "off". An address other than loopback needs
+        /// `security.allow_insecure_http`.
+        bind: Option<SocketAddr> = Some(loopback(9644));
+    }
+
+    /// Listeners that other machines can reach without authentication.
+    SecurityConfig {
+        /// Allows `listeners.kafka` on an address other than loopback without `tls.client_ca`.
+        /// Everyone who can reach it can then read and write all topics.
+        allow_insecure_kafka: bool = false;
+        /// Allows `listeners.internal` on an address other than loopback without `tls`. Everyone
+        /// who can reach it can then act as a broker of the cluster.
+        allow_insecure_internal: bool = false;
+        /// Allows the HTTP port on an address other than loopback. Everyone who can reach it can
+        /// then read metrics and the state of the cluster, but cannot change anything.
+        allow_insecure_http: bool = false;
+    }
+
+    /// Memory limits. Requests, responses, replication and fetch sessions each have their own
+    /// budget.
+    MemoryConfig {
+        /// Memory for client requests while they are received and handled, including the memory for
+        /// decoding them. Further requests wait on their sockets.
+        request_bytes_max: ByteSize = ByteSize::mib(128);
+        /// Memory for responses that clients have not read yet, without records, which are sent
+        /// from the page cache. While it is used up, the broker handles no further requests.
+        response_bytes_max: ByteSize = ByteSize::mib(64);
+        /// Memory for data from other brokers: replicated records, forwarded requests, metadata.
+        replication_bytes_max: ByteSize = ByteSize::mib(64);
+        /// Memory for the partitions in fetch sessions, 384 bytes each. When it is used up, further
+        /// clients fetch without a session.
+        fetch_session_bytes_max: ByteSize = ByteSize::mib(32);
+        /// Memory for the requests of one connection. One request is always accepted.
+        connection_bytes_max: ByteSize = ByteSize::mib(16);
+        /// Record bytes that wait to be written, for each log shard. Batches above the limit are
+        /// rejected with REQUEST_TIMED_OUT, which clients retry. An empty queue accepts a batch of
+        /// any size.
+        shard_queue_bytes_max: ByteSize = ByteSize::mib(64);
+        /// How much appended data stays in the page cache, for consumers and followers. Older data
+        /// is read from the disk. The log shards get equal parts. Replicas without consumers share
+        /// an eighth. Journals do not count. If the broker's cgroup has a memory limit, the value is at
+        /// most a quarter of that limit. 0: the kernel decides.
+        page_cache_bytes_max: ByteSize = ByteSize::mib(1024);
+    }
+
+    /// Limits for clients.
+    LimitsConfig {
+        /// Maximum size of a request. A larger request closes the connection.
+        request_bytes_max: ByteSize = ByteSize::mib(100);
+        /// Maximum record bytes in a fetch response, whatever the client requests.
+        fetch_bytes_max: ByteSize = ByteSize::mib(55);
+        /// Maximum number of open connections.
+        connections_max: u32 = 10_000;
+        /// Maximum number of requests of one connection that are handled at the same time.
+        connection_requests_max: u32 = 64;
+        /// Closes a connection that has sent no request for this time.
+        connection_idle_ms: DurationMs = DurationMs::seconds(600);
+        /// Closes a connection if a request or a response makes no progress for this time. If other
+        /// requests wait for memory, the transfer must also be fast enough to finish within this
+        /// time.
+        request_transfer_ms: DurationMs = DurationMs::seconds(30);
+        /// Maximum number of partitions on this broker.
+        partitions_max: u32 = 100_000;
+        /// Maximum number of incremental fetch sessions.
+        fetch_sessions_max: u32 = 1_000;
+        /// Deletes the state of an idempotent producer that has been inactive for this time.
+        producer_id_expiration_ms: DurationMs = DurationMs::days(1);
+        /// How long a shutdown waits for unfinished requests.
+        shutdown_ms: DurationMs = DurationMs::seconds(10);
+    }
+
+    /// Storage of the logs.
+    StorageConfig {
+        /// Size of the commit journal of each log shard.
+        journal_bytes: ByteSize = ByteSize::mib(64);
+        /// Appends up to this size are synced through the journal. Larger appends sync their
+        /// segment.
+        journal_append_bytes_max: ByteSize = ByteSize::kib(64);
+        /// When less disk space is free, the broker rejects records with an error that producers
+        /// retry. Offset commits, and everything that frees space, still work.
+        free_bytes_min: ByteSize = ByteSize::mib(64);
+        /// How long the broker keeps data that it has removed without a user's order. It removes
+        /// such data earlier if the disk needs the space.
+        set_aside_retention_ms: DurationMs = DurationMs::days(1);
+        /// How fast the broker reads all logs in the background to find corrupt records while other
+        /// replicas can still replace them. 0 turns this off.
+        scrub_bytes_per_second: ByteSize = ByteSize::mib(16);
+        /// Time between two such scans. One also runs at each start.
+        scrub_interval_ms: DurationMs = DurationMs::days(7);
+        /// Memory for compaction on this broker. Logs with more keys than fit need several passes.
+        /// A batch that decompresses to more than a sixteenth of this memory exceeds it for a moment.
+        compaction_bytes_max: ByteSize = ByteSize::mib(128);
+        /// How often the broker looks for segments to delete or to compact. After DeleteRecords, or
+        /// a change of a topic's configuration, retention runs at once.
+        maintenance_ms: DurationMs = DurationMs::seconds(1);
+    }
+
+    /// Consumer groups.
+    GroupsConfig {
+        /// How long the first rebalance of an empty group waits for more members.
+        initial_rebalance_delay_ms: DurationMs = DurationMs::seconds(3);
+        /// Minimum session timeout of group members.
+        session_timeout_min_ms: DurationMs = DurationMs::seconds(6);
+        /// Maximum session timeout of group members.
+        session_timeout_max_ms: DurationMs = DurationMs::seconds(1_800);
+        /// Maximum number of members in a group.
+        members_max: u32 = 10_000;
+        /// Maximum number of groups on this broker.
+        groups_max: u32 = 100_000;
+        /// How long committed offsets are kept after a group has become empty.
+        offsets_retention_ms: DurationMs = DurationMs::days(7);
+        /// Number of partitions of the internal topic for committed offsets. It cannot change after
+        /// the topic was created.
+        offsets_partitions: i32 = 50;
+        /// Maximum size of the metadata of a committed offset.
+        offset_metadata_bytes_max: ByteSize = ByteSize::kib(4);
+    }
+
+    /// Transactions.
+    TransactionsConfig {
+        /// Maximum transaction timeout that a producer can request. The coordinator aborts a
+        /// transaction after its timeout.
+        timeout_max_ms: DurationMs = DurationMs::seconds(3_600);
+        /// How long an unused transactional id is kept.
+        id_expiration_ms: DurationMs = DurationMs::days(7);
+        /// Maximum number of transactional ids on this broker. Those that were not used for the
+        /// longest time make room for new ones.
+        ids_max: u32 = 100_000;
+        /// Number of partitions of the internal topic for the state of transactions. It cannot
+        /// change after the topic was created.
+        state_partitions: i32 = 50;
+    }
+
+    /// Default configuration of topics. The names are Kafka's with `_` instead of `.`. To change
+    /// the configuration of one topic, use `varve topic alter-config`.
+    TopicDefaults {
+        /// Minimum number of in-sync replicas for a write with `acks=all`. "auto": 2 for partitions
+        /// with three or more replicas, otherwise 1.
+        min_insync_replicas: Option<ReplicaCount> = None;
+        /// How long records are kept.
+        retention_ms: Option<DurationMs> = Some(DurationMs::days(7));
+        /// Maximum size of a partition before its oldest segments are deleted.
+        retention_bytes: Option<ByteSize> = None;
+        /// Size at which a new segment starts.
+        segment_bytes: ByteSize = ByteSize::mib(1024);
+        /// Age at which a new segment starts.
+        segment_ms: DurationMs = DurationMs::days(7);
+        /// Maximum size of a record batch.
+        max_message_bytes: ByteSize = ByteSize(1_048_588);
+        /// Acknowledges records when they are in the page cache, before they are on the disk.
+        write_caching: bool = false;
+    }
+
+    /// The broker's own log, on standard error.
+    LogOutputConfig {
+        /// Which events are logged, in the syntax of `RUST_LOG`.
+        filter: String = "info".to_owned();
+        /// "text", "json" or "auto": text on a terminal, JSON otherwise.
+        format: String = "auto".to_owned();
+    }
+}
+
+impl BrokerConfig {
+    /// Returns all keys, in the order of the reference.
+    #[must_use]
+    pub fn keys() -> Vec<KeyInfo> {
+        let mut out = Vec::new();
+        Self::describe("", &mut out);
+        for key in &mut out {
+            if let Some(setting) = cluster_setting(&key.name) {
+                key.doc = format!("{} First value of the cluster setting `{setting}`.", key.doc);
+            }
+        }
+        out
+    }
+
+    /// Returns every key with its value in TOML.
+    #[must_use]
+    pub fn values(&self) -> Vec<(String, String)> {
+        let mut out = Vec::new();
+        self.show("", &mut out);
+        out
+    }
+}

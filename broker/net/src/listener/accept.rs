@@ -1,0 +1,306 @@
+//! Accepts connections on one TCP port, with or without TLS, and on the QUIC port beside it.
+
+use std::future::Future;
+use std::future::poll_fn;
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+
+use thiserror::Error;
+use tokio::net::TcpStream;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio_rustls::TlsAcceptor;
+use varve_runtime::log_rate_limit::LogRateLimit;
+use varve_runtime::memory::MemoryBudget;
+use varve_runtime::metrics::{Metrics, RejectReason, TransportKind};
+use varve_runtime::spawn::{self, Tasks};
+use varve_runtime::{Acceptor, Socket, set_keepalive};
+
+use super::connection::{self, Shared};
+use super::open_connection::OpenConnection;
+use super::quic::{IncomingConnection, QuicError, QuicPort};
+use super::retrying_stream::RetryingStream;
+use super::tls::{HANDSHAKE_TIMEOUT, Tls};
+use super::{Peer, ServerLimits, ServerMemory, Service};
+
+/// How often unused buffers are freed, and the certificate files are checked for changes.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
+/// This many rejections with the same reason are logged in 10 s.
+const LOGGED_REJECTIONS_MAX: u32 = 200;
+/// The pause after an accept that failed for lack of file descriptors or memory.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// The first byte of a TLS handshake. In the Kafka protocol, it would begin a request of more than
+/// 350 MB.
+const TLS_FIRST_BYTE: u8 = 0x16;
+
+/// The socket of the listener failed permanently.
+#[derive(Debug, Error)]
+#[error("the listener failed: {0}")]
+pub struct ListenerStopped(io::Error);
+
+/// The TCP and QUIC ports of a listener.
+#[derive(Debug)]
+pub struct Listener {
+    tcp: Box<dyn Acceptor>,
+    tls: Option<TlsPort>,
+    quic: Option<QuicPort>,
+    /// Whether TCP keepalive detects a peer whose machine or network has failed.
+    uses_keepalive: bool,
+}
+
+#[derive(Debug)]
+struct TlsPort {
+    tls: Arc<Tls>,
+    /// Whether clients without TLS are accepted too.
+    plaintext: bool,
+}
+
+impl Listener {
+    /// A listener for TCP without TLS.
+    #[must_use]
+    pub fn new(tcp: Box<dyn Acceptor>) -> Listener {
+        Listener { tcp, tls: None, quic: None, uses_keepalive: false }
+    }
+
+    /// Enables TLS for TCP clients. With `plaintext`, clients without TLS are accepted too.
+    #[must_use]
+    pub fn with_tls(mut self, tls: Arc<Tls>, plaintext: bool) -> Listener {
+        self.tls = Some(TlsPort { tls, plaintext });
+        self
+    }
+
+    /// Closes TCP connections whose peer machine does not respond, including idle connections.
+    #[must_use]
+    pub fn with_keepalive(mut self) -> Listener {
+        self.uses_keepalive = true;
+        self
+    }
+
+    /// Also serves QUIC on `socket`. Each connection may have up to `streams_max` open streams.
+    /// Must be called within a runtime.
+    ///
+    /// # Errors
+    /// [`QuicError`].
+    pub fn with_quic(
+        mut self,
+        socket: UdpSocket,
+        tls: &Tls,
+        streams_max: u32,
+    ) -> Result<Listener, QuicError> {
+        self.quic = Some(QuicPort::open(socket, tls, streams_max)?);
+        Ok(self)
+    }
+}
+
+/// Serves connections until `shutdown` resolves. Then sends the pending responses, for at most
+/// `shutdown_max`, and returns.
+///
+/// # Errors
+/// [`ListenerStopped`].
+pub async fn serve<S: Service>(
+    listener: Listener,
+    service: S,
+    (limits, memory): (ServerLimits, ServerMemory),
+    metrics: Arc<Metrics>,
+    shutdown: impl Future<Output = ()>,
+    shutdown_max: Duration,
+) -> Result<(), ListenerStopped> {
+    let Listener { mut tcp, tls, quic, uses_keepalive } = listener;
+    let bound = tcp.local_addr().map_err(ListenerStopped)?;
+    let tls = tls.map(Arc::new);
+    let rejection_log_limit = LogRateLimit::new(LOGGED_REJECTIONS_MAX);
+    let shared = Arc::new(Shared { service, limits, memory, metrics, rejection_log_limit });
+    let slots = Arc::new(Semaphore::new(limits.connections_max.min(Semaphore::MAX_PERMITS)));
+    let (stop, stopped) = watch::channel(false);
+    let mut connections = Tasks::new();
+    // New connections do not wait for this task, because the disk may hang.
+    let mut maintenance = Tasks::new();
+    let maintained = maintain(shared.memory.requests.clone(), tls.clone());
+    maintenance.spawn("listener maintenance", maintained);
+    let mut shutdown = std::pin::pin!(shutdown);
+    loop {
+        tokio::select! {
+        biased;
+                    () = &mut shutdown => break,
+                    accepted = poll_fn(|context| tcp.poll_accept(context)) => match accepted {
+                        Ok((socket, remote)) => {
+                            let Some(slot) = take_slot(&slots, &shared, remote) else { continue };
+                            let Ok(local) = prepare(&socket, uses_keepalive) else { continue };
+                            let tls = tls.clone();
+                            let stop = stopped.clone();
+                            let peer = Peer { remote, local: local.unwrap_or(bound), transport: TransportKind::Tcp };
+                            let served = serve_tcp(Arc::clone(&shared), socket, peer, tls, slot, stop);
+                            connections.spawn("connection", served);
+                        }
+                        Err(error) if is_transient(&error) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                        Err(error) => return Err(ListenerStopped(error)),
+                    },
+                    incoming = accept_quic(quic.as_ref()) => {
+                        let (Some(incoming), Some(quic)) = (incoming, &quic) else {
+                            return Err(ListenerStopped(io::Error::other("the QUIC port's socket failed")));
+                        };
+                        let Some(slot) = take_slot(&slots, &shared, incoming.remote()) else {
+                            incoming.refuse();
+                            continue;
+                        };
+                        let local = quic.local_addr().map_err(ListenerStopped)?;
+                        let served =
+                            incoming.serve(Arc::clone(&shared), Arc::clone(&slots), local, stopped.clone());
+                        connections.spawn("QUIC connection", async move { let _slot = slot; served.await });
+                    }
+                }
+    }
+    drop(tcp);
+    stop.send_replace(true);
+    if tokio::time::timeout(shutdown_max, connections.join_all()).await.is_err() {
+        tracing::warn!(
+            timeout_ms = shutdown_max.as_millis(),
+            "shutdown timed out, closing connections with unfinished requests"
+        );
+    }
+    if let Some(quic) = quic {
+        quic.close().await;
+    }
+    Ok(())
+}
+
+/// Frees unused buffers and checks the certificate files for changes, until it is aborted.
+async fn maintain(memory: MemoryBudget, tls: Option<Arc<TlsPort>>) {
+    let mut ticks = tokio::time::interval(MAINTENANCE_INTERVAL);
+    loop {
+        ticks.tick().await;
+        let (memory, tls) = (memory.clone(), tls.clone());
+        spawn::blocking(move || {
+            memory.buffers().free_unused();
+            if let Some(port) = tls {
+                port.tls.reload();
+            }
+        })
+        .await;
+    }
+}
+
+async fn accept_quic(port: Option<&QuicPort>) -> Option<IncomingConnection> {
+    match port {
+        Some(port) => port.accept().await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Takes a slot for one more connection. If there is none, counts and logs the rejection.
+fn take_slot<S>(
+    slots: &Arc<Semaphore>,
+    shared: &Shared<S>,
+    remote: SocketAddr,
+) -> Option<OwnedSemaphorePermit> {
+    if let Ok(slot) = Arc::clone(slots).try_acquire_owned() {
+        return Some(slot);
+    }
+    if let Some(suppressed) = shared.on_rejected(RejectReason::ConnectionsMax) {
+        tracing::warn!(
+            remote_addr = %remote, connections_max = shared.limits.connections_max,
+            reason = "limits.connections_max reached", suppressed,
+            "connection rejected"
+        );
+    }
+    None
+}
+
+/// Sets the options of a TCP socket, and returns its local address.
+fn prepare(socket: &Socket, uses_keepalive: bool) -> io::Result<Option<SocketAddr>> {
+    let Socket::Tcp(stream) = socket else { return Ok(None) };
+    // Responses are written as a whole, so Nagle's algorithm would only delay them.
+    stream.set_nodelay(true)?;
+    if uses_keepalive {
+        set_keepalive(stream)?;
+    }
+    stream.local_addr().map(Some)
+}
+
+/// Serves one TCP connection, after a TLS handshake if the port requires one.
+async fn serve_tcp<S: Service>(
+    shared: Arc<Shared<S>>,
+    socket: Socket,
+    peer: Peer,
+    tls: Option<Arc<TlsPort>>,
+    slot: OwnedSemaphorePermit,
+    mut stop: watch::Receiver<bool>,
+) {
+    let secured = match (tls, socket) {
+        (Some(port), Socket::Tcp(stream)) => tokio::select! {
+        biased;
+                    _ = stop.wait_for(|stop| *stop) => return,
+                    secured = port.secure(stream, shared.limits.idle) => secured,
+                },
+        (_, socket) => Ok(Secured::Plain(socket)),
+    };
+    match secured {
+        Ok(Secured::Plain(socket)) => {
+            let _open = OpenConnection::new(&shared.metrics, TransportKind::Tcp, slot);
+            connection::run_plain(shared, socket, peer, stop).await;
+        }
+        Ok(Secured::Tls(stream)) => {
+            let _open = OpenConnection::new(&shared.metrics, TransportKind::Tls, slot);
+            let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+            let peer = Peer { transport: TransportKind::Tls, ..peer };
+            let peer = (peer, shown.map(|shown| shown.clone().into_owned()));
+            let (incoming, outgoing) = tokio::io::split(stream);
+            connection::run(shared, incoming, outgoing, peer, stop).await;
+        }
+        Err(reason) => {
+            if let Some(suppressed) = shared.on_rejected(RejectReason::Handshake) {
+                tracing::warn!(
+                    remote_addr = %peer.remote, transport = "tls", reason, suppressed,
+                    "connection rejected"
+                );
+            }
+        }
+    }
+}
+
+enum Secured {
+    Plain(Socket),
+    Tls(Box<tokio_rustls::server::TlsStream<RetryingStream>>),
+}
+
+impl TlsPort {
+    /// Detects whether the client uses TLS, and does the handshake if it does.
+    async fn secure(&self, stream: TcpStream, idle: Duration) -> Result<Secured, String> {
+        // A client without TLS may be idle at first. A TLS client starts the handshake at once.
+        let mut first = [0];
+        let patience = if self.plaintext { idle } else { HANDSHAKE_TIMEOUT };
+        match tokio::time::timeout(patience, stream.peek(&mut first)).await {
+            Ok(Ok(0)) => return Err("closed before the first byte".to_owned()),
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => return Err(error.to_string()),
+            Err(_) => return Err(format!("no data within {patience:?}")),
+        }
+        if first[0] != TLS_FIRST_BYTE {
+            return if self.plaintext {
+                Ok(Secured::Plain(Socket::Tcp(stream)))
+            } else {
+                Err(self.tls.listener_kind.advice().to_owned())
+            };
+        }
+        let acceptor = TlsAcceptor::from(Arc::clone(&self.tls.tcp));
+        match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(RetryingStream::new(stream)))
+            .await
+        {
+            Ok(Ok(stream)) => Ok(Secured::Tls(Box::new(stream))),
+            Ok(Err(error)) => Err(error.to_string()),
+            Err(_) => Err(format!("TLS handshake timed out after {HANDSHAKE_TIMEOUT:?}")),
+        }
+    }
+}
+
+/// Whether the error concerns one connection only, or a temporary lack of resources.
+fn is_transient(error: &io::Error) -> bool {
+    use std::io::ErrorKind::{ConnectionAborted, ConnectionReset, Interrupted, OutOfMemory};
+    // EMFILE, ENFILE and ENOBUFS: no file descriptors or buffers left. The others concern the
+    // connection to accept: a rejection by a firewall (EPERM), or a network error that accept(2)
+    // returns.
+    const OF_LINUX: [i32; 13] = [1, 23, 24, 64, 71, 92, 95, 100, 101, 105, 110, 112, 113];
+    matches!(error.kind(), ConnectionAborted | ConnectionReset | Interrupted | OutOfMemory)
+        || error.raw_os_error().is_some_and(|code| OF_LINUX.contains(&code))
+}

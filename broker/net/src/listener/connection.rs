@@ -1,0 +1,424 @@
+//! One connection: reads requests and writes the responses in the same order.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use thiserror::Error;
+use tokio::net::TcpStream;
+use tokio::time::Instant;
+use tracing::Instrument;
+use varve_protocol::wire::EncodedFrame;
+use varve_runtime::log_rate_limit::LogRateLimit;
+use varve_runtime::memory::MemoryPermit;
+use varve_runtime::metrics::{ConnectionMetrics, Counter, RejectReason};
+use varve_runtime::spawn::Tasks;
+use varve_runtime::{Executor, Socket, clock};
+
+use super::frame_reader::{Frame, FrameError, FrameReader};
+use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress};
+use super::transport::{Incoming, Outgoing};
+use super::{
+    LaterReply, Peer, PeerCertificate, Reply, Response, ServerLimits, ServerMemory, Service,
+};
+
+/// Why a connection was closed.
+#[derive(Debug, Error)]
+pub(super) enum Ended {
+    /// Failed to read a frame.
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    /// The request is malformed, or has no possible error response.
+    #[error("{0}")]
+    Refused(String),
+    /// Failed to write a response.
+    #[error("failed to write a response: {0}")]
+    Write(io::Error),
+    /// A response was not ready within `ServerLimits::transfer`, or the client read no byte of it
+    /// for that long.
+    #[error("the client read nothing of a response for {0} s")]
+    Stalled(u64),
+    /// The client reads a response too slowly while other requests wait for memory.
+    #[error(
+        "the client read a response too slowly while other requests waited for memory; see the \
+         `memory` configuration"
+    )]
+    TooSlow,
+    /// The client sent no request for too long.
+    #[error("idle for {0} s")]
+    Idle(u64),
+    /// The broker shuts down.
+    #[error("the broker is shutting down")]
+    ShuttingDown,
+}
+
+impl Ended {
+    /// The reason in the metrics. `None` for a normal close, which is not counted as a rejection.
+    fn reason(&self) -> Option<RejectReason> {
+        match self {
+            Ended::Frame(FrameError::Size { .. } | FrameError::OtherProtocol(_)) => {
+                Some(RejectReason::FrameSize)
+            }
+            Ended::Refused(_) => Some(RejectReason::Malformed),
+            Ended::Stalled(_) | Ended::Frame(FrameError::Stalled(_)) => Some(RejectReason::Stalled),
+            Ended::TooSlow | Ended::Frame(FrameError::TooSlow { .. }) => {
+                Some(RejectReason::TooSlow)
+            }
+            Ended::Idle(_) => Some(RejectReason::Idle),
+            Ended::Frame(_) | Ended::Write(_) | Ended::ShuttingDown => None,
+        }
+    }
+}
+
+/// A request that waits for its response, and the memory that it holds in addition to its frame.
+struct Waiting {
+    reply: LaterReply,
+    api_key: i16,
+    span: tracing::Span,
+    bytes: usize,
+    /// The connection reads no further request until this one has its response.
+    is_blocking: bool,
+    /// The response budget had room when this request became the oldest one, so its response may be
+    /// prepared.
+    has_begun: bool,
+    _permit: MemoryPermit,
+}
+
+/// The state that all connections of a listener share.
+pub(super) struct Shared<S> {
+    pub(super) service: S,
+    pub(super) limits: ServerLimits,
+    pub(super) memory: ServerMemory,
+    pub(super) metrics: Arc<varve_runtime::metrics::Metrics>,
+    pub(super) rejection_log_limit: LogRateLimit<RejectReason>,
+}
+
+impl<S> Shared<S> {
+    pub(super) fn connections(&self) -> &ConnectionMetrics {
+        &self.metrics.connections
+    }
+
+    /// Counts a rejected connection. Returns `None` if it must not be logged. Otherwise returns how
+    /// many log messages with this reason were suppressed since the last one.
+    pub(super) fn on_rejected(&self, reason: RejectReason) -> Option<u64> {
+        self.connections().rejected(reason);
+        self.rejection_log_limit.check(&reason, clock::monotonic_ms())
+    }
+}
+
+/// Responses up to this size are covered by the memory of their request and are not counted
+/// separately.
+const SMALL_RESPONSE_BYTES: u64 = 2 << 10;
+/// How long closing the write side of a connection may take.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Serves one connection until it closes, then logs the reason once.
+pub(super) async fn run<S: Service>(
+    shared: Arc<Shared<S>>,
+    incoming: impl Incoming,
+    outgoing: impl Outgoing,
+    (peer, shown): (Peer, PeerCertificate),
+    stop: tokio::sync::watch::Receiver<bool>,
+) {
+    let mut session = shared.service.open(&peer, shown);
+    run_session(&shared, incoming, outgoing, (peer, &mut session, false), stop).await;
+}
+
+/// Like [`run`], without TLS and QUIC. The service can move the connection to another executor.
+pub(super) async fn run_plain<S: Service>(
+    shared: Arc<Shared<S>>,
+    socket: Socket,
+    peer: Peer,
+    stop: tokio::sync::watch::Receiver<bool>,
+) {
+    let mut session = shared.service.open(&peer, None);
+    let connection = (peer, &mut session, true);
+    let mut moved = Tasks::new();
+    match socket {
+        Socket::Tcp(stream) => {
+            let next = run_session(&shared, &stream, &stream, connection, stop.clone()).await;
+            let (Some(executor), Ok(stream)) = (next, stream.into_std()) else { return };
+            moved.spawn_on(&*executor, "connection", async move {
+                // This registers the socket with the other thread. If it fails, the peer connects
+                // again.
+                let Ok(stream) = TcpStream::from_std(stream) else { return };
+                run_session(&shared, &stream, &stream, (peer, &mut session, false), stop).await;
+            });
+        }
+        Socket::Memory(stream) => {
+            let (mut incoming, mut outgoing) = tokio::io::split(stream);
+            let next = run_session(&shared, &mut incoming, &mut outgoing, connection, stop.clone());
+            let Some(executor) = next.await else { return };
+            moved.spawn_on(&*executor, "connection", async move {
+                run_session(&shared, incoming, outgoing, (peer, &mut session, false), stop).await;
+            });
+        }
+    }
+    moved.join_all().await;
+}
+
+/// Returns the executor on which the connection must continue. `None` if it has ended.
+async fn run_session<S: Service>(
+    shared: &Shared<S>,
+    incoming: impl Incoming,
+    mut outgoing: impl Outgoing,
+    (peer, session, can_move): (Peer, &mut S::Session, bool),
+    stop: tokio::sync::watch::Receiver<bool>,
+) -> Option<Arc<dyn Executor>> {
+    let mut connection = Connection::new(shared, incoming, &mut outgoing, (peer, session));
+    connection.can_move = can_move;
+    let span = tracing::debug_span!("connection", remote_addr = %peer.remote);
+    let ended = match connection.serve(stop).instrument(span).await {
+        Ok(executor) => return Some(executor),
+        Err(ended) => ended,
+    };
+    let transport = peer.transport.name();
+    if let Some(suppressed) = ended.reason().and_then(|reason| shared.on_rejected(reason)) {
+        tracing::warn!(
+            remote_addr = %peer.remote, transport, reason = %ended, suppressed,
+            "connection closed"
+        );
+    } else {
+        tracing::debug!(
+            remote_addr = %peer.remote, transport, reason = %ended,
+            "connection closed"
+        );
+    }
+    // Ignore the timeout: a peer that does not respond is disconnected anyway.
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, outgoing.finish()).await;
+    None
+}
+
+struct Connection<'a, S: Service, R, W> {
+    shared: &'a Shared<S>,
+    peer: Peer,
+    session: &'a mut S::Session,
+    /// Whether the connection can continue on another executor.
+    can_move: bool,
+    reader: FrameReader<'a, R>,
+    outgoing: &'a mut W,
+    /// Requests without a response, in the order of arrival.
+    waiting: VecDeque<Waiting>,
+    /// Invariant: the sum of `bytes` over `waiting`.
+    waiting_bytes: usize,
+    /// The client is throttled: no request is read before this time (KIP-219).
+    muted_until: Option<Instant>,
+}
+
+enum Event {
+    Frame(Frame),
+    Answer(Option<Response>),
+    Unmuted,
+    Stop,
+}
+
+impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
+    fn new(
+        shared: &'a Shared<S>,
+        incoming: R,
+        outgoing: &'a mut W,
+        (peer, session): (Peer, &'a mut S::Session),
+    ) -> Self {
+        let reader = FrameReader::new(
+            incoming,
+            &shared.memory.requests,
+            &shared.limits,
+            &shared.connections().of(peer.transport).received_bytes,
+        );
+        Self {
+            shared,
+            peer,
+            session,
+            can_move: false,
+            reader,
+            outgoing,
+            waiting: VecDeque::new(),
+            waiting_bytes: 0,
+            muted_until: None,
+        }
+    }
+
+    /// Returns the executor on which the connection must continue.
+    async fn serve(
+        mut self,
+        mut stop: tokio::sync::watch::Receiver<bool>,
+    ) -> Result<Arc<dyn Executor>, Ended> {
+        loop {
+            match self.next_event(&mut stop).await? {
+                Event::Frame(frame) => self.on_frame(frame).await?,
+                Event::Answer(answer) => {
+                    self.on_answer(answer).await?;
+                    if let Some(executor) = self.next_executor() {
+                        return Ok(executor);
+                    }
+                }
+                Event::Unmuted => self.muted_until = None,
+                Event::Stop => {
+                    self.drain().await?;
+                    return Err(Ended::ShuttingDown);
+                }
+            }
+        }
+    }
+
+    /// The executor on which the connection must continue. It moves only between two requests.
+    fn next_executor(&self) -> Option<Arc<dyn Executor>> {
+        let can_move = self.can_move && self.waiting.is_empty() && !self.reader.is_within_frame();
+        can_move.then(|| self.shared.service.next_executor(self.session)).flatten()
+    }
+
+    /// Waits for the oldest pending response. Also reads the next request if the limits allow one.
+    async fn next_event(
+        &mut self,
+        stop: &mut tokio::sync::watch::Receiver<bool>,
+    ) -> Result<Event, Ended> {
+        let limits = &self.shared.limits;
+        let is_blocked = self.waiting.back().is_some_and(|last| last.is_blocking);
+        let muted_until = self.muted_until;
+        // A request that has begun to arrive holds memory, so it is still received.
+        let is_muted = muted_until.is_some() && !self.reader.has_partial_frame();
+        let has_room = !is_blocked
+            && !is_muted
+            && self.waiting.len() < limits.requests_max
+            && (self.waiting.is_empty() || self.waiting_bytes < limits.connection_bytes_max);
+        let is_alone = self.waiting.is_empty();
+        let idle = self.shared.service.idle_max(self.session, limits);
+        let oldest = self.waiting.front_mut();
+        let responses = &self.shared.memory.responses;
+        tokio::select! {
+            biased;
+            answer = async {
+                let oldest = oldest.expect("checked");
+                if !oldest.has_begun {
+                    // Wait for room, so that unread responses do not accumulate in memory.
+                    responses.room().await;
+                    oldest.has_begun = true;
+                }
+                (&mut oldest.reply).instrument(oldest.span.clone()).await
+            }, if !is_alone => Ok(Event::Answer(answer)),
+            frame = self.reader.next_of(is_alone), if has_room => Ok(Event::Frame(frame?)),
+            _ = stop.wait_for(|stop| *stop) => Ok(Event::Stop),
+            () = async { tokio::time::sleep_until(muted_until.expect("checked")).await },
+                if muted_until.is_some() => Ok(Event::Unmuted),
+            () = tokio::time::sleep(idle), if is_alone && muted_until.is_none() => Err(Ended::Idle(idle.as_secs())),
+        }
+    }
+
+    async fn on_frame(&mut self, frame: Frame) -> Result<(), Ended> {
+        let Frame { bytes, permit } = frame;
+        let length = bytes.len();
+        // A frame has at least eight bytes and starts with the API key.
+        let api_key = bytes.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
+        let span = tracing::debug_span!("request", api_key);
+        let reply = span.in_scope(|| self.shared.service.call(&self.peer, self.session, bytes));
+        let wait = |reply, is_blocking, permit| Waiting {
+            reply,
+            api_key,
+            span,
+            bytes: length,
+            is_blocking,
+            has_begun: false,
+            _permit: permit,
+        };
+        match reply {
+            Reply::Ready(answer) if self.waiting.is_empty() => self.write(api_key, &answer).await,
+            Reply::Ready(answer) => {
+                let reply = Box::pin(std::future::ready(Some(answer.into())));
+                self.wait(wait(reply, false, permit));
+                Ok(())
+            }
+            Reply::Later(reply) => {
+                self.wait(wait(reply, false, permit));
+                Ok(())
+            }
+            Reply::Blocking(reply) => {
+                self.wait(wait(reply, true, permit));
+                Ok(())
+            }
+            Reply::NoResponse => Ok(()),
+            Reply::Close(reason) => {
+                self.drain().await?;
+                Err(Ended::Refused(reason))
+            }
+        }
+    }
+
+    fn wait(&mut self, waiting: Waiting) {
+        self.waiting_bytes += waiting.bytes;
+        self.waiting.push_back(waiting);
+    }
+
+    async fn on_answer(&mut self, answer: Option<Response>) -> Result<(), Ended> {
+        let answered = self.waiting.pop_front().expect("its answer came");
+        self.waiting_bytes -= answered.bytes;
+        match answer {
+            Some(Response { frame, mute }) => {
+                self.write(answered.api_key, &frame).await?;
+                if !mute.is_zero() {
+                    let until = Instant::from(clock::now()) + mute;
+                    self.muted_until = self.muted_until.max(Some(until));
+                }
+                Ok(())
+            }
+            None => Err(Ended::Refused("a request failed that has no error response".to_owned())),
+        }
+    }
+
+    /// Sends all pending responses, and reads no further request.
+    async fn drain(&mut self) -> Result<(), Ended> {
+        while let Some(waiting) = self.waiting.front_mut() {
+            let transfer = self.shared.limits.transfer;
+            let stalled = |_| Ended::Stalled(transfer.as_secs());
+            let answer =
+                tokio::time::timeout(transfer, &mut waiting.reply).await.map_err(stalled)?;
+            self.on_answer(answer).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes a response, for as long as the client keeps reading.
+    async fn write(&mut self, api_key: i16, answer: &EncodedFrame) -> Result<(), Ended> {
+        let began = clock::now();
+        let Shared { limits, memory, service, .. } = self.shared;
+        let held = self.outgoing.bytes_held(answer);
+        let _held = (held > SMALL_RESPONSE_BYTES).then(|| memory.responses.hold(held));
+        let total = &self.shared.connections().of(self.peer.transport).sent_bytes;
+        let sent = Counter::default();
+        let mut counted = 0;
+        let mut transfer_progress = None;
+        let written = {
+            let mut writing = std::pin::pin!(self.outgoing.send(answer, &sent));
+            loop {
+                tokio::select! {
+                    biased;
+                    written = &mut writing => break written.map_err(Ended::Write),
+                    () = tokio::time::sleep(CHECK_INTERVAL) => {}
+                }
+                let moved = sent.value();
+                total.add(moved - counted);
+                counted = moved;
+                let now_ms = clock::monotonic_ms();
+                let transfer_progress =
+                    transfer_progress.get_or_insert_with(|| TransferProgress::begin(now_ms));
+                let is_short = memory.responses.is_short() || self.reader.holds_contended_memory();
+                match transfer_progress.check_progress(
+                    now_ms,
+                    (moved, answer.len as u64),
+                    limits.transfer,
+                    is_short,
+                ) {
+                    Ok(()) => {}
+                    Err(TransferError::Stalled) => {
+                        break Err(Ended::Stalled(limits.transfer.as_secs()));
+                    }
+                    Err(TransferError::TooSlow) => break Err(Ended::TooSlow),
+                }
+            }
+        };
+        total.add(sent.value() - counted);
+        written?;
+        service.on_sent(api_key, clock::since(began));
+        Ok(())
+    }
+}

@@ -1,0 +1,222 @@
+//! The listener for the Kafka protocol: connections, frames and limits. The [`Service`] handles the
+//! requests.
+//!
+//! - `accept`: accepts connections up to a limit, and closes them at shutdown.
+//! - `certificate`: a certificate that is reloaded when its files change. `tls`: the TLS settings
+//!   of a listener.
+//! - `quic`: the QUIC port beside the TCP port. Each stream is one connection.
+//! - `connection`: one task per connection. It reads requests while earlier ones wait for their
+//!   responses, and writes the responses in the order of the requests.
+//! - `open_connection`: counts an open connection, and holds its slot.
+//! - `frame_reader`: splits the received bytes into frames, and takes memory from the budget first.
+//! - `transfer_progress`: detects peers that send or read too slowly.
+//! - `transport`: the receiving and the sending half of a connection over TCP, TLS or a QUIC
+//!   stream.
+//! - `response_writer`: writes frames to a TCP socket. Records are sent with `sendfile` or from the
+//!   memory map. `retrying_stream`: detects the progress of slow readers below TLS.
+//!
+//! A peer can be slow, silent or hostile. Every wait therefore has a timeout and every buffer a
+//! limit. The broker closes a connection that exceeds a limit, and logs one line.
+
+mod accept;
+mod certificate;
+mod connection;
+mod descriptors;
+mod frame_reader;
+mod open_connection;
+mod quic;
+mod response_writer;
+mod retrying_stream;
+mod tls;
+mod transfer_progress;
+mod transport;
+
+mod wake_threshold;
+
+#[cfg(test)]
+mod tests;
+
+use std::future::Future;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use varve_protocol::wire::EncodedFrame;
+use varve_runtime::Executor;
+
+pub use accept::{Listener, ListenerStopped, serve};
+pub use certificate::Certificate;
+pub use certificate::TlsError;
+pub(crate) use certificate::authorities;
+pub use descriptors::DescriptorPlan;
+pub use frame_reader::{Frame, FrameError, FrameReader};
+pub use quic::QuicError;
+pub(crate) use quic::{DATAGRAM_BYTES_MAX, widen};
+pub use tls::{ListenerKind, PeerCertificate, Tls, TlsFiles};
+pub use transport::{Incoming, Outgoing};
+
+use varve_config::BrokerConfig;
+use varve_runtime::memory::{Memory, MemoryBudget};
+use varve_runtime::metrics::TransportKind;
+
+/// The two addresses of a connection, and its transport.
+#[derive(Clone, Copy, Debug)]
+pub struct Peer {
+    /// The client's address.
+    pub remote: SocketAddr,
+    /// The address of this broker that the client connected to.
+    pub local: SocketAddr,
+    /// The transport of the connection.
+    pub transport: TransportKind,
+}
+
+/// A response, and how long the connection is muted after it.
+#[derive(Debug)]
+pub struct Response {
+    /// The encoded response.
+    pub frame: EncodedFrame,
+    /// How long no request is read from the connection after this response was sent (KIP-219).
+    pub mute: Duration,
+}
+
+impl From<EncodedFrame> for Response {
+    fn from(frame: EncodedFrame) -> Self {
+        Self { frame, mute: Duration::ZERO }
+    }
+}
+
+/// A response that is still being prepared. `None` closes the connection.
+pub type LaterReply = Pin<Box<dyn Future<Output = Option<Response>> + Send>>;
+
+/// How the service responds to a request.
+pub enum Reply {
+    /// The response is ready.
+    Ready(EncodedFrame),
+    /// The response follows later. The connection continues to read requests, and responds to them
+    /// after this one.
+    Later(LaterReply),
+    /// The response follows later. The connection reads no request until this response has been
+    /// sent, so later requests cannot overtake this one.
+    Blocking(LaterReply),
+    /// The request has no response.
+    NoResponse,
+    /// Sends the responses to earlier requests, then closes the connection for this reason.
+    Close(String),
+}
+
+/// Handles the requests of a listener.
+pub trait Service: Send + Sync + 'static {
+    /// The state of one connection while it is open.
+    type Session: Send + 'static;
+
+    /// Called when a connection opens. `shown` is the client's certificate.
+    fn open(&self, peer: &Peer, shown: PeerCertificate) -> Self::Session;
+
+    /// How long a connection with this session may be idle, without a pending request.
+    fn idle_max(&self, _: &Self::Session, limits: &ServerLimits) -> Duration {
+        limits.idle
+    }
+
+    /// Handles one request. `frame` has no size field. Requests of one connection are passed in
+    /// their order. Runs on a worker of the network runtime or on the thread of a log shard, so it
+    /// must not block.
+    fn call(&self, peer: &Peer, session: &mut Self::Session, frame: Bytes) -> Reply;
+
+    /// The executor on which a connection with this session must continue. `None` if it may stay on
+    /// the current one. Only connections without TLS and QUIC can change it.
+    fn next_executor(&self, _: &Self::Session) -> Option<Arc<dyn Executor>> {
+        None
+    }
+
+    /// Called when a response with this API key has been written to the transport. `_took` is how
+    /// long writing took.
+    fn on_sent(&self, _api_key: i16, _took: Duration) {}
+}
+
+/// The limits of a listener.
+#[derive(Clone, Copy, Debug)]
+pub struct ServerLimits {
+    /// The maximum size of a request, in bytes.
+    pub frame_bytes_max: usize,
+    /// The maximum number of open connections.
+    pub connections_max: usize,
+    /// The maximum number of pending requests per connection.
+    pub requests_max: usize,
+    /// The maximum size of all pending requests of a connection, in bytes. One request is always
+    /// allowed.
+    pub connection_bytes_max: usize,
+    /// Bytes of a frame that may be allocated before they have arrived.
+    pub reserved_at_once: usize,
+    /// Whether a slow peer is disconnected while other requests wait for the memory that it holds.
+    pub closes_slow_peers: bool,
+    /// A connection without a pending request is closed after this time.
+    pub idle: Duration,
+    /// A connection is closed if a request or a response makes no progress for this long.
+    pub transfer: Duration,
+}
+
+/// The memory budgets that all connections of a listener share.
+#[derive(Clone, Debug)]
+pub struct ServerMemory {
+    /// The memory of requests.
+    pub requests: MemoryBudget,
+    /// The memory of responses. While it is full, no further request is handled.
+    pub responses: MemoryBudget,
+}
+
+impl ServerMemory {
+    /// The budgets of the listener for clients.
+    #[must_use]
+    pub fn for_clients(memory: &Memory) -> ServerMemory {
+        let Memory { requests, responses, .. } = memory.clone();
+        ServerMemory { requests, responses }
+    }
+
+    /// The budgets of the listener for other brokers. Responses to brokers are counted, but never
+    /// wait for memory: followers must always get a response, and they request only what they can
+    /// receive.
+    #[must_use]
+    pub fn between_brokers(memory: &Memory) -> ServerMemory {
+        ServerMemory {
+            requests: memory.replication.clone(),
+            responses: MemoryBudget::new(u64::MAX / 2),
+        }
+    }
+}
+
+impl ServerLimits {
+    /// The limits of connections between brokers. The configured limits apply to clients only. They
+    /// must not stop replication, forwarded requests or the metadata quorum.
+    pub const BETWEEN_BROKERS: ServerLimits = ServerLimits {
+        // The largest batch that `limits.request_bytes_max` can allow, plus the request around it.
+        frame_bytes_max: (1 << 30) + (64 << 20),
+        connections_max: 10_000,
+        requests_max: 64,
+        connection_bytes_max: 16 << 20,
+        // A follower reads records directly into their final buffer.
+        reserved_at_once: usize::MAX,
+        // A disconnected follower would only send the same request again.
+        closes_slow_peers: false,
+        idle: Duration::from_secs(600),
+        transfer: Duration::from_secs(30),
+    };
+
+    /// The configured limits for clients.
+    #[must_use]
+    pub fn for_clients(config: &BrokerConfig) -> ServerLimits {
+        let bytes = |size: u64| usize::try_from(size).unwrap_or(usize::MAX);
+        ServerLimits {
+            frame_bytes_max: bytes(config.limits.request_bytes_max.0),
+            connections_max: config.limits.connections_max as usize,
+            requests_max: config.limits.connection_requests_max as usize,
+            connection_bytes_max: bytes(config.memory.connection_bytes_max.0),
+            // Kafka's producers send up to 1 MiB of records, and the request around them.
+            reserved_at_once: (1 << 20) + (64 << 10),
+            closes_slow_peers: true,
+            idle: Duration::from_millis(config.limits.connection_idle_ms.0),
+            transfer: Duration::from_millis(config.limits.request_transfer_ms.0),
+        }
+    }
+}

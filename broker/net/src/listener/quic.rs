@@ -1,0 +1,285 @@
+//! The QUIC port: an endpoint, its limits, and the connections with their streams.
+//!
+//! Each bidirectional stream that a client opens is one ordered Kafka connection. Unidirectional
+//! streams and datagrams are not used. Before the handshake, the broker limits the number of open
+//! handshakes and the bytes buffered for them, and validates addresses when there are many. After
+//! it, the broker limits streams, flow control windows and idle time.
+
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use quinn::crypto::rustls::QuicServerConfig;
+use quinn::{
+    AckFrequencyConfig, ConnectionError, Endpoint, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
+    ServerConfig, TokioRuntime, TransportConfig, VarInt,
+};
+use rustls::pki_types::CertificateDer;
+use thiserror::Error;
+use tokio::sync::{Semaphore, watch};
+use varve_runtime::metrics::{RejectReason, TransportKind};
+use varve_runtime::spawn::Tasks;
+
+use super::certificate::TlsError;
+use super::connection::{self, Shared};
+use super::open_connection::OpenConnection;
+use super::tls::{HANDSHAKE_TIMEOUT, Tls};
+use super::{Peer, PeerCertificate, Service};
+
+/// Open handshakes above which a client must validate its address. That costs the client a round
+/// trip.
+const HANDSHAKES_UNPROVEN_MAX: usize = 64;
+/// The maximum number of clients whose first packet waits to be accepted.
+const INCOMING_MAX: usize = 1_024;
+/// Bytes buffered for one client that is not accepted yet, and for all of them together.
+const INCOMING_BYTES_MAX: u64 = 64 << 10;
+const INCOMING_BYTES_TOTAL_MAX: u64 = 8 << 20;
+/// Bytes of one stream, and of one connection, that are received but not yet read.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+/// Bytes of one connection that are sent but not yet acknowledged.
+const SEND_WINDOW_BYTES: u64 = 8 << 20;
+/// A connection that receives nothing for this long is closed. Clients send keepalives.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The largest datagram that path MTU discovery tries: the payload of an Ethernet jumbo frame over
+/// IPv6.
+pub(crate) const DATAGRAM_BYTES_MAX: u16 = 8_952;
+/// The size of the socket's receive buffer, and of its send buffer.
+const SOCKET_BUFFER_BYTES: usize = 4 << 20;
+/// How long an endpoint may take to close its connections.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Application error codes of closed connections and streams.
+pub(super) mod code {
+    /// The broker shuts down, or the connection is complete.
+    pub(crate) const ENDED: u32 = 0;
+    /// `limits.connections_max` is reached.
+    pub(crate) const CONNECTIONS_MAX: u32 = 1;
+    /// No stream was open for too long.
+    pub(crate) const IDLE: u32 = 2;
+}
+
+/// Why the QUIC port cannot be opened.
+#[derive(Debug, Error)]
+pub enum QuicError {
+    /// The certificate cannot be used.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The socket cannot be used.
+    #[error("failed to start the QUIC listener: {0}")]
+    Socket(#[from] io::Error),
+}
+
+/// Enlarges the send and receive buffers of a UDP socket.
+pub(crate) fn widen(socket: &UdpSocket) {
+    // The system sets a smaller size if its own limits are lower.
+    let _ = rustix::net::sockopt::set_socket_recv_buffer_size(socket, SOCKET_BUFFER_BYTES);
+    let _ = rustix::net::sockopt::set_socket_send_buffer_size(socket, SOCKET_BUFFER_BYTES);
+}
+
+/// A QUIC port.
+#[derive(Debug)]
+pub(super) struct QuicPort {
+    endpoint: Endpoint,
+    handshakes: Arc<AtomicUsize>,
+}
+
+impl QuicPort {
+    /// Serves QUIC on `socket`. Each connection may have up to `streams_max` open streams. Must be
+    /// called within a runtime.
+    pub(super) fn open(
+        socket: UdpSocket,
+        tls: &Tls,
+        streams_max: u32,
+    ) -> Result<QuicPort, QuicError> {
+        let crypto = QuicServerConfig::try_from(tls.quic.clone())
+            .expect("TLS 1.3 with ring has the suite of QUIC's first packets");
+        let mut server = ServerConfig::with_crypto(Arc::new(crypto));
+        server
+            .transport_config(Arc::new(transport(streams_max)))
+            .max_incoming(INCOMING_MAX)
+            .incoming_buffer_size(INCOMING_BYTES_MAX)
+            .incoming_buffer_size_total(INCOMING_BYTES_TOTAL_MAX);
+        // The key is derived from the certificate's private key, so a restarted broker can reset
+        // the connections of its previous process. It also depends on the address. Otherwise, an
+        // attacker could make brokers that share a certificate reset each other's connections (RFC
+        // 9000, 21.11).
+        let address = socket.local_addr()?;
+        let secret = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &tls.key_bytes()?);
+        let derived = ring::hmac::sign(&secret, format!("varve QUIC reset {address}").as_bytes());
+        let reset = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, derived.as_ref());
+        let mut config = EndpointConfig::new(Arc::new(reset));
+        config.max_udp_payload_size(DATAGRAM_BYTES_MAX).expect("within QUIC's bounds");
+        widen(&socket);
+        let endpoint = Endpoint::new(config, Some(server), socket, Arc::new(TokioRuntime))?;
+        Ok(QuicPort { endpoint, handshakes: Arc::default() })
+    }
+
+    pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.endpoint.local_addr()
+    }
+
+    /// Returns the next client. `None` if the socket has failed.
+    pub(super) async fn accept(&self) -> Option<IncomingConnection> {
+        loop {
+            let incoming = self.endpoint.accept().await?;
+            let is_crowded = self.handshakes.load(Ordering::Relaxed) >= HANDSHAKES_UNPROVEN_MAX;
+            if is_crowded && !incoming.remote_address_validated() && incoming.may_retry() {
+                // `retry` fails only if it is not allowed, which was checked above.
+                let _ = incoming.retry();
+                continue;
+            }
+            return Some(IncomingConnection {
+                incoming,
+                handshake: Handshake::begin(&self.handshakes),
+            });
+        }
+    }
+
+    /// Closes all remaining connections.
+    pub(super) async fn close(&self) {
+        self.endpoint.close(VarInt::from_u32(code::ENDED), b"the broker is shutting down");
+        // Ignore the timeout: clients that do not receive the close frame detect it by their idle
+        // timeout.
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.endpoint.wait_idle()).await;
+    }
+}
+
+/// A client that has sent its first packet and waits for the handshake.
+pub(super) struct IncomingConnection {
+    incoming: quinn::Incoming,
+    handshake: Handshake,
+}
+
+impl IncomingConnection {
+    pub(super) fn remote(&self) -> SocketAddr {
+        self.incoming.remote_address()
+    }
+
+    pub(super) fn refuse(self) {
+        self.incoming.refuse();
+    }
+
+    /// Completes the handshake, then serves the client's streams until the connection closes.
+    pub(super) async fn serve<S: Service>(
+        self,
+        shared: Arc<Shared<S>>,
+        slots: Arc<Semaphore>,
+        local: SocketAddr,
+        mut stop: watch::Receiver<bool>,
+    ) {
+        let remote = self.remote();
+        let connection = match self.accept_handshake().await {
+            Ok(connection) => connection,
+            Err(reason) => {
+                if let Some(suppressed) = shared.on_rejected(RejectReason::Handshake) {
+                    tracing::warn!(
+                        remote_addr = %remote, transport = "quic", reason, suppressed,
+                        "connection rejected"
+                    );
+                }
+                return;
+            }
+        };
+        tracing::debug!(remote_addr = %remote, transport = "quic", "connection accepted");
+        let shown = shown(&connection);
+        let mut streams = Tasks::new();
+        let end = loop {
+            let accepted = tokio::select! {
+                accepted = connection.accept_bi() => accepted,
+                _ = stop.wait_for(|stop| *stop) => break code::ENDED,
+                () = tokio::time::sleep(shared.limits.idle) => {
+                    if streams.running_count() > 0 { continue }
+                    break code::IDLE;
+                }
+            };
+            let (mut outgoing, mut incoming) = match accepted {
+                Ok(halves) => halves,
+                Err(error) => {
+                    tracing::debug!(
+                        remote_addr = %remote, transport = "quic", reason = %error,
+                        "connection closed"
+                    );
+                    break code::ENDED;
+                }
+            };
+            let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
+                shared.connections().rejected(RejectReason::ConnectionsMax);
+                // An error means that the stream is closed already.
+                let _ = outgoing.reset(VarInt::from_u32(code::CONNECTIONS_MAX));
+                let _ = incoming.stop(VarInt::from_u32(code::CONNECTIONS_MAX));
+                continue;
+            };
+            let open = OpenConnection::new(&shared.metrics, TransportKind::Quic, slot);
+            // The client's address may have changed since the handshake.
+            let remote = connection.remote_address();
+            let peer = Peer { remote, local, transport: TransportKind::Quic };
+            let peer = (peer, shown.clone());
+            let (shared, stop) = (Arc::clone(&shared), stop.clone());
+            streams.spawn("connection", async move {
+                let _open = open;
+                connection::run(shared, incoming, outgoing, peer, stop).await;
+            });
+        };
+        streams.join_all().await;
+        connection.close(VarInt::from_u32(end), b"");
+    }
+
+    async fn accept_handshake(self) -> Result<quinn::Connection, String> {
+        let IncomingConnection { incoming, handshake: _handshake } = self;
+        let connecting = incoming.accept().map_err(explain)?;
+        match tokio::time::timeout(HANDSHAKE_TIMEOUT, connecting).await {
+            Ok(connected) => connected.map_err(explain),
+            Err(_) => Err(format!("QUIC handshake timed out after {HANDSHAKE_TIMEOUT:?}")),
+        }
+    }
+}
+
+/// The certificate that the client presented in the handshake.
+fn shown(connection: &quinn::Connection) -> PeerCertificate {
+    let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
+    chain.into_iter().next()
+}
+
+fn explain(error: ConnectionError) -> String {
+    match error {
+        ConnectionError::ConnectionClosed(close) => format!("closed by the client: {close}"),
+        error => error.to_string(),
+    }
+}
+
+/// Counts one open handshake until it is dropped.
+struct Handshake(Arc<AtomicUsize>);
+
+impl Handshake {
+    fn begin(count: &Arc<AtomicUsize>) -> Handshake {
+        count.fetch_add(1, Ordering::Relaxed);
+        Handshake(Arc::clone(count))
+    }
+}
+
+impl Drop for Handshake {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+fn transport(streams_max: u32) -> TransportConfig {
+    let mut mtu = MtuDiscoveryConfig::default();
+    mtu.upper_bound(DATAGRAM_BYTES_MAX);
+    let silence = IdleTimeout::try_from(IDLE_TIMEOUT).expect("within QUIC's bounds");
+    let mut transport = TransportConfig::default();
+    transport
+        .max_concurrent_bidi_streams(VarInt::from_u32(streams_max))
+        .max_concurrent_uni_streams(VarInt::from_u32(0))
+        .datagram_receive_buffer_size(None)
+        .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
+        .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
+        .send_window(SEND_WINDOW_BYTES)
+        .max_idle_timeout(Some(silence))
+        .ack_frequency_config(Some(AckFrequencyConfig::default()))
+        .mtu_discovery_config(Some(mtu));
+    transport
+}

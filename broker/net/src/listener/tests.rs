@@ -1,0 +1,388 @@
+//! A server on loopback with a service that echoes.
+
+use std::io::{Read, Write};
+use std::net::{TcpStream, ToSocketAddrs};
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use varve_protocol::wire::FramePiece;
+use varve_runtime::clock;
+use varve_runtime::metrics::Metrics;
+
+use super::*;
+
+/// How long a client is muted after a request whose first byte is 4.
+const MUTE: Duration = Duration::from_millis(300);
+
+/// Responds to a frame with the frame itself. The first byte selects an exception: 1 responds
+/// later, 2 never, 3 closes the connection, 4 mutes the client.
+struct Echo;
+
+impl Service for Echo {
+    type Session = ();
+
+    fn open(&self, _: &Peer, _: PeerCertificate) {}
+
+    fn call(&self, _: &Peer, (): &mut (), frame: Bytes) -> Reply {
+        let answer = echo(&frame);
+        match frame[0] {
+            0 => Reply::Ready(answer),
+            1 => Reply::Later(Box::pin(async move {
+                tokio::task::yield_now().await;
+                Some(answer.into())
+            })),
+            4 => {
+                Reply::Later(Box::pin(async move { Some(Response { frame: answer, mute: MUTE }) }))
+            }
+            2 => Reply::NoResponse,
+            _ => Reply::Close("three".to_owned()),
+        }
+    }
+}
+
+/// Moves connections to another runtime. The first byte of a response is 1 if that runtime has
+/// handled the request.
+struct Moving(tokio::runtime::Handle);
+
+impl Service for Moving {
+    type Session = ();
+
+    fn open(&self, _: &Peer, _: PeerCertificate) {}
+
+    fn next_executor(&self, (): &()) -> Option<Arc<dyn varve_runtime::Executor>> {
+        let _entered = self.0.enter();
+        Some(varve_runtime::spawn::executor())
+    }
+
+    fn call(&self, _: &Peer, (): &mut (), frame: Bytes) -> Reply {
+        let mut answer = frame.to_vec();
+        answer[0] = u8::from(tokio::runtime::Handle::current().id() == self.0.id());
+        Reply::Later(Box::pin(async move { Some(echo(&answer.into()).into()) }))
+    }
+}
+
+fn echo(frame: &Bytes) -> EncodedFrame {
+    let mut bytes = (frame.len() as u32).to_be_bytes().to_vec();
+    bytes.extend_from_slice(frame);
+    EncodedFrame { len: bytes.len(), pieces: vec![FramePiece::Bytes(bytes.into())] }
+}
+
+fn limits() -> ServerLimits {
+    ServerLimits {
+        frame_bytes_max: 1 << 20,
+        connections_max: 2,
+        requests_max: 4,
+        connection_bytes_max: 1 << 20,
+        reserved_at_once: 64 << 10,
+        closes_slow_peers: true,
+        idle: Duration::from_secs(10),
+        transfer: Duration::from_millis(200),
+    }
+}
+
+/// Runs `client` against a server, each on its own thread.
+fn with_server(
+    limits: ServerLimits,
+    client: impl FnOnce(SocketAddr) + Send + 'static,
+) -> Arc<Metrics> {
+    let memory = ServerMemory {
+        requests: MemoryBudget::new(2 * limits.frame_bytes_max as u64),
+        responses: MemoryBudget::new(limits.frame_bytes_max as u64),
+    };
+    let metrics = with_memory(limits, memory.clone(), client);
+    assert_eq!((memory.requests.held_bytes(), memory.responses.held_bytes()), (0, 0));
+    metrics
+}
+
+fn with_memory(
+    limits: ServerLimits,
+    memory: ServerMemory,
+    client: impl FnOnce(SocketAddr) + Send + 'static,
+) -> Arc<Metrics> {
+    with_service(Echo, (limits, memory), client)
+}
+
+fn with_service(
+    service: impl Service,
+    limits: (ServerLimits, ServerMemory),
+    client: impl FnOnce(SocketAddr) + Send + 'static,
+) -> Arc<Metrics> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let metrics = Arc::new(Metrics::new());
+    let served = Arc::clone(&metrics);
+    runtime.block_on(async move {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let (done, is_done) = oneshot::channel::<()>();
+        let client = std::thread::Builder::new().spawn(move || {
+            client(address);
+            drop(done);
+        });
+        let shutdown = async { drop(is_done.await) };
+        serve(
+            Listener::new(Box::new(listener)),
+            service,
+            limits,
+            served,
+            shutdown,
+            Duration::from_secs(5),
+        )
+        .await
+        .unwrap();
+        client.unwrap().join().unwrap();
+    });
+    metrics
+}
+
+fn connect(address: impl ToSocketAddrs) -> TcpStream {
+    let stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+    stream
+}
+
+fn frame(kind: u8, length: usize) -> Vec<u8> {
+    let mut bytes = (length as u32).to_be_bytes().to_vec();
+    bytes.extend((0..length).map(|index| if index == 0 { kind } else { index as u8 }));
+    bytes
+}
+
+#[track_caller]
+fn expect(stream: &mut TcpStream, expected: &[u8]) {
+    let mut answer = vec![0; expected.len()];
+    stream.read_exact(&mut answer).unwrap();
+    assert!(answer == expected, "another answer than the {} bytes expected", expected.len());
+}
+
+#[track_caller]
+fn expect_closed(stream: &mut TcpStream) {
+    match stream.read(&mut [0; 1]) {
+        Ok(count) => assert_eq!(count, 0),
+        Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset),
+    }
+}
+
+#[test]
+fn answers_come_in_the_order_of_the_requests() {
+    with_server(limits(), |address| {
+        let mut stream = connect(address);
+        let frames = [frame(1, 100), frame(0, 8), frame(2, 50), frame(1, 300_000), frame(0, 9)];
+        for frame in &frames {
+            stream.write_all(frame).unwrap();
+        }
+        for index in [0, 1, 3, 4] {
+            expect(&mut stream, &frames[index]);
+        }
+    });
+}
+
+#[test]
+fn throttled_connection_is_muted_after_its_response() {
+    with_server(limits(), |address| {
+        let mut stream = connect(address);
+        let (throttled, next) = (frame(4, 20), frame(0, 8));
+        let began = clock::now();
+        stream.write_all(&throttled).unwrap();
+        expect(&mut stream, &throttled);
+        assert!(began.elapsed() < MUTE, "the response itself is not delayed (KIP-219)");
+        stream.write_all(&next).unwrap();
+        expect(&mut stream, &next);
+        assert!(began.elapsed() >= MUTE);
+    });
+}
+
+#[test]
+fn a_request_may_arrive_byte_by_byte() {
+    with_server(limits(), |address| {
+        let mut stream = connect(address);
+        stream.set_nodelay(true).unwrap();
+        let frame = frame(0, 40);
+        for byte in &frame {
+            stream.write_all(&[*byte]).unwrap();
+        }
+        expect(&mut stream, &frame);
+    });
+}
+
+#[test]
+fn sizes_out_of_bounds_close_the_connection() {
+    for size in [-1, 0, 7, (1 << 20) + 1, i32::MAX, i32::from_be_bytes(*b"GET ")] {
+        let metrics = with_server(limits(), move |address| {
+            let mut stream = connect(address);
+            stream.write_all(&size.to_be_bytes()).unwrap();
+            expect_closed(&mut stream);
+        });
+        assert_eq!(metrics.connections.of(TransportKind::Tcp).open.value(), 0);
+    }
+}
+
+#[test]
+fn a_stalled_request_closes_the_connection() {
+    with_server(limits(), |address| {
+        let mut stream = connect(address);
+        stream.write_all(&frame(0, 1000)[..500]).unwrap();
+        expect_closed(&mut stream);
+    });
+}
+
+/// Regression: the server reserved memory for a whole request as soon as its first bytes had
+/// arrived. Two connections that announced large requests and then sent nothing blocked all others
+/// until they timed out.
+#[test]
+fn requests_that_only_announce_their_size_take_no_memory() {
+    let limits = ServerLimits { connections_max: 3, transfer: Duration::from_secs(60), ..limits() };
+    with_server(limits, |address| {
+        let silent = [connect(address), connect(address)].map(|mut stream| {
+            stream.write_all(&frame(0, 1 << 20)[..100_000]).unwrap();
+            stream
+        });
+        let mut stream = connect(address);
+        for _ in 0..3 {
+            let frame = frame(1, 1 << 20);
+            stream.write_all(&frame).unwrap();
+            expect(&mut stream, &frame);
+        }
+        drop(silent);
+    });
+}
+
+/// The pause of a slow client between two parts of a message.
+fn pause() {
+    std::thread::sleep(Duration::from_millis(20));
+}
+
+/// Regression: a slow client was disconnected after `limits.request_transfer_ms`, although it made
+/// progress.
+#[test]
+fn a_slow_and_steady_client_is_served() {
+    let transfer = Duration::from_millis(500);
+    let limits = ServerLimits { frame_bytes_max: 16 << 20, transfer, ..limits() };
+    with_server(limits, |address| {
+        let frame = frame(0, 16 << 20);
+        let mut stream = connect(address);
+        let (slow, rest) = frame.split_at(40 * 100);
+        for piece in slow.chunks(100) {
+            stream.write_all(piece).unwrap();
+            pause();
+        }
+        stream.write_all(rest).unwrap();
+        // The response is larger than the buffers of both sockets.
+        for piece in frame.chunks(256 << 10) {
+            expect(&mut stream, piece);
+            pause();
+        }
+    });
+}
+
+/// A client that reads a response slowly is disconnected once other requests wait for memory.
+#[test]
+fn unread_responses_are_dropped_when_memory_is_short() {
+    let limits =
+        ServerLimits { frame_bytes_max: 16 << 20, transfer: Duration::from_secs(60), ..limits() };
+    let memory = ServerMemory {
+        requests: MemoryBudget::new(64 << 20),
+        responses: MemoryBudget::new(16 << 20),
+    };
+    let metrics = with_memory(limits, memory, |address| {
+        let mut silent = connect(address);
+        silent.write_all(&frame(1, 16 << 20)).unwrap();
+        // The first byte of the response has arrived, so the response holds the whole budget.
+        expect(&mut silent, &frame(1, 16 << 20)[..1]);
+        let mut stream = connect(address);
+        stream.write_all(&frame(1, 100)).unwrap();
+        expect(&mut stream, &frame(1, 100));
+    });
+    let mut out = varve_runtime::metrics::Exposition::default();
+    metrics.write(&mut out);
+    let text = out.into_text();
+    assert!(text.contains("varve_connections_rejected_total{reason=\"too_slow\"} 1"), "{text}");
+}
+
+#[test]
+fn connections_beyond_the_limit_are_refused() {
+    with_server(limits(), |address| {
+        let mut held: Vec<TcpStream> = (0..2).map(|_| connect(address)).collect();
+        for stream in &mut held {
+            stream.write_all(&frame(0, 8)).unwrap();
+            expect(stream, &frame(0, 8));
+        }
+        expect_closed(&mut connect(address));
+    });
+}
+
+#[test]
+fn a_refused_request_is_answered_after_those_before_it() {
+    with_server(limits(), |address| {
+        let mut stream = connect(address);
+        stream.write_all(&frame(1, 100)).unwrap();
+        stream.write_all(&frame(3, 100)).unwrap();
+        expect(&mut stream, &frame(1, 100));
+        expect_closed(&mut stream);
+    });
+}
+
+/// The certificate files are read on the threads that read records.
+#[test]
+fn connections_are_accepted_while_the_disk_hangs() {
+    let folder = tempfile::tempdir().unwrap();
+    let files = TlsFiles {
+        cert: folder.path().join("cert.pem"),
+        key: folder.path().join("key.pem"),
+        client_ca: None,
+    };
+    let key = rcgen::KeyPair::generate().unwrap();
+    let certificate = rcgen::CertificateParams::default().self_signed(&key).unwrap();
+    std::fs::write(&files.cert, certificate.pem()).unwrap();
+    std::fs::write(&files.key, key.serialize_pem()).unwrap();
+    let tls = Arc::new(Tls::open(&files, ListenerKind::Clients).unwrap());
+
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().max_blocking_threads(1).build().unwrap();
+    let (disk_works, is_disk_working) = std::sync::mpsc::channel::<()>();
+    runtime.spawn_blocking(move || {
+        let _ = is_disk_working.recv();
+    });
+    runtime.block_on(async move {
+        let tcp = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = tcp.local_addr().unwrap();
+        let (done, is_done) = oneshot::channel::<()>();
+        let client = std::thread::Builder::new().spawn(move || {
+            let _ends_with_the_client = (done, disk_works);
+            // The first check of the files begins before this.
+            std::thread::sleep(Duration::from_millis(100));
+            let mut stream = connect(address);
+            stream.write_all(&frame(0, 100)).unwrap();
+            expect(&mut stream, &frame(0, 100));
+        });
+        let memory = ServerMemory {
+            requests: MemoryBudget::new(1 << 20),
+            responses: MemoryBudget::new(1 << 20),
+        };
+        let listener = Listener::new(Box::new(tcp)).with_tls(tls, true);
+        let (limits, metrics) = ((limits(), memory), Arc::new(Metrics::new()));
+        let shutdown = async { drop(is_done.await) };
+        serve(listener, Echo, limits, metrics, shutdown, Duration::from_secs(5)).await.unwrap();
+        client.unwrap().join().unwrap();
+    });
+}
+
+#[test]
+fn a_connection_continues_on_the_runtime_that_the_service_chooses() {
+    let mut other = tokio::runtime::Builder::new_multi_thread();
+    let other = other.worker_threads(1).enable_all().build().unwrap();
+    let memory = || MemoryBudget::new(1 << 20);
+    let memory = ServerMemory { requests: memory(), responses: memory() };
+    let service = Moving(other.handle().clone());
+    with_service(service, (limits(), memory), |address| {
+        let mut stream = connect(address);
+        for is_moved in [0, 1, 1] {
+            // The second frame is larger than the first buffer of a connection.
+            for length in [100, 100_000] {
+                stream.write_all(&frame(9, length)).unwrap();
+                let mut answer = vec![0; 4 + length];
+                stream.read_exact(&mut answer).unwrap();
+                let expected = if length == 100 { is_moved } else { 1 };
+                assert_eq!(answer, frame(expected, length));
+            }
+        }
+    });
+}

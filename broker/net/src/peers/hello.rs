@@ -1,0 +1,252 @@
+//! The first request of a connection between brokers, and its checks.
+//!
+//! Both sides check the other: the listener rejects unknown brokers, and the dialing broker detects
+//! an address that belongs to another broker. This module only checks; `service` and `link` send
+//! and receive.
+
+use thiserror::Error;
+use varve_metadata::MetadataImage;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::{PeerHelloRequest, PeerHelloResponse};
+use varve_protocol::vocabulary::{BrokerId, TopicId};
+
+use super::identity::{Lane, LocalIdentity, LogExtent};
+
+/// The broker at the other end of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PeerIdentity {
+    /// Its number.
+    pub broker: BrokerId,
+    /// Identifies the process.
+    pub incarnation: u128,
+    /// The broker epoch at the time of the connection; −1 before the registration.
+    pub epoch: i64,
+    /// What the connection is for.
+    pub lane: Lane,
+}
+
+/// Why the broker at the other end was rejected.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum HelloRefused {
+    /// It belongs to another cluster.
+    #[error(
+        "broker {broker} belongs to cluster {theirs}, but this broker to cluster {ours}; check \
+         cluster.voters and the data directories of both"
+    )]
+    OtherCluster {
+        /// Who.
+        broker: BrokerId,
+        /// Its cluster.
+        theirs: String,
+        /// This broker's.
+        ours: String,
+    },
+    /// It has the number of this broker, or of another running one.
+    #[error(
+        "two processes have the same node.id {0}; give one of them another node.id and an empty \
+         data directory"
+    )]
+    SameId(BrokerId),
+    /// Its data directory is a copy of this broker's.
+    #[error(
+        "broker {0} uses a copy of broker {1}'s data directory; give the new broker an empty data \
+         directory"
+    )]
+    CopiedDirectory(BrokerId, BrokerId),
+    /// It has been registered again since.
+    #[error("broker {broker} has the stale broker epoch {theirs}, the current one is {registered}")]
+    StaleEpoch {
+        /// Who.
+        broker: BrokerId,
+        /// The epoch that it reports.
+        theirs: i64,
+        /// The epoch in the metadata.
+        registered: i64,
+    },
+    /// There is no cluster yet, and the two disagree about its first voters.
+    #[error(
+        "broker {broker} has the voters {theirs:?}, but this broker has {ours:?}, and neither has \
+         joined a cluster yet; to create a new cluster, give all brokers the same cluster.voters"
+    )]
+    OtherVoters {
+        /// Who.
+        broker: BrokerId,
+        /// The voters that it knows.
+        theirs: Vec<i32>,
+        /// Those that this broker knows.
+        ours: Vec<i32>,
+    },
+    /// Its number is invalid, or it asks for an unknown lane.
+    #[error("invalid broker handshake: broker id {broker}, connection type {lane}")]
+    Malformed {
+        /// The number that it reports.
+        broker: i32,
+        /// The lane that it asks for.
+        lane: i8,
+    },
+    /// One of its first voters has a negative ID.
+    #[error("invalid broker handshake: invalid voter {0}")]
+    InvalidVoter(BrokerId),
+    /// An address belongs to another broker.
+    #[error(
+        "the address of broker {expected} leads to broker {found}; correct cluster.voters or the \
+         advertised address"
+    )]
+    OtherBroker {
+        /// The broker that was expected.
+        expected: BrokerId,
+        /// The broker that answered.
+        found: BrokerId,
+    },
+    /// Its certificate does not belong to the broker number that it reports.
+    #[error(
+        "the certificate of broker {broker} does not have the name {name}; give every broker its \
+         own certificate, with the name from listeners.internal.tls.peer_name"
+    )]
+    OtherCertificate {
+        /// The number that it reports.
+        broker: BrokerId,
+        /// The missing name.
+        name: String,
+    },
+    /// One of the two does not trust the other's certificate.
+    #[error("TLS certificate verification with broker {broker} failed: {reason}")]
+    Untrusted {
+        /// Who.
+        broker: BrokerId,
+        /// The TLS error.
+        reason: String,
+    },
+    /// The other side rejected this one.
+    #[error("{0}")]
+    ByPeer(String),
+}
+
+impl HelloRefused {
+    /// The Kafka error code.
+    #[must_use]
+    pub fn code(&self) -> ErrorCode {
+        match self {
+            Self::OtherCluster { .. } => ErrorCode::InconsistentClusterId,
+            Self::OtherVoters { .. } => ErrorCode::InvalidConfig,
+            Self::SameId(_) | Self::CopiedDirectory(..) => ErrorCode::DuplicateBrokerRegistration,
+            Self::StaleEpoch { .. } => ErrorCode::StaleBrokerEpoch,
+            Self::OtherCertificate { .. } | Self::Untrusted { .. } => {
+                ErrorCode::ClusterAuthorizationFailed
+            }
+            Self::Malformed { .. }
+            | Self::InvalidVoter(_)
+            | Self::OtherBroker { .. }
+            | Self::ByPeer(_) => ErrorCode::InvalidRequest,
+        }
+    }
+}
+
+impl LocalIdentity {
+    /// Checks a broker that has connected to this one.
+    ///
+    /// # Errors
+    /// [`HelloRefused`].
+    pub fn check_hello(
+        &self,
+        image: &MetadataImage,
+        log: &LogExtent,
+        hello: &PeerHelloRequest,
+    ) -> Result<PeerIdentity, HelloRefused> {
+        let broker = BrokerId(hello.broker_id);
+        let lane = Lane::from_code(hello.lane).filter(|_| hello.broker_id >= 0);
+        let lane =
+            lane.ok_or(HelloRefused::Malformed { broker: hello.broker_id, lane: hello.lane })?;
+        let ours = self.cluster_id(image);
+        if !ours.is_empty() && !hello.cluster_id.is_empty() && hello.cluster_id != ours {
+            let (theirs, ours) = (hello.cluster_id.clone(), ours.to_owned());
+            return Err(HelloRefused::OtherCluster { broker, theirs, ours });
+        }
+        if broker == self.broker {
+            return Err(HelloRefused::SameId(broker));
+        }
+        if hello.directory_id.0 != 0 && hello.directory_id.0 == self.directory_id {
+            return Err(HelloRefused::CopiedDirectory(broker, self.broker));
+        }
+        let theirs = LogExtent::read(hello.log_last, hello.log_commit, &hello.first_voters);
+        check_voters(broker, log, &theirs)?;
+        let registered = image.broker(broker).map_or(-1, |known| known.epoch);
+        // If this broker's metadata has diverged, only a leader's messages can show that.
+        let needs_leader = log.is_leaderless && lane == Lane::Control;
+        if (0..registered).contains(&hello.epoch) && !needs_leader {
+            return Err(HelloRefused::StaleEpoch { broker, theirs: hello.epoch, registered });
+        }
+        Ok(PeerIdentity { broker, incarnation: hello.incarnation.0, epoch: hello.epoch, lane })
+    }
+
+    /// The response to a hello.
+    #[must_use]
+    pub fn answer(
+        &self,
+        image: &MetadataImage,
+        log: &LogExtent,
+        refused: Option<&HelloRefused>,
+    ) -> PeerHelloResponse {
+        let (log_last, log_commit, first_voters) = log.numbers();
+        PeerHelloResponse {
+            error_code: refused.map_or(0, |refused| refused.code().code()),
+            error_message: refused.map(ToString::to_string),
+            cluster_id: self.cluster_id(image).to_owned(),
+            broker_id: self.broker.0,
+            incarnation: TopicId(self.incarnation),
+            log_last,
+            log_commit,
+            first_voters,
+            known: Vec::new(),
+        }
+    }
+
+    /// Checks the broker that answered a hello to `expected`. Returns how far its log goes.
+    ///
+    /// # Errors
+    /// [`HelloRefused`].
+    pub fn check_answer(
+        &self,
+        image: &MetadataImage,
+        log: &LogExtent,
+        expected: BrokerId,
+        answer: PeerHelloResponse,
+    ) -> Result<LogExtent, HelloRefused> {
+        if answer.error_code != 0 {
+            let code = ErrorCode::from_code(answer.error_code);
+            let words = answer.error_message.unwrap_or_else(|| code.message().to_owned());
+            return Err(HelloRefused::ByPeer(words));
+        }
+        let found = BrokerId(answer.broker_id);
+        let ours = self.cluster_id(image);
+        if !ours.is_empty() && !answer.cluster_id.is_empty() && answer.cluster_id != ours {
+            let (theirs, ours) = (answer.cluster_id, ours.to_owned());
+            return Err(HelloRefused::OtherCluster { broker: found, theirs, ours });
+        }
+        if found != expected {
+            return Err(HelloRefused::OtherBroker { expected, found });
+        }
+        let theirs = LogExtent::read(answer.log_last, answer.log_commit, &answer.first_voters);
+        check_voters(found, log, &theirs)?;
+        Ok(theirs)
+    }
+}
+
+/// Brokers that create a cluster must agree on its voters. A broker that joins an existing cluster
+/// adopts that cluster's voters, whatever its own file contains.
+fn check_voters(
+    broker: BrokerId,
+    ours: &LogExtent,
+    theirs: &LogExtent,
+) -> Result<(), HelloRefused> {
+    if let Some(voter) = theirs.first_voters.iter().find(|voter| voter.0 < 0) {
+        return Err(HelloRefused::InvalidVoter(*voter));
+    }
+    let is_new = ours.commit == 0 && theirs.commit == 0;
+    let (ours, theirs) = (&ours.first_voters, &theirs.first_voters);
+    if !is_new || ours.is_empty() || theirs.is_empty() || ours == theirs {
+        return Ok(());
+    }
+    let ids = |voters: &[BrokerId]| voters.iter().map(|voter| voter.0).collect();
+    Err(HelloRefused::OtherVoters { broker, theirs: ids(theirs), ours: ids(ours) })
+}

@@ -1,0 +1,54 @@
+//! The first request and response on a connection to another broker.
+
+use varve_protocol::messages::PeerHelloRequest;
+use varve_protocol::messages::peer_hello::KnownPeer;
+use varve_protocol::vocabulary::BrokerId;
+
+use super::dial_error::DialError;
+use super::frames::{decode, encode};
+use super::identity::Lane;
+use super::shared::Shared;
+use super::wire::{Halves, PeerIncoming, PeerOutgoing, tls_refusal};
+use crate::listener::{FrameError, FrameReader, Outgoing as _};
+
+/// An open connection whose peer was accepted.
+#[derive(Debug)]
+pub struct Dialed {
+    pub incoming: PeerIncoming,
+    pub outgoing: PeerOutgoing,
+    /// Identifies the peer's process.
+    pub(crate) incarnation: u128,
+}
+
+/// Exchanges hellos over a new connection to `peer`.
+pub(super) async fn exchange_hello(
+    shared: &Shared,
+    peer: BrokerId,
+    lane: Lane,
+    halves: Halves,
+) -> Result<Dialed, DialError> {
+    let Halves { mut incoming, mut outgoing } = halves;
+    let hello = shared.identity.hello(&shared.host.image(), &shared.host.log(), lane);
+    let frame = encode(0, &hello)?;
+    outgoing.send(&frame, &shared.sent).await.map_err(DialError::Write)?;
+    let (budget, limits) = (&shared.budget, &shared.limits);
+    let answer = FrameReader::new(&mut incoming, budget, limits, &shared.received).next().await;
+    let answer = answer.map_err(|error| match &error {
+        // A rejected certificate is reported only with the first read.
+        FrameError::Io(broken) => tls_refusal(peer, broken).map_or(error.into(), DialError::Hello),
+        _ => DialError::Frame(error),
+    })?;
+    let (_, mut answer) = decode::<PeerHelloRequest>(answer.bytes)?;
+    let (cluster, incarnation) = (answer.cluster_id.clone(), answer.incarnation.0);
+    if incarnation == shared.identity.incarnation {
+        return Err(DialError::ConnectedToSelf);
+    }
+    let (image, log) = (shared.host.image(), shared.host.log());
+    let known = std::mem::take(&mut answer.known);
+    let log = shared.identity.check_answer(&image, &log, peer, answer)?;
+    shared.on_hello(peer, lane, &cluster, log);
+    for KnownPeer { broker_id, address } in known {
+        shared.host.on_reported_address(BrokerId(broker_id), &address);
+    }
+    Ok(Dialed { incoming, outgoing, incarnation })
+}

@@ -1,0 +1,46 @@
+//! What connections to other brokers need from this broker.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use varve_metadata::MetadataImage;
+use varve_protocol::vocabulary::BrokerId;
+
+use super::identity::LogExtent;
+
+/// What the connections need from the broker, and the events that they report to it.
+pub trait PeerHost: std::fmt::Debug + Send + Sync + 'static {
+    /// The current metadata.
+    fn image(&self) -> Arc<MetadataImage>;
+
+    /// The process of a connected broker has died.
+    fn on_peer_lost(&self, broker: BrokerId);
+
+    /// Messages of another broker's quorum. Must not block.
+    fn on_quorum_messages(&self, from: BrokerId, messages: Vec<Bytes>);
+
+    /// How far this broker's metadata log goes.
+    fn log(&self) -> LogExtent {
+        LogExtent::default()
+    }
+
+    /// A broker has connected and reported how far its metadata log goes. Its quorum messages
+    /// follow. Must not block.
+    fn on_peer_log(&self, _: BrokerId, _: LogExtent) {}
+
+    /// A broker has connected from, or was reached at, this address.
+    fn on_peer_address(&self, _: BrokerId, _: &str) {}
+
+    /// A connected broker reports the address of another one.
+    fn on_reported_address(&self, _: BrokerId, _: &str) {}
+
+    /// The latest address of each broker that was confirmed or reported.
+    fn learned_addresses(&self) -> Vec<(BrokerId, String)> {
+        Vec::new()
+    }
+
+    /// Whether another process with this broker number is connected.
+    fn has_other_incarnation(&self, _: BrokerId, _: u128) -> bool {
+        false
+    }
+}

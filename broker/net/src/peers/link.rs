@@ -1,0 +1,395 @@
+//! One persistent connection to one peer.
+//!
+//! A link has a task that connects, exchanges hellos, and then writes queued frames while it reads
+//! responses. Responses are matched by correlation id. Nothing is queued for a peer that is not
+//! connected: quorum messages are dropped, since the quorum repeats what matters, and requests wait
+//! for the connection.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::wire::{EncodedFrame, Request};
+use varve_runtime::memory::MemoryBudget;
+
+use super::dial::{Dialer, dial_any};
+use super::dial_error::DialError;
+use super::error::PeerError;
+use super::frames::{decode, encode};
+use super::hello::HelloRefused;
+use super::hello_exchange::Dialed;
+use super::identity::Lane;
+use super::reconnect::Reconnect;
+use super::shared::Shared;
+use super::wire::{PeerIncoming, PeerOutgoing};
+use crate::listener::{FrameError, FrameReader, Outgoing as _, ServerLimits};
+
+/// A connection is at least this old before another process's claim can replace it.
+const REDIAL_MIN: Duration = Duration::from_secs(1);
+/// Frames that may be queued. Beyond this, requests fail and one-way messages are dropped.
+const QUEUE_FRAMES_MAX: usize = 4_096;
+/// Requests of one link that may wait for their responses.
+const PENDING_MAX: usize = 1_024;
+/// Frames that are written together.
+const WRITTEN_MAX: usize = 32;
+/// A repeated rejection is logged again after this many attempts.
+const REFUSALS_LOGGED_EVERY: u32 = 120;
+
+/// The state of a link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum LinkState {
+    /// There is no connection, and there was none recently.
+    #[default]
+    Disconnected,
+    /// The connection is open.
+    Connected,
+    /// The connection broke a moment ago: the peer's process may have died.
+    Lost,
+}
+
+/// A frame to write, and the receiver of its response.
+#[derive(Debug)]
+struct Outgoing {
+    frame: EncodedFrame,
+    reply: Option<(i32, oneshot::Sender<Bytes>)>,
+}
+
+/// The handle of a link's task. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(super) struct LinkHandle {
+    peer: BrokerId,
+    queue: mpsc::Sender<Outgoing>,
+    correlation: Arc<AtomicI32>,
+    state: watch::Receiver<LinkState>,
+    /// The process of the peer that was connected last, until an attempt shows that it has ended; 0
+    /// for none. Guarded for a copy.
+    connected_incarnation: Arc<Mutex<u128>>,
+    addresses: Arc<watch::Sender<Vec<String>>>,
+    redial: Arc<Notify>,
+}
+
+impl LinkHandle {
+    pub(super) fn is_connected(&self) -> bool {
+        self.state() == LinkState::Connected
+    }
+
+    pub(super) fn state(&self) -> LinkState {
+        *self.state.borrow()
+    }
+
+    /// Whether another process of the peer is connected, as far as is known. If so, the connection
+    /// is opened again to find out whether that process still runs.
+    pub(super) fn has_other_incarnation(&self, incarnation: u128) -> bool {
+        let connected_incarnation = *self.connected_incarnation.lock();
+        let has_other_incarnation =
+            connected_incarnation != 0 && connected_incarnation != incarnation;
+        if has_other_incarnation {
+            self.redial.notify_one();
+        }
+        has_other_incarnation
+    }
+
+    /// Sets the possible addresses of the peer, the most likely one first. An open connection is
+    /// kept.
+    pub(super) fn set_addresses(&self, addresses: &[String]) {
+        self.addresses.send_if_modified(|known| {
+            let is_new = known != addresses;
+            if is_new {
+                addresses.clone_into(known);
+            }
+            is_new
+        });
+    }
+
+    /// Writes a request that has no response. Returns whether it was queued.
+    pub(super) fn send<R: Request>(&self, request: &R) -> bool {
+        if !self.is_connected() {
+            return false;
+        }
+        let Ok(frame) = encode(0, request) else { return false };
+        self.queue.try_send(Outgoing { frame, reply: None }).is_ok()
+    }
+
+    /// Sends a request and waits for the connection and the response.
+    pub(super) async fn request<R: Request>(
+        &self,
+        request: &R,
+        patience: Duration,
+    ) -> Result<R::Response, PeerError> {
+        let peer = self.peer;
+        let answered = async {
+            let mut state = self.state.clone();
+            let connected = state.wait_for(|state| *state == LinkState::Connected).await;
+            connected.map_err(|_| PeerError::Broken(peer))?;
+            let correlation_id = self.correlation.fetch_add(1, Ordering::Relaxed);
+            let frame = encode(correlation_id, request)?;
+            let (answer, answered) = oneshot::channel();
+            let reply = Some((correlation_id, answer));
+            let sent = self.queue.try_send(Outgoing { frame, reply });
+            sent.map_err(|_| PeerError::Full(peer))?;
+            answered.await.map_err(|_| PeerError::Broken(peer))
+        };
+        let late = |_| PeerError::TimedOut(peer, patience);
+        let frame = tokio::time::timeout(patience, answered).await.map_err(late)??;
+        let decoded = decode::<R>(frame);
+        let unreadable = |source| PeerError::Decode { broker: peer, source };
+        decoded.map(|(_, response)| response).map_err(unreadable)
+    }
+}
+
+/// Why a connection to one address failed.
+#[derive(Debug)]
+struct Failure {
+    address: String,
+    error: String,
+    is_config_error: bool,
+    refused: Option<HelloRefused>,
+}
+
+impl Failure {
+    fn of(address: &str, error: &DialError) -> Failure {
+        let refused = match error {
+            DialError::Hello(refused) => Some(refused.clone()),
+            _ => None,
+        };
+        let (address, is_config_error) = (address.to_owned(), error.is_config_error());
+        Failure { address, error: error.to_string(), is_config_error, refused }
+    }
+}
+
+/// The state of a link's task.
+#[derive(Debug)]
+pub(super) struct Link {
+    dialer: Arc<Dialer>,
+    peer: BrokerId,
+    lane: Lane,
+    queue: mpsc::Receiver<Outgoing>,
+    state: watch::Sender<LinkState>,
+    connected_incarnation: Arc<Mutex<u128>>,
+    addresses: watch::Receiver<Vec<String>>,
+    redial: Arc<Notify>,
+    stop: watch::Receiver<bool>,
+}
+
+impl Link {
+    pub(super) fn new(
+        dialer: Arc<Dialer>,
+        peer: BrokerId,
+        lane: Lane,
+        addresses: Vec<String>,
+        stop: watch::Receiver<bool>,
+    ) -> (Link, LinkHandle) {
+        let (sender, queue) = mpsc::channel(QUEUE_FRAMES_MAX);
+        let (state, stands) = watch::channel(LinkState::default());
+        let connected_incarnation = Arc::new(Mutex::new(0));
+        let redial = Arc::new(Notify::new());
+        let (addresses, known) = watch::channel(addresses);
+        let handle = LinkHandle {
+            peer,
+            queue: sender,
+            // Zero marks frames without a response.
+            correlation: Arc::new(AtomicI32::new(1)),
+            state: stands,
+            connected_incarnation: Arc::clone(&connected_incarnation),
+            addresses: Arc::new(addresses),
+            redial: Arc::clone(&redial),
+        };
+        (
+            Link {
+                dialer,
+                peer,
+                lane,
+                queue,
+                state,
+                connected_incarnation,
+                addresses: known,
+                redial,
+                stop,
+            },
+            handle,
+        )
+    }
+
+    /// Keeps the connection open until the link is stopped or its last handle is dropped.
+    pub(super) async fn run(mut self) {
+        let mut reconnect = Reconnect::default();
+        let mut refusals = 0;
+        // A refused connection shows that the peer's process has died only at this address.
+        let mut last_connected_address = String::new();
+        loop {
+            if *self.stop.borrow() || self.queue.is_closed() {
+                return;
+            }
+            let addresses = self.addresses.borrow_and_update().clone();
+            let mut failures = Vec::with_capacity(addresses.len());
+            let on_failed = |address: &str, error: &DialError| {
+                tracing::debug!(
+                    broker = %self.peer, address, %error,
+                    "failed to connect to broker"
+                );
+                failures.push(Failure::of(address, error));
+                if address == last_connected_address {
+                    *self.connected_incarnation.lock() = 0;
+                    if error.is_refused() && reconnect.on_refused() && self.lane == Lane::Control {
+                        tracing::warn!(
+                            broker = %self.peer, address,
+                            "connection refused, broker process has exited"
+                        );
+                        self.dialer.shared.host.on_peer_lost(self.peer);
+                    }
+                }
+            };
+            let dialed = dial_any(&self.dialer, self.peer, &addresses, self.lane, on_failed).await;
+            if let Some((address, Dialed { incoming, outgoing, incarnation })) = dialed {
+                reconnect.on_connected();
+                refusals = 0;
+                self.dialer.shared.on_connect_result(self.peer, None);
+                tracing::debug!(
+                    broker = %self.peer, address, lane = ?self.lane,
+                    "connected to broker"
+                );
+                *self.connected_incarnation.lock() = incarnation;
+                self.dialer.shared.host.on_peer_address(self.peer, &address);
+                last_connected_address = address;
+                self.exchange(incoming, outgoing).await;
+                continue;
+            }
+            *self.connected_incarnation.lock() = 0;
+            let pause = reconnect.on_failed();
+            if !reconnect.is_recently_broken() {
+                self.state
+                    .send_if_modified(|state| std::mem::take(state) != LinkState::Disconnected);
+            }
+            self.log_refusals(&failures, &mut refusals);
+            tokio::select! {
+            biased;
+                            _ = self.stop.wait_for(|stop| *stop) => return,
+                            () = tokio::time::sleep(pause) => {}
+                            _ = self.addresses.changed() => {}
+                        }
+        }
+    }
+
+    /// An unreachable peer is normal; a rejected one means that something is misconfigured. While
+    /// the peer may still appear at another address, a wrong broker at one address is not an error:
+    /// that address was given to another host.
+    fn log_refusals(&self, failures: &[Failure], refusals: &mut u32) {
+        let is_config_error =
+            !failures.is_empty() && failures.iter().all(|failure| failure.is_config_error);
+        let refused = failures.iter().find_map(|failure| failure.refused.as_ref());
+        self.dialer.shared.on_connect_result(self.peer, refused.filter(|_| is_config_error));
+        if !is_config_error {
+            return;
+        }
+        if refusals.is_multiple_of(REFUSALS_LOGGED_EVERY) {
+            for Failure { address, error, .. } in failures {
+                tracing::error!(broker = %self.peer, address, error, "failed to connect to broker");
+            }
+        }
+        *refusals += 1;
+    }
+
+    /// Writes and reads until the connection breaks. Pending requests then fail.
+    async fn exchange(&mut self, incoming: PeerIncoming, outgoing: PeerOutgoing) {
+        // Frames that were queued while the last connection broke are obsolete.
+        while self.queue.try_recv().is_ok() {}
+        let pending = Mutex::new(BTreeMap::new());
+        self.state.send_replace(LinkState::Connected);
+        let Shared { sent, received, budget, limits, .. } = &self.dialer.shared;
+        let why = tokio::select! {
+        biased;
+                    _ = self.stop.wait_for(|stop| *stop) => "shutting down".to_owned(),
+                    why = read_answers(incoming, &pending, (budget, limits), received) => why,
+                    why = write_queued(&mut self.queue, outgoing, &pending, sent) => why,
+                    () = redial_requested(&self.redial) => "another process has the same broker id".to_owned(),
+                    () = wait_until_hello_due(&self.dialer.shared, self.lane) => "the broker has not joined a cluster".to_owned(),
+                };
+        self.state.send_replace(LinkState::Lost);
+        tracing::debug!(
+            broker = %self.peer, lane = ?self.lane, reason = why,
+            "disconnected from broker"
+        );
+    }
+}
+
+/// Returns when the connection is to be opened again. This is rate-limited: otherwise a process
+/// that pretends to be the peer could keep cutting the connection.
+async fn redial_requested(redial: &Notify) {
+    tokio::time::sleep(REDIAL_MIN).await;
+    redial.notified().await;
+}
+
+/// Returns when another hello is needed. A connection that was opened before the cluster existed
+/// has not carried its id, and only hellos carry it. Voters learn it from the quorum; other brokers
+/// depend on the hello.
+async fn wait_until_hello_due(shared: &Shared, lane: Lane) {
+    if lane == Lane::Control && !shared.has_cluster_id() {
+        tokio::time::sleep(REDIAL_MIN).await;
+        if !shared.has_cluster_id() {
+            return;
+        }
+    }
+    std::future::pending().await
+}
+
+/// Receivers of pending responses by correlation id. Guarded for a lookup.
+type Pending = Mutex<BTreeMap<i32, oneshot::Sender<Bytes>>>;
+
+async fn write_queued(
+    queue: &mut mpsc::Receiver<Outgoing>,
+    mut outgoing: PeerOutgoing,
+    pending: &Pending,
+    sent: &varve_runtime::metrics::Counter,
+) -> String {
+    let mut batch = Vec::with_capacity(WRITTEN_MAX);
+    while queue.recv_many(&mut batch, WRITTEN_MAX).await > 0 {
+        let mut together = EncodedFrame { pieces: Vec::new(), len: 0 };
+        for Outgoing { frame, reply } in batch.drain(..) {
+            if let Some((id, answer)) = reply {
+                let mut pending = pending.lock();
+                if pending.len() >= PENDING_MAX {
+                    // Requests that were cancelled make room first.
+                    pending.retain(|_, waiting| !waiting.is_closed());
+                }
+                if pending.len() >= PENDING_MAX {
+                    continue;
+                }
+                pending.insert(id, answer);
+            }
+            together.len += frame.len;
+            together.pieces.extend(frame.pieces);
+        }
+        if let Err(error) = outgoing.send(&together, sent).await {
+            return format!("failed to write: {error}");
+        }
+    }
+    "no longer used".to_owned()
+}
+
+async fn read_answers(
+    incoming: PeerIncoming,
+    pending: &Pending,
+    (budget, limits): (&MemoryBudget, &ServerLimits),
+    received: &varve_runtime::metrics::Counter,
+) -> String {
+    let mut reader = FrameReader::new(incoming, budget, limits, received);
+    loop {
+        let frame = match reader.next().await {
+            Ok(frame) => frame.bytes,
+            Err(FrameError::Closed | FrameError::UnexpectedEof) => {
+                return "closed by the peer".to_owned();
+            }
+            Err(error) => return error.to_string(),
+        };
+        let id = frame.first_chunk().map_or(0, |bytes| i32::from_be_bytes(*bytes));
+        if let Some(waiting) = pending.lock().remove(&id) {
+            // The receiver may be gone.
+            let _ = waiting.send(frame);
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! Reads the partitions of a fetch once.
+//!
+//! Recent records are read on the network worker, because their positions are known and the data is
+//! in the page cache. If any partition needs older records, a blocking thread reads all partitions.
+
+use std::sync::Arc;
+
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::fetch::{AbortedTransaction, EpochEndOffset, PartitionData};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
+use varve_protocol::wire::{RecordPiece, RecordSet};
+use varve_replication::sabotage::{self, Sabotage};
+use varve_runtime::spawn;
+use varve_storage::{AnyDisk, LogReader, ReadError, ReadSlices};
+
+use super::session::{MarkedPartition, RequestedPartition};
+use crate::shard::error_codes::read_error;
+use crate::shard::{PartitionHandle, ReplicaRole};
+
+/// A partition to read, or the error code to return for it.
+#[derive(Clone, Debug)]
+pub struct Target {
+    pub marked: MarkedPartition,
+    pub partition: Result<PartitionHandle, ErrorCode>,
+    /// The replica that the client should read from instead, if one is nearer.
+    pub nearest: Option<BrokerId>,
+}
+
+/// The limits of a whole fetch.
+#[derive(Clone, Copy, Debug)]
+pub struct Bounds {
+    pub bytes_max: usize,
+    /// Whether to return only records below the last stable offset (`read_committed`).
+    pub is_read_committed: bool,
+    /// Whether a follower may respond. It may if the client has a rack, because such a client was
+    /// sent to the nearest replica (KIP-392). A client without a rack reached a follower by
+    /// mistake, and gets an error.
+    pub allows_follower: bool,
+}
+
+/// The result of reading some partitions once.
+#[derive(Debug)]
+pub struct Pass {
+    /// In the order of the targets.
+    pub partitions: Vec<(Target, PartitionData)>,
+    /// The size of all records.
+    pub bytes: usize,
+    /// Whether a partition has an error or another result that must be returned at once.
+    pub has_error: bool,
+}
+
+/// Reads all targets.
+pub async fn read(targets: Vec<Target>, bounds: Bounds) -> Pass {
+    if targets.iter().all(|target| is_hot(target, bounds)) {
+        return read_all(targets, bounds);
+    }
+    spawn::blocking(move || read_all(targets, bounds)).await
+}
+
+fn is_hot(target: &Target, bounds: Bounds) -> bool {
+    let Ok(handle) = &target.partition else { return true };
+    let from = Offset(target.marked.requested.fetch_offset);
+    // If there is nothing to read, the read does not block.
+    from >= upper(handle, bounds) || handle.reader().is_hot(from)
+}
+
+fn upper(handle: &PartitionHandle, bounds: Bounds) -> Offset {
+    if sabotage::is_on(Sabotage::ServeAboveHighWatermark) {
+        return handle.log_end();
+    }
+    if bounds.is_read_committed { handle.last_stable_offset() } else { handle.high_watermark() }
+}
+
+fn read_all(targets: Vec<Target>, bounds: Bounds) -> Pass {
+    let mut pass =
+        Pass { partitions: Vec::with_capacity(targets.len()), bytes: 0, has_error: false };
+    for target in targets {
+        let room = bounds.bytes_max.saturating_sub(pass.bytes);
+        let is_first = pass.bytes == 0;
+        let data = match &target.partition {
+            Ok(handle) => read_one(handle, &target, bounds, room, is_first),
+            Err(code) => refused(*code),
+        };
+        pass.bytes += data.records.len();
+        pass.has_error |= data.error_code != 0
+            || data.diverging_epoch.epoch >= 0
+            || data.preferred_read_replica >= 0;
+        pass.partitions.push((target, data));
+    }
+    pass
+}
+
+pub fn refused(code: ErrorCode) -> PartitionData {
+    PartitionData {
+        error_code: code.code(),
+        high_watermark: -1,
+        aborted_transactions: None,
+        ..PartitionData::default()
+    }
+}
+
+fn read_one(
+    handle: &PartitionHandle,
+    target: &Target,
+    bounds: Bounds,
+    room: usize,
+    is_first: bool,
+) -> PartitionData {
+    let requested = target.marked.requested;
+    let checked = check_leader_epoch(handle, requested.current_leader_epoch);
+    if let Err(code) = checked.and_then(|()| check_role(handle, bounds.allows_follower)) {
+        return refused(code);
+    }
+    // In this order, so that the response keeps log start ≤ last stable offset ≤ high watermark while
+    // these positions move.
+    let log_start = handle.log_start();
+    let last_stable_offset = handle.last_stable_offset();
+    let high_watermark = handle.high_watermark();
+    let mut data = PartitionData {
+        high_watermark: high_watermark.0,
+        last_stable_offset: last_stable_offset.0,
+        log_start_offset: log_start.0,
+        // `None` for `read_uncommitted`, as in Kafka.
+        aborted_transactions: bounds.is_read_committed.then(Vec::new),
+        ..PartitionData::default()
+    };
+    match diverging_epoch(handle, requested) {
+        Ok(None) => {}
+        Ok(Some(diverging)) => {
+            data.diverging_epoch = diverging;
+            return data;
+        }
+        Err(code) => return refused(code),
+    }
+    if let Some(nearest) = target.nearest
+        && requested.fetch_offset <= high_watermark.0
+    {
+        data.preferred_read_replica = nearest.0;
+        return data;
+    }
+    // As in Kafka, a negative limit is an error, and does not mean "unlimited".
+    let Ok(bytes_max) = usize::try_from(requested.bytes_max) else {
+        return refused(ErrorCode::UnknownServerError);
+    };
+    let bytes_max = room.min(bytes_max);
+    match records(handle, requested, bounds, bytes_max, is_first) {
+        Ok((records, aborted)) => {
+            data.records = records;
+            data.aborted_transactions = bounds.is_read_committed.then_some(aborted);
+        }
+        Err(error) => {
+            handle.report(&error);
+            if error.is_unexpected() {
+                tracing::error!(
+                    partition = %handle.partition(), offset = requested.fetch_offset, %error,
+                    "failed to read records"
+                );
+            }
+            data = PartitionData {
+                log_start_offset: data.log_start_offset,
+                ..refused(refusal(handle, &error))
+            };
+        }
+    }
+    data
+}
+
+/// If other replicas are in sync, the corrupt records are repaired, and the client should retry.
+/// KAFKA_STORAGE_ERROR makes it look up the next leader. Otherwise the client gets CORRUPT_MESSAGE,
+/// which it reports to its user.
+fn refusal(handle: &PartitionHandle, error: &ReadError) -> ErrorCode {
+    match error {
+        ReadError::Corrupt(_) if handle.role().isr.len() <= 1 => ErrorCode::CorruptMessage,
+        error => read_error(error),
+    }
+}
+
+/// Returns the records, and for `read_committed` the aborted transactions among them.
+fn records(
+    handle: &PartitionHandle,
+    requested: RequestedPartition,
+    bounds: Bounds,
+    bytes_max: usize,
+    is_first: bool,
+) -> Result<(RecordSet, Vec<AbortedTransaction>), ReadError> {
+    let reader = handle.reader();
+    let from = Offset(requested.fetch_offset);
+    let upper = upper(handle, bounds);
+    let log_end = reader.log_end();
+    // Between the high watermark and the log end there is nothing to return yet.
+    if from >= upper && from <= log_end && from >= reader.log_start() {
+        return Ok((RecordSet::default(), Vec::new()));
+    }
+    let read = || reader.read(from, bytes_max, upper, is_first);
+    if !bounds.is_read_committed {
+        return Ok((record_set(read()?), Vec::new()));
+    }
+    reader.read_consistently(|| {
+        let read = read()?;
+        let aborted = aborted_transactions(reader, from, read.next_offset)?;
+        Ok((record_set(read), aborted))
+    })
+}
+
+/// Returns the aborted transactions with records or markers in `from..end`, which was just read.
+fn aborted_transactions(
+    reader: &LogReader<AnyDisk>,
+    from: Offset,
+    end: Offset,
+) -> Result<Vec<AbortedTransaction>, ReadError> {
+    let aborted = reader.aborted_transactions(from, end)?;
+    // The log forgets aborted transactions below its start. If retention has passed `from` since
+    // the read, some may be missing, and the consumer would take their records for committed ones.
+    let log_start = reader.log_start();
+    if log_start > from {
+        return Err(ReadError::OutOfRange { offset: from, log_start, log_end: reader.log_end() });
+    }
+    let entry = |aborted: varve_storage::AbortedTransaction| AbortedTransaction {
+        producer_id: aborted.producer_id.0,
+        first_offset: aborted.first_offset.0,
+    };
+    Ok(aborted.into_iter().map(entry).collect())
+}
+
+/// Converts the result of a read for a response. The data is in the page cache, because it was just
+/// read for verification, or just appended. So `sendfile` on a network worker does not wait for the
+/// disk.
+pub(crate) fn record_set(read: ReadSlices<AnyDisk>) -> RecordSet {
+    let piece = |slice| RecordPiece::Source(Arc::new(slice));
+    RecordSet { pieces: read.slices.into_iter().map(piece).collect() }
+}
+
+/// Returns where the client's log diverges from this one, if the client sends the epoch of its last
+/// record (KIP-595).
+///
+/// # Errors
+/// OFFSET_OUT_OF_RANGE if this log has no epoch up to that one, or starts after the requested
+/// offset.
+fn diverging_epoch(
+    handle: &PartitionHandle,
+    requested: RequestedPartition,
+) -> Result<Option<EpochEndOffset>, ErrorCode> {
+    if requested.last_fetched_epoch < 0 {
+        return Ok(None);
+    }
+    let last_fetched = LeaderEpoch(requested.last_fetched_epoch);
+    let found = handle.reader().end_offset_for_epoch(last_fetched);
+    let (epoch, end) = found.ok_or(ErrorCode::OffsetOutOfRange)?;
+    if requested.fetch_offset < handle.log_start().0 {
+        return Err(ErrorCode::OffsetOutOfRange);
+    }
+    let is_diverging = epoch < last_fetched || end.0 < requested.fetch_offset;
+    Ok(is_diverging.then_some(EpochEndOffset { epoch: epoch.0, end_offset: end.0 }))
+}
+
+/// Rejects a client that reached the wrong broker. Every pass checks this, because a broker may
+/// lose the leadership while a client waits.
+fn check_role(handle: &PartitionHandle, allows_follower: bool) -> Result<(), ErrorCode> {
+    match handle.role().name {
+        ReplicaRole::Leader => Ok(()),
+        ReplicaRole::Follower if allows_follower => Ok(()),
+        ReplicaRole::Follower | ReplicaRole::Offline => Err(ErrorCode::NotLeaderOrFollower),
+    }
+}
+
+/// Rejects a client that has an older or a newer leader epoch than this broker (KIP-320).
+///
+/// # Errors
+/// FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH.
+pub(crate) fn check_leader_epoch(
+    handle: &PartitionHandle,
+    current_leader_epoch: i32,
+) -> Result<(), ErrorCode> {
+    let ours = handle.leader_epoch().0;
+    match current_leader_epoch {
+        ..0 => Ok(()),
+        theirs if theirs < ours => Err(ErrorCode::FencedLeaderEpoch),
+        theirs if theirs > ours => Err(ErrorCode::UnknownLeaderEpoch),
+        _ => Ok(()),
+    }
+}

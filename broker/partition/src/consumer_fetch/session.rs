@@ -1,0 +1,479 @@
+//! Fetch sessions (KIP-227). The broker remembers which partitions a client reads. The client sends
+//! only changes, and gets only the partitions that have changed.
+//!
+//! ```text
+//!   epoch 0  ─► new session: returns its id and every partition
+//!   epoch n  ─► same session: applies the changes, returns only changed partitions; next is n + 1
+//!   epoch −1 ─► ends the session, if there is one: returns every partition
+//! ```
+//! Source: KIP-227, KIP-516 (topic ids) and Kafka's `FetchSession`.
+//!
+//! A fetch reads only the marked partitions of its session. A partition is marked when the client
+//! requests it, when it changes, and until a read finds nothing to return.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::fetch::PartitionData;
+use varve_protocol::vocabulary::TopicId;
+use varve_runtime::memory::{MemoryBudget, MemoryPermit};
+
+use crate::shard::{Waiter, WatchGuard};
+
+/// A session can be evicted after it was idle for this long. A session of this age can also be
+/// evicted for a larger one.
+const EVICTION_MS: i64 = 120_000;
+/// The memory that a session needs for one partition: its entries in two maps, its watch, and its
+/// share of the topic name.
+const PARTITION_BYTES: u64 = 384;
+const NO_SESSION: i32 = 0;
+const INITIAL_EPOCH: i32 = 0;
+const FINAL_EPOCH: i32 = -1;
+
+/// The topic in a request: its name up to version 12, its id from version 13 on.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum TopicKey {
+    Name(Arc<str>),
+    Id(TopicId),
+}
+
+/// The partition in a request.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct PartitionKey {
+    pub topic: TopicKey,
+    pub partition: i32,
+}
+
+/// What a client requests for a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestedPartition {
+    pub fetch_offset: i64,
+    pub bytes_max: i32,
+    /// −1 if the client does not know it.
+    pub current_leader_epoch: i32,
+    /// −1 if the client does not send it.
+    pub last_fetched_epoch: i32,
+}
+
+/// What the results of all partitions depend on. When it changes, the next fetch reads all of them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReadConditions {
+    pub is_read_committed: bool,
+    /// The rack of the client; empty if it sends none.
+    pub rack: String,
+    /// How much of the metadata log this broker has applied.
+    pub metadata_index: u64,
+}
+
+/// The part of a request that concerns its session.
+#[derive(Debug)]
+pub struct SessionRequest {
+    pub id: i32,
+    pub epoch: i32,
+    /// Whether the request has topic ids instead of names.
+    pub uses_ids: bool,
+    pub conditions: ReadConditions,
+    pub partitions: Vec<(PartitionKey, RequestedPartition)>,
+    pub forgotten: Vec<PartitionKey>,
+}
+
+/// A partition that the fetch must read.
+#[derive(Clone, Debug)]
+pub struct MarkedPartition {
+    /// Identifies the partition in its session.
+    pub place: u64,
+    pub key: PartitionKey,
+    pub requested: RequestedPartition,
+}
+
+/// The session of one request. If the client uses no session, this is a temporary one.
+#[derive(Debug)]
+pub struct RequestSession {
+    kind: SessionKind,
+    session: Arc<Mutex<Session>>,
+    waiter: Arc<Waiter>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum SessionKind {
+    /// The client does not use a session.
+    Sessionless,
+    /// The session is kept if there is room.
+    New,
+    /// Only changed partitions are returned.
+    Incremental { id: i32 },
+}
+
+/// The state of a partition in the last response.
+#[derive(Debug)]
+struct CachedPartition {
+    key: PartitionKey,
+    requested: RequestedPartition,
+    high_watermark: i64,
+    log_start: i64,
+    /// Reports the next change. `None` if this broker does not have the partition.
+    watch: Option<WatchGuard>,
+}
+
+#[derive(Debug)]
+struct Session {
+    /// The epoch of the next request.
+    epoch: i32,
+    uses_ids: bool,
+    conditions: ReadConditions,
+    /// In the order in which partitions are read. A partition whose records were just sent moves to
+    /// the end, so that the size limit of responses starves no partition.
+    order: BTreeMap<u64, CachedPartition>,
+    /// Invariant: the inverse of `order`.
+    places: HashMap<PartitionKey, u64>,
+    next_place: u64,
+    /// The partitions that the next fetch must read. All others have a watch, and had nothing to
+    /// return when they were read last.
+    marked: BTreeSet<u64>,
+    /// Receives the changes of the partitions.
+    waiter: Arc<Waiter>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    session: Arc<Mutex<Session>>,
+    created_ms: i64,
+    used_ms: i64,
+    /// The number of partitions at the last use.
+    size: usize,
+    /// Invariant: holds the memory for `size` partitions.
+    memory: MemoryPermit,
+}
+
+/// The sessions of a broker.
+#[derive(Debug)]
+pub struct SessionCache {
+    sessions_max: usize,
+    memory: MemoryBudget,
+    /// Guards the sessions by id. Each session has its own lock, which is taken after this one is
+    /// released.
+    sessions: Mutex<BTreeMap<i32, Entry>>,
+}
+
+impl SessionCache {
+    pub fn new(sessions_max: usize, memory: MemoryBudget) -> Self {
+        Self { sessions_max, memory, sessions: Mutex::default() }
+    }
+
+    /// The number of sessions.
+    #[cfg(test)]
+    pub(crate) fn count(&self) -> usize {
+        self.sessions.lock().len()
+    }
+
+    /// Applies a request to its session, and returns the partitions to read first.
+    ///
+    /// # Errors
+    /// FETCH_SESSION_ID_NOT_FOUND (also if the session has exceeded the memory for sessions),
+    /// INVALID_FETCH_SESSION_EPOCH (also while another request uses the session),
+    /// FETCH_SESSION_TOPIC_ID_ERROR. After these errors the client starts a new session with epoch
+    /// 0.
+    pub fn resolve(
+        &self,
+        request: SessionRequest,
+        now_ms: i64,
+    ) -> Result<(RequestSession, Vec<MarkedPartition>), ErrorCode> {
+        let SessionRequest { id, epoch, uses_ids, conditions, partitions, forgotten } = request;
+        if epoch == INITIAL_EPOCH || epoch == FINAL_EPOCH {
+            if id != NO_SESSION {
+                self.sessions.lock().remove(&id);
+            }
+            let kind = match epoch {
+                FINAL_EPOCH => SessionKind::Sessionless,
+                _ => SessionKind::New,
+            };
+            let mut session = Session::new(uses_ids);
+            session.update(conditions, partitions, &[]);
+            return Ok(RequestSession::begin(kind, Arc::new(Mutex::new(session))));
+        }
+        let (session, is_in_use) = {
+            let mut sessions = self.sessions.lock();
+            let entry = sessions.get_mut(&id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
+            entry.used_ms = now_ms;
+            // `Waiter::take_changed` returns each change only once, so two requests at the same
+            // time would miss changes.
+            let is_in_use = Arc::strong_count(&entry.session) > 1;
+            (Arc::clone(&entry.session), is_in_use)
+        };
+        let mut locked = session.lock();
+        if locked.epoch != epoch || is_in_use {
+            return Err(ErrorCode::InvalidFetchSessionEpoch);
+        }
+        if locked.uses_ids != uses_ids {
+            return Err(ErrorCode::FetchSessionTopicIdError);
+        }
+        locked.update(conditions, partitions, &forgotten);
+        let size = locked.order.len();
+        if size == 0 {
+            drop(locked);
+            self.sessions.lock().remove(&id);
+            return Ok(RequestSession::begin(SessionKind::Sessionless, session));
+        }
+        locked.epoch = next_epoch(epoch);
+        drop(locked);
+        let mut sessions = self.sessions.lock();
+        if let Some(entry) = sessions.get_mut(&id).filter(|entry| entry.size != size) {
+            if size > entry.size && !self.has_memory(size - entry.size) {
+                sessions.remove(&id);
+                return Err(ErrorCode::FetchSessionIdNotFound);
+            }
+            entry.size = size;
+            entry.memory = self.memory.hold(size as u64 * PARTITION_BYTES);
+        }
+        drop(sessions);
+        Ok(RequestSession::begin(SessionKind::Incremental { id }, session))
+    }
+
+    /// Stores the results in the session. Returns the session id (0 for none) and the partitions of
+    /// the response. An incremental response has only changed ones. `draw` returns random ids.
+    pub fn finish(
+        &self,
+        request: RequestSession,
+        mut results: Vec<(MarkedPartition, PartitionData)>,
+        now_ms: i64,
+        draw: impl FnMut() -> i32,
+    ) -> (i32, Vec<(PartitionKey, PartitionData)>) {
+        let RequestSession { kind, session, .. } = request;
+        let mut locked = session.lock();
+        if kind != SessionKind::Sessionless {
+            results.retain(|(partition, data)| {
+                let is_changed = locked.note(partition, data);
+                is_changed || kind == SessionKind::New
+            });
+        }
+        drop(locked);
+        let id = match kind {
+            SessionKind::Sessionless => NO_SESSION,
+            SessionKind::New => self.keep(session, now_ms, draw).unwrap_or(NO_SESSION),
+            SessionKind::Incremental { id } => id,
+        };
+        (id, results.into_iter().map(|(partition, data)| (partition.key, data)).collect())
+    }
+
+    /// Stores a new session, and returns its id. `None` if there is no room for it.
+    fn keep(
+        &self,
+        session: Arc<Mutex<Session>>,
+        now_ms: i64,
+        mut draw: impl FnMut() -> i32,
+    ) -> Option<i32> {
+        let size = session.lock().order.len();
+        let mut sessions = self.sessions.lock();
+        while sessions.len() >= self.sessions_max || !self.has_memory(size) {
+            if !evict(&mut sessions, size, now_ms) {
+                return None;
+            }
+        }
+        let id = loop {
+            let id = draw() & i32::MAX;
+            if id != NO_SESSION && !sessions.contains_key(&id) {
+                break id;
+            }
+        };
+        let memory = self.memory.hold(size as u64 * PARTITION_BYTES);
+        sessions.insert(id, Entry { session, created_ms: now_ms, used_ms: now_ms, size, memory });
+        Some(id)
+    }
+
+    /// Whether the memory limit allows this number of additional partitions.
+    fn has_memory(&self, partitions: usize) -> bool {
+        let more = partitions as u64 * PARTITION_BYTES;
+        self.memory.held_bytes() + more <= self.memory.bytes_max()
+    }
+}
+
+impl RequestSession {
+    /// Also returns the marked partitions.
+    fn begin(kind: SessionKind, session: Arc<Mutex<Session>>) -> (Self, Vec<MarkedPartition>) {
+        let mut locked = session.lock();
+        locked.mark_changed();
+        let partitions = locked.partitions(&locked.marked);
+        let waiter = Arc::clone(&locked.waiter);
+        drop(locked);
+        (Self { kind, session, waiter }, partitions)
+    }
+
+    /// Whether the client fetches no partitions.
+    pub fn is_empty(&self) -> bool {
+        self.session.lock().order.is_empty()
+    }
+
+    /// Receives the changes of the partitions.
+    pub fn waiter(&self) -> &Arc<Waiter> {
+        &self.waiter
+    }
+
+    /// Keeps the watch of a partition. Call this each time before the partition is read.
+    pub fn keep_watch(&self, place: u64, watch: WatchGuard) {
+        if let Some(cached) = self.session.lock().order.get_mut(&place) {
+            cached.watch = Some(watch);
+        }
+    }
+
+    /// Returns the partitions that have changed since the last call.
+    pub fn take_changed(&self) -> Vec<MarkedPartition> {
+        let mut session = self.session.lock();
+        let changed = session.mark_changed();
+        session.partitions(&changed)
+    }
+}
+
+impl Session {
+    fn new(uses_ids: bool) -> Self {
+        Self {
+            epoch: next_epoch(INITIAL_EPOCH),
+            uses_ids,
+            conditions: ReadConditions::default(),
+            order: BTreeMap::new(),
+            places: HashMap::new(),
+            next_place: 0,
+            marked: BTreeSet::new(),
+            waiter: Arc::default(),
+        }
+    }
+
+    fn update(
+        &mut self,
+        conditions: ReadConditions,
+        partitions: Vec<(PartitionKey, RequestedPartition)>,
+        forgotten: &[PartitionKey],
+    ) {
+        if self.conditions != conditions {
+            self.conditions = conditions;
+            self.marked.extend(self.order.keys());
+        }
+        for (key, requested) in partitions {
+            self.put(key, requested);
+        }
+        for key in forgotten {
+            if let Some(place) = self.places.remove(key) {
+                self.order.remove(&place);
+                self.marked.remove(&place);
+            }
+        }
+    }
+
+    /// Adds a partition at the end, or updates it in its current place.
+    fn put(&mut self, key: PartitionKey, requested: RequestedPartition) {
+        if let Some(place) = self.places.get(&key) {
+            if let Some(cached) = self.order.get_mut(place) {
+                cached.requested = requested;
+            }
+            self.marked.insert(*place);
+            return;
+        }
+        let place = self.next_place;
+        self.next_place += 1;
+        self.places.insert(key.clone(), place);
+        self.marked.insert(place);
+        // −1 differs from every real offset, so a new partition is returned at least once.
+        let (high_watermark, log_start) = (-1, -1);
+        let cached = CachedPartition { key, requested, high_watermark, log_start, watch: None };
+        self.order.insert(place, cached);
+    }
+
+    /// Marks the partitions that have changed, and returns their places.
+    fn mark_changed(&mut self) -> BTreeSet<u64> {
+        let mut changed = BTreeSet::from_iter(self.waiter.take_changed());
+        changed.retain(|place| self.order.contains_key(place));
+        self.marked.extend(&changed);
+        changed
+    }
+
+    fn partitions(&self, places: &BTreeSet<u64>) -> Vec<MarkedPartition> {
+        let partition = |place: &u64| {
+            let CachedPartition { key, requested, .. } = self.order.get(place)?;
+            Some(MarkedPartition { place: *place, key: key.clone(), requested: *requested })
+        };
+        places.iter().filter_map(partition).collect()
+    }
+
+    /// Stores the positions in a response. Returns whether the partition must be in the response.
+    fn note(&mut self, partition: &MarkedPartition, data: &PartitionData) -> bool {
+        let place = partition.place;
+        let Some(cached) = self.order.get_mut(&place) else { return true };
+        let mut is_changed = has_result(data);
+        is_changed |= cached.high_watermark != data.high_watermark;
+        is_changed |= cached.log_start != data.log_start_offset;
+        // −1 makes the next response include the partition, so that the client learns that the
+        // error is over.
+        cached.high_watermark = if data.error_code == 0 { data.high_watermark } else { -1 };
+        cached.log_start = data.log_start_offset;
+        if cached.watch.is_some() && is_idle(partition.requested, data, &self.conditions) {
+            self.marked.remove(&place);
+        }
+        if !data.records.is_empty() {
+            self.move_to_end(place);
+        }
+        is_changed
+    }
+
+    /// The partition stays marked.
+    fn move_to_end(&mut self, place: u64) {
+        let Some(cached) = self.order.remove(&place) else { return };
+        let end = self.next_place;
+        self.next_place += 1;
+        self.places.insert(cached.key.clone(), end);
+        self.order.insert(end, cached);
+        self.marked.remove(&place);
+        self.marked.insert(end);
+    }
+}
+
+/// Whether the client must get the result, even if the positions have not changed.
+fn has_result(data: &PartitionData) -> bool {
+    !data.records.is_empty()
+        || data.error_code != 0
+        || data.preferred_read_replica >= 0
+        || data.diverging_epoch.epoch >= 0
+}
+
+/// Whether there is nothing to return before the partition changes. If this is uncertain, returns
+/// `false`, and the next fetch reads the partition again. Examples: the response had no room for
+/// the records, or the client is ahead of the high watermark.
+fn is_idle(
+    requested: RequestedPartition,
+    data: &PartitionData,
+    conditions: &ReadConditions,
+) -> bool {
+    let readable_end = match conditions.is_read_committed {
+        true => data.last_stable_offset,
+        false => data.high_watermark,
+    };
+    !has_result(data)
+        && requested.last_fetched_epoch < 0
+        && (readable_end..=data.high_watermark).contains(&requested.fetch_offset)
+}
+
+/// The epoch after the largest one is 1, because 0 and −1 have other meanings.
+fn next_epoch(epoch: i32) -> i32 {
+    epoch.checked_add(1).unwrap_or(1)
+}
+
+/// Makes room for a session of `size` partitions. Evicts the session that was idle longest, if it
+/// was idle long enough. Otherwise evicts the smallest old session, if it is smaller than the new
+/// one.
+fn evict(sessions: &mut BTreeMap<i32, Entry>, size: usize, now_ms: i64) -> bool {
+    let is_old = |since_ms: i64| now_ms.saturating_sub(since_ms) > EVICTION_MS;
+    let silent = sessions.iter().min_by_key(|(_, entry)| entry.used_ms);
+    let silent = silent.filter(|(_, entry)| is_old(entry.used_ms)).map(|(id, _)| *id);
+    let small = || {
+        let old = sessions.iter().filter(|(_, entry)| is_old(entry.created_ms));
+        let small = old.min_by_key(|(_, entry)| entry.size);
+        small.filter(|(_, entry)| entry.size < size).map(|(id, _)| *id)
+    };
+    match silent.or_else(small) {
+        Some(id) => sessions.remove(&id).is_some(),
+        None => false,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,14 @@
+//! The partitions that a broker hosts: their logs, their replication, and reading from them.
+//!
+//! - [`shard`]: the threads that own the logs, and decide what each replica does.
+//! - [`replica_fetch`]: carries records from leaders to followers.
+//! - [`consumer_fetch`]: reads records for consumers.
+//! - [`leadership`]: finds the partition of a request, if this broker may serve it.
+//! - [`cluster_clock`]: decides whether retention may trust the clock of this broker.
+#![forbid(unsafe_code)]
+
+pub mod cluster_clock;
+pub mod consumer_fetch;
+pub mod leadership;
+pub mod replica_fetch;
+pub mod shard;

@@ -1,0 +1,478 @@
+//! The leader's responses to the fetches of one follower.
+//!
+//! A session lasts as long as its connection. A fetch only reads: the follower reports its durable
+//! progress in separate requests. The kernel sends the records from the segment files, so this code
+//! does not copy them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::replica_fetch::{Divergence, ReplicaFetchedPartition};
+use varve_protocol::messages::{ReplicaFetchRequest, ReplicaFetchResponse};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TopicIdPartition};
+use varve_protocol::wire::RecordSet;
+use varve_runtime::{clock, spawn};
+use varve_storage::{Disk, LogReader, ReadError};
+
+use super::outbox::SessionOutbox;
+use super::session::{
+    FetchSession, FollowerPosition, LeaderPositions, LeaderView, PositionCheck, check_position,
+};
+use super::throttle::FetchLimits;
+use crate::consumer_fetch::read::record_set;
+use crate::shard::error_codes::read_error;
+use crate::shard::{AttachedOutbox, PartitionHandle, Partitions, RoleView};
+
+/// The maximum wait of a fetch, whatever the request asks for.
+pub(crate) const WAIT_MS_MAX: i32 = 5_000;
+/// The maximum bytes of records in a response, whatever the request asks for. One batch is always
+/// sent, even if it is larger.
+pub(crate) const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// The limit for one partition in a response is at least this, however many others wait.
+const PARTITION_BYTES_MIN: usize = 1 << 20;
+
+/// The pause before throttled partitions are checked again.
+const THROTTLE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The leader's side of one follower's connection.
+#[derive(Debug, Default)]
+pub struct LeaderSession {
+    outbox: Arc<SessionOutbox>,
+    /// Guards the state of the session. Held for one pass, never across an await.
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    session: FetchSession,
+    /// Indexed by slot.
+    places: Vec<Option<FollowedPartition>>,
+    /// Whether the last read included records that may not be in the page cache.
+    reads_old_records: bool,
+}
+
+/// A partition that the follower fetches, and the attached outbox of the session.
+#[derive(Debug)]
+struct FollowedPartition {
+    handle: PartitionHandle,
+    _attached: AttachedOutbox,
+}
+
+/// A partition to read.
+struct Target {
+    slot: u32,
+    handle: PartitionHandle,
+    position: FollowerPosition,
+    has_positions: bool,
+}
+
+/// The result of reading one partition.
+pub(crate) enum ReadOutcome {
+    /// There is nothing to send. The partition keeps waiting.
+    Nothing,
+    /// The records do not fit into the response.
+    ResponseFull,
+    /// The throttle delays the records.
+    Throttled,
+    /// There are no records, but the follower gets the leader's positions. The partition keeps
+    /// waiting.
+    Positions(ReplicaFetchedPartition, LeaderPositions),
+    /// The response for the partition.
+    Response(ReplicaFetchedPartition),
+}
+
+impl LeaderSession {
+    /// The shard whose thread should serve this connection: the one of the first partition that the
+    /// follower fetches. If both brokers have the same number of shards, it has all partitions of
+    /// the connection. `None` if the follower fetches no partition, or still reads old records:
+    /// sending those would delay the appends of the shard.
+    pub fn shard(&self) -> Option<usize> {
+        let state = self.state.lock();
+        if state.reads_old_records {
+            return None;
+        }
+        state.places.iter().flatten().next().map(|place| place.handle.shard())
+    }
+
+    /// A fetch has arrived, so the one that still waits is answered now. Call this once for each
+    /// fetch that is passed to [`Self::fetch`].
+    pub fn on_next_request(&self) {
+        self.outbox.on_request();
+    }
+
+    /// A fetch that was announced by [`Self::on_next_request`] was rejected before [`Self::fetch`].
+    pub fn on_refused(&self) {
+        self.outbox.begin();
+    }
+
+    /// Processes one fetch, and returns its response.
+    pub async fn fetch(
+        &self,
+        partitions: &Partitions,
+        request: ReplicaFetchRequest,
+        limits: Option<FetchLimits>,
+    ) -> ReplicaFetchResponse {
+        let limits = limits.map(Arc::new);
+        let wait_ms = request.max_wait_ms.clamp(0, WAIT_MS_MAX);
+        let wait = Duration::from_millis(u64::try_from(wait_ms).unwrap_or(0));
+        let bytes_max = usize::try_from(request.max_bytes).unwrap_or(0).min(RESPONSE_BYTES_MAX);
+        self.outbox.begin();
+        let mut answers = self.state.lock().on_request(partitions, &self.outbox, &request);
+        let mut deadline = std::pin::pin!(tokio::time::sleep(wait));
+        let mut marked = Vec::new();
+        let has_timed_out = loop {
+            let has_next_request = self.outbox.drain(&mut marked);
+            let is_throttled =
+                self.read_marked(&mut marked, bytes_max, &limits, &mut answers).await;
+            if has_next_request || !answers.is_empty() {
+                break false;
+            }
+            tokio::select! {
+                biased;
+                () = self.outbox.woken() => {}
+                () = tokio::time::sleep(THROTTLE_CHECK_INTERVAL), if is_throttled => {}
+                () = &mut deadline => break true,
+            }
+        };
+        let mut state = self.state.lock();
+        if state.session.is_positions_update_due(has_timed_out, clock::monotonic_ms()) {
+            state.send_positions(&mut answers);
+        }
+        ReplicaFetchResponse { error_code: 0, partitions: answers }
+    }
+
+    /// Reads all partitions that may have records. Returns whether the throttle delayed any of
+    /// them.
+    async fn read_marked(
+        &self,
+        marked: &mut Vec<u32>,
+        bytes_max: usize,
+        limits: &Option<Arc<FetchLimits>>,
+        answers: &mut Vec<ReplicaFetchedPartition>,
+    ) -> bool {
+        let targets = self.state.lock().take_targets(marked);
+        if targets.is_empty() {
+            return false;
+        }
+        let limits = limits.clone();
+        let reads_old_records = !targets.iter().all(is_hot);
+        let (targets, outcomes) = if reads_old_records {
+            spawn::blocking(move || read_all(targets, bytes_max, limits.as_deref())).await
+        } else {
+            read_all(targets, bytes_max, limits.as_deref())
+        };
+        let is_throttled = outcomes.iter().any(|outcome| matches!(outcome, ReadOutcome::Throttled));
+        let mut state = self.state.lock();
+        state.reads_old_records = reads_old_records;
+        for (target, outcome) in targets.iter().zip(outcomes).rev() {
+            match outcome {
+                ReadOutcome::Nothing => {}
+                ReadOutcome::ResponseFull | ReadOutcome::Throttled => {
+                    state.session.put_back(target.slot)
+                }
+                ReadOutcome::Positions(answer, leader_positions) => {
+                    state.session.on_positions_sent(target.slot, leader_positions);
+                    answers.push(answer);
+                }
+                ReadOutcome::Response(answer) => {
+                    let leader_positions = positions_in(&answer);
+                    state.session.on_answered(target.slot, leader_positions);
+                    answers.push(answer);
+                }
+            }
+        }
+        is_throttled
+    }
+}
+
+impl State {
+    /// Applies the changes in the request. Returns errors for the partitions that this broker does
+    /// not have.
+    fn on_request(
+        &mut self,
+        partitions: &Partitions,
+        outbox: &Arc<SessionOutbox>,
+        request: &ReplicaFetchRequest,
+    ) -> Vec<ReplicaFetchedPartition> {
+        for forgotten in &request.forgotten {
+            let partition = PartitionIndex(forgotten.partition);
+            self.forget(&TopicIdPartition { topic_id: forgotten.topic_id, partition });
+        }
+        let mut refused = Vec::new();
+        for requested in &request.partitions {
+            let partition = PartitionIndex(requested.partition);
+            let tp = TopicIdPartition { topic_id: requested.topic_id, partition };
+            let Some(handle) = partitions.get(&tp) else {
+                self.forget(&tp);
+                refused.push(refusal(tp, ErrorCode::UnknownTopicOrPartition, -1));
+                continue;
+            };
+            let position = FollowerPosition {
+                leader_epoch: LeaderEpoch(requested.leader_epoch),
+                fetch_offset: Offset(requested.fetch_offset),
+                last_fetched_epoch: LeaderEpoch(requested.last_fetched_epoch),
+            };
+            let (slot, _) = self.session.on_fetch_position(tp, position);
+            self.place(slot, handle, outbox);
+        }
+        refused
+    }
+
+    /// Attaches the session to a partition, unless it has the same handle already. The id alone
+    /// does not show a change: a log that was closed and opened again has a new handle, but the
+    /// same id.
+    fn place(&mut self, slot: u32, handle: PartitionHandle, outbox: &Arc<SessionOutbox>) {
+        let index = slot as usize;
+        if self.places.len() <= index {
+            self.places.resize_with(index + 1, || None);
+        }
+        if !self.places[index].as_ref().is_some_and(|place| place.handle.is_same(&handle)) {
+            let attached = handle.attach_outbox(Arc::clone(outbox) as _, slot);
+            self.places[index] = Some(FollowedPartition { handle, _attached: attached });
+        }
+    }
+
+    fn forget(&mut self, tp: &TopicIdPartition) {
+        if let Some(slot) = self.session.on_forgotten(tp) {
+            self.places[slot as usize] = None;
+        }
+    }
+
+    fn take_targets(&mut self, marked: &mut Vec<u32>) -> Vec<Target> {
+        for slot in marked.drain(..) {
+            self.session.on_marked(slot);
+        }
+        let mut targets = Vec::with_capacity(self.session.ready_count());
+        while let Some((slot, position, has_positions)) = self.session.take_ready() {
+            let place = self.places[slot as usize].as_ref().expect("what is followed has a place");
+            targets.push(Target { slot, handle: place.handle.clone(), position, has_positions });
+        }
+        targets
+    }
+
+    /// Adds the leader's positions of the waiting partitions, if they have changed since the
+    /// follower got them.
+    fn send_positions(&mut self, answers: &mut Vec<ReplicaFetchedPartition>) {
+        for slot in self.session.outdated() {
+            let Some(FollowedPartition { handle, .. }) = &self.places[slot as usize] else {
+                continue;
+            };
+            let now = positions(handle);
+            if let Some(tp) = self.session.update_positions(slot, now, handle.log_end()) {
+                answers.push(accepted(tp, &handle.role(), now));
+            }
+        }
+    }
+}
+
+fn positions(handle: &PartitionHandle) -> LeaderPositions {
+    // The log start first: it never passes a high watermark that is read later.
+    let log_start = handle.log_start();
+    let cleaned_end = handle.reader().cleaned_end();
+    LeaderPositions { high_watermark: handle.high_watermark(), log_start, cleaned_end }
+}
+
+/// Whether reading the target does not block. If there is nothing to read, it never does.
+fn is_hot(target: &Target) -> bool {
+    let (from, reader) = (target.position.fetch_offset, target.handle.reader());
+    from >= reader.log_end() || reader.is_hot(from)
+}
+
+fn read_all(
+    targets: Vec<Target>,
+    bytes_max: usize,
+    limits: Option<&FetchLimits>,
+) -> (Vec<Target>, Vec<ReadOutcome>) {
+    let turn = PARTITION_BYTES_MIN.max(bytes_max / targets.len().max(1));
+    let mut bytes = 0;
+    let mut outcomes = Vec::with_capacity(targets.len());
+    for target in &targets {
+        let room = bytes_max.saturating_sub(bytes);
+        let outcome = if room == 0 && bytes > 0 {
+            ReadOutcome::ResponseFull
+        } else {
+            read_throttled(target, room.min(turn), bytes == 0, limits)
+        };
+        if let ReadOutcome::Response(answer) = &outcome {
+            bytes += answer.records.len();
+        }
+        outcomes.push(outcome);
+    }
+    (targets, outcomes)
+}
+
+/// Like [`read_target`], for a replica that may be throttled. Only records are delayed. The
+/// follower learns at once that it must truncate its log, or that the leader has changed.
+fn read_throttled(
+    target: &Target,
+    bytes_max: usize,
+    is_first: bool,
+    limits: Option<&FetchLimits>,
+) -> ReadOutcome {
+    let tp = target.handle.partition();
+    let throttle =
+        limits.and_then(|limits| Some((limits, limits.room(&tp, clock::monotonic_ms())?)));
+    let Some((limits, room)) = throttle else { return read_target(target, bytes_max, is_first) };
+    let has_records = target.position.fetch_offset < target.handle.reader().log_end();
+    if room == 0 && has_records && target.has_positions {
+        return ReadOutcome::Throttled;
+    }
+    // A batch that exceeds the quota is sent, and the next one waits until the quota has recovered.
+    match read_target(target, bytes_max.min(room.max(1)), is_first) {
+        ReadOutcome::Response(answer) => {
+            limits.spend(&tp, answer.records.len());
+            ReadOutcome::Response(answer)
+        }
+        // The quota was too small, not the response.
+        ReadOutcome::ResponseFull => ReadOutcome::Throttled,
+        outcome => outcome,
+    }
+}
+
+fn read_target(target: &Target, bytes_max: usize, is_first: bool) -> ReadOutcome {
+    let Target { handle, position, has_positions, .. } = target;
+    let role = handle.role();
+    let leader_partition = LeaderPartition {
+        partition: handle.partition(),
+        role: &role,
+        reader: handle.reader(),
+        leader_positions: positions(handle),
+    };
+    read_partition(&leader_partition, *position, *has_positions, |log_end| {
+        read(target, log_end, bytes_max, is_first)
+    })
+}
+
+/// The state of a leader's partition when it checks a follower's position.
+pub(crate) struct LeaderPartition<'a, D: Disk> {
+    pub(crate) partition: TopicIdPartition,
+    pub(crate) role: &'a RoleView,
+    pub(crate) reader: &'a LogReader<D>,
+    pub(crate) leader_positions: LeaderPositions,
+}
+
+/// Compares a follower's position with the leader's log, and builds the response. `read` returns
+/// the records from the position up to the given end offset.
+pub(crate) fn read_partition<D: Disk>(
+    leader_partition: &LeaderPartition<'_, D>,
+    position: FollowerPosition,
+    has_positions: bool,
+    read: impl FnOnce(Offset) -> Result<RecordSet, ReadError>,
+) -> ReadOutcome {
+    let LeaderPartition { partition: tp, role, reader, leader_positions } = *leader_partition;
+    let view = LeaderView {
+        role: role.name,
+        leader_epoch: role.leader_epoch,
+        log_start: leader_positions.log_start,
+        log_end: reader.log_end(),
+    };
+    let refused = |code| ReadOutcome::Response(refusal(tp, code, role.leader_epoch.0));
+    match check_position(view, position, |epoch| reader.end_offset_for_epoch(epoch)) {
+        PositionCheck::NotLeader => refused(ErrorCode::NotLeaderOrFollower),
+        PositionCheck::Fenced => refused(ErrorCode::FencedLeaderEpoch),
+        PositionCheck::UnknownEpoch => refused(ErrorCode::UnknownLeaderEpoch),
+        PositionCheck::Diverging { epoch, end_offset } => {
+            let diverging = Divergence { epoch: epoch.0, end_offset: end_offset.0 };
+            ReadOutcome::Response(ReplicaFetchedPartition {
+                diverging,
+                ..accepted(tp, role, leader_positions)
+            })
+        }
+        PositionCheck::OutOfRange => ReadOutcome::Response(ReplicaFetchedPartition {
+            log_start: leader_positions.log_start.0,
+            ..refusal(tp, ErrorCode::OffsetOutOfRange, role.leader_epoch.0)
+        }),
+        PositionCheck::Nothing if has_positions => ReadOutcome::Nothing,
+        PositionCheck::Nothing => {
+            ReadOutcome::Positions(accepted(tp, role, leader_positions), leader_positions)
+        }
+        PositionCheck::Records => match read(view.log_end) {
+            // The records may lack tombstones after the cleaned end of the response. The change
+            // marks the partition, so it is read again.
+            Ok(_) if reader.cleaned_end() != leader_positions.cleaned_end => {
+                ReadOutcome::ResponseFull
+            }
+            Ok(records) if records.is_empty() => ReadOutcome::ResponseFull,
+            Ok(records) => ReadOutcome::Response(ReplicaFetchedPartition {
+                records,
+                ..accepted(tp, role, leader_positions)
+            }),
+            Err(error) => {
+                if error.is_unexpected() {
+                    tracing::error!(
+                        partition = %tp, offset = position.fetch_offset.0, %error,
+                        "failed to read records"
+                    );
+                }
+                ReadOutcome::Response(ReplicaFetchedPartition {
+                    log_start: leader_positions.log_start.0,
+                    ..refusal(tp, read_error(&error), role.leader_epoch.0)
+                })
+            }
+        },
+    }
+}
+
+/// The leader's positions that a response confirms to the follower. `None` if the follower must
+/// truncate its log, because it still needs the confirmation that the remaining logs match.
+pub(crate) fn positions_in(answer: &ReplicaFetchedPartition) -> Option<LeaderPositions> {
+    let is_accepted = answer.high_watermark >= 0 && answer.diverging.epoch < 0;
+    is_accepted.then_some(LeaderPositions {
+        high_watermark: Offset(answer.high_watermark),
+        log_start: Offset(answer.log_start),
+        cleaned_end: Offset(answer.cleaned_end),
+    })
+}
+
+/// The first response of a session and the one to a repeated position are always checked. Otherwise
+/// a follower could fail on the same recent batch forever, because `sendfile` cannot read it or its
+/// checksum is wrong, and this broker would never notice.
+fn read(
+    target: &Target,
+    log_end: Offset,
+    bytes_max: usize,
+    is_first: bool,
+) -> Result<RecordSet, ReadError> {
+    let Target { handle, position, has_positions, .. } = target;
+    let (reader, from) = (handle.reader(), position.fetch_offset);
+    // No CRC covers the leader epoch of a batch. A follower can check it only if one value is possible.
+    let has_one_epoch = position.last_fetched_epoch == position.leader_epoch;
+    let read = match *has_positions && has_one_epoch {
+        true => reader.read_for_follower(from, bytes_max, log_end, is_first),
+        false => reader.read(from, bytes_max, log_end, is_first),
+    };
+    read.map(record_set).inspect_err(|error| handle.report(error))
+}
+
+pub(crate) fn accepted(
+    tp: TopicIdPartition,
+    role: &RoleView,
+    leader_positions: LeaderPositions,
+) -> ReplicaFetchedPartition {
+    ReplicaFetchedPartition {
+        topic_id: tp.topic_id,
+        partition: tp.partition.0,
+        leader_epoch: role.leader_epoch.0,
+        epoch_start: role.epoch_start.0,
+        high_watermark: leader_positions.high_watermark.0,
+        log_start: leader_positions.log_start.0,
+        cleaned_end: leader_positions.cleaned_end.0,
+        ..ReplicaFetchedPartition::default()
+    }
+}
+
+pub(crate) fn refusal(
+    tp: TopicIdPartition,
+    code: ErrorCode,
+    leader_epoch: i32,
+) -> ReplicaFetchedPartition {
+    ReplicaFetchedPartition {
+        topic_id: tp.topic_id,
+        partition: tp.partition.0,
+        error_code: code.code(),
+        leader_epoch,
+        ..ReplicaFetchedPartition::default()
+    }
+}

@@ -1,0 +1,161 @@
+//! Sends appends to the shards.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use varve_protocol::records::ValidatedBatch;
+use varve_protocol::vocabulary::{Acks, LeaderEpoch};
+use varve_runtime::clock;
+use varve_storage::{AppendOrigin, TransactionCheck};
+
+use super::command::{AppendItem, AppendResponse, Command, ProduceError};
+use super::handle::PartitionHandle;
+use super::message::{Message, PendingAnswer};
+use super::stamps::AppendStamps;
+
+/// The timeout of an append by this broker itself, which has no timeout from a client.
+const INTERNAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+type AppendResults = Vec<Result<AppendResponse, ProduceError>>;
+
+/// Appends that were sent to their shards, or that wait for room in a queue.
+#[derive(Debug)]
+pub struct StartedAppend {
+    /// Commands whose queue was full.
+    unsent: Vec<(mpsc::Sender<Message>, Message)>,
+    /// For each shard: the receiver of the response, and the indexes of the batches that it covers.
+    parts: Vec<(PendingAnswer<AppendResults>, Vec<usize>)>,
+    results: Vec<Option<Result<AppendResponse, ProduceError>>>,
+    stamps: Arc<AppendStamps>,
+}
+
+impl PartitionHandle {
+    /// Appends batches in their order, in the leader epoch `epoch`. Returns a result for each of
+    /// them when `acks` is satisfied.
+    pub async fn append_all(
+        &self,
+        batches: Vec<(ValidatedBatch, Option<TransactionCheck>)>,
+        epoch: LeaderEpoch,
+        origin: AppendOrigin,
+        acks: Acks,
+    ) -> AppendResults {
+        let batches = batches.into_iter().map(|(batch, check)| (self.clone(), batch, check));
+        start_append(batches.collect(), Some(epoch), origin, acks, INTERNAL_TIMEOUT).wait().await
+    }
+
+    pub async fn append(
+        &self,
+        batch: ValidatedBatch,
+        epoch: LeaderEpoch,
+        origin: AppendOrigin,
+        acks: Acks,
+    ) -> Result<AppendResponse, ProduceError> {
+        let mut results = self.append_all(vec![(batch, None)], epoch, origin, acks).await;
+        results.pop().expect("one batch has one result")
+    }
+}
+
+/// Sends batches to their shards, in the order of the calls. A client's transactional batch needs a
+/// [`TransactionCheck`], or the log rejects it. Each shard gets one command. This
+/// function never waits: if a queue is full, [`StartedAppend::wait`] sends the command. Until then,
+/// the caller must hold back later appends that must keep their order (see
+/// [`StartedAppend::is_blocked`]).
+pub fn start_append(
+    batches: Vec<(PartitionHandle, ValidatedBatch, Option<TransactionCheck>)>,
+    epoch: Option<LeaderEpoch>,
+    origin: AppendOrigin,
+    acks: Acks,
+    timeout: Duration,
+) -> StartedAppend {
+    let timeout_ms = i64::try_from(timeout.as_millis()).unwrap_or(i64::MAX);
+    let deadline_ms = clock::monotonic_ms().saturating_add(timeout_ms);
+    let mut started = StartedAppend {
+        unsent: Vec::new(),
+        parts: Vec::new(),
+        results: std::iter::repeat_with(|| None).take(batches.len()).collect(),
+        stamps: Arc::new(AppendStamps::sent(clock::now())),
+    };
+    let mut by_shard: Vec<(PartitionHandle, Vec<AppendItem>, Vec<usize>)> = Vec::new();
+    for (index, (handle, batch, transaction)) in batches.into_iter().enumerate() {
+        let item = AppendItem { partition: handle.partition(), batch, epoch, transaction };
+        let shard = handle.shard();
+        match by_shard.iter_mut().find(|(other, _, _)| other.shard() == shard) {
+            Some((_, items, indexes)) => {
+                items.push(item);
+                indexes.push(index);
+            }
+            None => by_shard.push((handle, vec![item], vec![index])),
+        }
+    }
+    for (handle, items, indexes) in by_shard {
+        let queued = if origin == AppendOrigin::Leader {
+            let bytes = items.iter().map(|item| item.batch.bytes.len() as u64).sum();
+            let Some(queued) = handle.queue_capacity().take(bytes) else {
+                for (item, index) in items.into_iter().zip(indexes) {
+                    started.results[index] = Some(Err(ProduceError::QueueFull));
+                    if item.batch.header.has_producer() {
+                        let (partition, header) = (item.partition, item.batch.header);
+                        let error = ProduceError::QueueFull;
+                        let command = Command::NoteRefusal { partition, header, error };
+                        started.send(&handle, Message::Command(command));
+                    }
+                }
+                continue;
+            };
+            Some(queued)
+        } else {
+            None
+        };
+        let (answer, answered) = PendingAnswer::channel();
+        let command = Command::Append { items, origin, acks, deadline_ms, answer };
+        started.parts.push((answered, indexes));
+        // If the shard has stopped, the command is dropped, and the response channel closes.
+        let message = Message::Append(command, Arc::clone(&started.stamps), queued);
+        started.send(&handle, message);
+    }
+    started
+}
+
+impl StartedAppend {
+    fn send(&mut self, handle: &PartitionHandle, message: Message) {
+        if let Err(mpsc::error::TrySendError::Full(message)) = handle.queue().try_send(message) {
+            self.unsent.push((handle.queue().clone(), message));
+        }
+    }
+
+    /// Whether the queue of a shard was full. Until [`Self::wait`] returns, later appends of the
+    /// same producer could overtake this one.
+    pub fn is_blocked(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
+    /// The latency measurements of the append.
+    pub fn stamps(&self) -> Arc<AppendStamps> {
+        Arc::clone(&self.stamps)
+    }
+
+    /// Waits for all results, and returns them in the order of the batches.
+    pub async fn wait(mut self) -> Vec<Result<AppendResponse, ProduceError>> {
+        for (queue, message) in self.unsent {
+            // An error means that the shard has stopped, as in `start_append`.
+            let _ = queue.send(message).await;
+        }
+        for (answered, indexes) in self.parts {
+            match answered.receive().await {
+                Some(results) => {
+                    for (index, result) in indexes.into_iter().zip(results) {
+                        self.results[index] = Some(result);
+                    }
+                }
+                None => {
+                    for index in indexes {
+                        self.results[index] = Some(Err(ProduceError::ShuttingDown));
+                    }
+                }
+            }
+        }
+        let decided = self.results.into_iter();
+        decided.map(|result| result.expect("every batch is in one part")).collect()
+    }
+}

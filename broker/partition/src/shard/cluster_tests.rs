@@ -1,0 +1,356 @@
+//! Three cores over simulated disks replicate one partition. The test passes the messages between
+//! them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use varve_protocol::records::{
+    BatchBuilder, BatchOrigin, Compression, NewRecord, ValidatedBatch, ValidationLimits,
+    validate_batch,
+};
+use varve_protocol::vocabulary::{
+    Acks, BrokerId, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
+};
+use varve_protocol::wire::RecordSet;
+use varve_storage::config::{LogConfig, ShardId, ShardOptions};
+use varve_storage::{AppendOrigin, LogShard, ReadError, SimDisk};
+
+use super::command::{AppendItem, Command, DeleteRecordsError, Effect, NewLog, Outcome};
+use super::core::{CoreSettings, Now, ShardCore};
+use super::replica::{
+    DurableProgress, FetchPosition, Fetched, IsrResponse, IsrResult, PartitionRole, ProposedIsr,
+    ReplicaAppend, ReplicaRack, ReplicaRole,
+};
+use crate::replica_fetch::plan::read_answer;
+use crate::replica_fetch::serve::{LeaderPartition, ReadOutcome, read_partition};
+use crate::replica_fetch::session::{FollowerPosition, LeaderPositions};
+
+mod acknowledging;
+mod cleaning;
+mod corruption;
+mod deletions;
+mod elections;
+mod epochs;
+mod following;
+mod refusals;
+mod several_corrupt;
+mod transactions;
+
+const TIP: TopicIdPartition =
+    TopicIdPartition { topic_id: TopicId(7), partition: PartitionIndex(0) };
+/// The receiver of responses that no test checks.
+const NOBODY: u32 = 0;
+
+fn batch(value: &str) -> ValidatedBatch {
+    batch_of(&[value])
+}
+
+fn batch_of(values: &[&str]) -> ValidatedBatch {
+    let mut builder = BatchBuilder::new(Compression::None);
+    for value in values {
+        let value = Some(value.as_bytes());
+        let record = NewRecord { timestamp: TimestampMs(1_000), value, ..NewRecord::default() };
+        builder.push(record).unwrap();
+    }
+    let limits = ValidationLimits { origin: BatchOrigin::Client, ..ValidationLimits::default() };
+    validate_batch(builder.build().unwrap(), &limits).unwrap()
+}
+
+struct Node {
+    disk: SimDisk,
+    core: ShardCore<SimDisk, u32>,
+    /// The position from which this node would fetch.
+    position: Option<FetchPosition>,
+    /// The progress reports for the leader.
+    progress: Vec<DurableProgress>,
+    /// The proposals for the controller.
+    proposals: Vec<ProposedIsr>,
+    output: Vec<String>,
+}
+
+impl Node {
+    fn new(id: i32, disk: SimDisk) -> Self {
+        let wall = TimestampMs(1_000);
+        // Small files, so that the simulated disk stays small.
+        let options = ShardOptions { journal_file_bytes: 64 << 10, ..ShardOptions::default() };
+        let (logs, _) = LogShard::open(disk.clone(), ShardId(0), options, wall).unwrap();
+        let settings = CoreSettings { broker: BrokerId(id), lag_ms_max: 1_000 };
+        let core = ShardCore::new(settings, logs);
+        let (progress, proposals) = (Vec::new(), Vec::new());
+        let mut node = Self { disk, core, position: None, progress, proposals, output: Vec::new() };
+        let log = NewLog { partition: TIP, config: Arc::new(LogConfig::default()) };
+        node.command(Command::Create { logs: vec![log], answer: NOBODY }, 0);
+        node.commit();
+        node.output.clear();
+        node
+    }
+
+    fn command(&mut self, command: Command<u32>, now_ms: i64) {
+        let now = Now { wall: TimestampMs(1_000 + now_ms), monotonic_ms: now_ms };
+        self.core.on_command(command, now);
+        self.drain();
+    }
+
+    fn drain(&mut self) {
+        let effects: Vec<_> = self.core.take_effects().collect();
+        for effect in effects {
+            match effect {
+                Effect::HighWatermark { high_watermark, .. } => {
+                    self.output.push(format!("hw={high_watermark}"));
+                }
+                Effect::Answer { to: NOBODY, .. } => {}
+                Effect::Answer { to, outcome: Outcome::Appended(results) } => {
+                    let result = match &results[0] {
+                        Ok(answer) => answer.base_offset.to_string(),
+                        Err(error) => error.to_string(),
+                    };
+                    self.output.push(format!("{to}:{result}"));
+                }
+                Effect::Answer { outcome: Outcome::ReplicaAppended(results), .. } => {
+                    match &results[0] {
+                        Ok(position) => self.position = Some(*position),
+                        Err(error) => self.output.push(error.to_string()),
+                    }
+                }
+                Effect::Answer { to, outcome: Outcome::RecordsDeleted(result) } => {
+                    let result = result.map_or_else(|error| error.to_string(), |at| at.to_string());
+                    self.output.push(format!("{to}:start={result}"));
+                }
+                Effect::Follow(position) => self.position = Some(position),
+                Effect::Unfollow { .. } => self.position = None,
+                Effect::FollowerDurable(progress) => self.progress.push(progress),
+                Effect::ProposeIsr(proposal) => self.proposals.push(proposal),
+                _ => {}
+            }
+        }
+    }
+
+    fn commit(&mut self) {
+        while let Some(job) = self.core.poll_commit() {
+            self.core.on_committed(job.run());
+        }
+        self.drain();
+    }
+
+    /// Runs a turn of maintenance.
+    fn maintain(&mut self, now_ms: i64) {
+        let now = Now { wall: TimestampMs(1_000 + now_ms), monotonic_ms: now_ms };
+        for job in self.core.poll_maintenance(now) {
+            self.core.on_maintained(job.run(), now).unwrap();
+        }
+        self.drain();
+    }
+
+    fn log(&self) -> Vec<(i64, i32)> {
+        let reader = self.core.reader(&TIP).unwrap();
+        let mut batches = Vec::new();
+        for header in varve_protocol::records::Batches::new(self.bytes(reader.log_start())) {
+            let header = *header.unwrap().header();
+            batches.push((header.base_offset.0, header.partition_leader_epoch.0));
+        }
+        batches
+    }
+
+    fn bytes(&self, from: Offset) -> Bytes {
+        self.read(from, usize::MAX).unwrap()
+    }
+
+    fn read(&self, from: Offset, bytes_max: usize) -> Result<Bytes, ReadError> {
+        let reader = self.core.reader(&TIP).unwrap();
+        let read = reader.read_for_follower(from, bytes_max, reader.log_end(), true)?;
+        let mut bytes = BytesMut::new();
+        for slice in read.slices {
+            bytes.extend_from_slice(&slice.bytes().unwrap());
+        }
+        Ok(bytes.freeze())
+    }
+
+    /// Like [`Self::read`], but checks every batch, and reports corruption to the shard.
+    fn read_and_report(
+        &mut self,
+        from: Offset,
+        bytes_max: usize,
+        now_ms: i64,
+    ) -> Result<Bytes, ReadError> {
+        let reader = self.core.reader(&TIP).unwrap();
+        let read = reader.read(from, bytes_max, reader.log_end(), true);
+        let read = read.map(|read| read.slices.iter().flat_map(|it| it.bytes().unwrap()).collect());
+        if let Err(ReadError::Corrupt(corruption)) = &read {
+            self.command(Command::ReportCorruption { corruption: corruption.clone() }, now_ms);
+        }
+        read
+    }
+
+    /// Answers a fetch as a session does. `None` for an error that the fetcher retries.
+    fn serve(&mut self, position: FetchPosition, bytes_max: usize, now_ms: i64) -> Option<Fetched> {
+        let FetchPosition { leader_epoch, fetch_offset, last_fetched_epoch, .. } = position;
+        let (role, reader) = (&self.core.role(&TIP).unwrap(), &self.core.reader(&TIP).unwrap());
+        let high_watermark = self.core.high_watermark(&TIP).unwrap();
+        let leader_positions = LeaderPositions {
+            high_watermark,
+            log_start: reader.log_start(),
+            cleaned_end: reader.cleaned_end(),
+        };
+        let partition = LeaderPartition { partition: TIP, role, reader, leader_positions };
+        let position = FollowerPosition { leader_epoch, fetch_offset, last_fetched_epoch };
+        let read = |_| self.read_and_report(fetch_offset, bytes_max, now_ms).map(RecordSet::from);
+        match read_partition(&partition, position, false, read) {
+            ReadOutcome::Positions(answer, _) | ReadOutcome::Response(answer) => {
+                read_answer(answer)
+            }
+            _ => None,
+        }
+    }
+}
+
+struct World {
+    nodes: BTreeMap<i32, Node>,
+    leader: i32,
+    leader_epoch: i32,
+    partition_epoch: i32,
+    elr: Vec<BrokerId>,
+    recovery: Option<varve_replication::Recovery>,
+    /// The limit for the records of one fetch. One batch is always returned.
+    fetch_bytes_max: usize,
+    min_in_sync: usize,
+    min_domains: usize,
+    now_ms: i64,
+}
+
+impl World {
+    fn new() -> Self {
+        let node = |id| (id, Node::new(id, SimDisk::new(u64::try_from(id).unwrap())));
+        let mut world = Self {
+            nodes: (1..=3).map(node).collect(),
+            leader: 1,
+            leader_epoch: 0,
+            partition_epoch: 0,
+            elr: Vec::new(),
+            recovery: None,
+            fetch_bytes_max: usize::MAX,
+            min_in_sync: 1,
+            min_domains: 1,
+            now_ms: 0,
+        };
+        world.elect(1, &[1, 2, 3]);
+        world
+    }
+
+    fn role(&self, isr: &[i32]) -> PartitionRole {
+        let rack = |id: i32| Some(Arc::from(if id == 3 { "b" } else { "a" }));
+        PartitionRole {
+            partition: TIP,
+            leader: Some(BrokerId(self.leader)),
+            leader_epoch: LeaderEpoch(self.leader_epoch),
+            partition_epoch: self.partition_epoch,
+            replicas: (1..=3).map(|id| ReplicaRack { id: BrokerId(id), rack: rack(id) }).collect(),
+            isr: isr.iter().map(|id| BrokerId(*id)).collect(),
+            elr: self.elr.clone(),
+            recovery: self.recovery,
+            min_insync_replicas: self.min_in_sync,
+            min_insync_domains: self.min_domains,
+        }
+    }
+
+    /// Elects a new leader, and sends the role to all nodes.
+    fn elect(&mut self, leader: i32, isr: &[i32]) {
+        (self.leader, self.leader_epoch) = (leader, self.leader_epoch + 1);
+        self.assign(isr);
+    }
+
+    /// Changes the ISR, and sends the role to all nodes.
+    fn assign(&mut self, isr: &[i32]) {
+        self.partition_epoch += 1;
+        let (role, now_ms) = (self.role(isr), self.now_ms);
+        for node in self.nodes.values_mut() {
+            let roles = vec![role.clone()];
+            node.command(Command::SetRoles { roles, answer: NOBODY }, now_ms);
+        }
+    }
+
+    fn node(&mut self, id: i32) -> &mut Node {
+        self.nodes.get_mut(&id).unwrap()
+    }
+
+    fn produce(&mut self, at: i32, answer: u32, acks: Acks, value: &str) {
+        let batch = batch(value);
+        let items = vec![AppendItem { partition: TIP, batch, epoch: None, transaction: None }];
+        let (origin, deadline_ms) = (AppendOrigin::Leader, self.now_ms + 10_000);
+        let now_ms = self.now_ms;
+        let command = Command::Append { items, origin, acks, deadline_ms, answer };
+        self.node(at).command(command, now_ms);
+    }
+
+    /// Runs one fetch, as the leader's session would answer it. The records are not durable yet.
+    fn fetch(&mut self, at: i32) {
+        let position = self.node(at).position.expect("it follows");
+        let (from, bytes_max, now_ms) = (position.fetch_offset, self.fetch_bytes_max, self.now_ms);
+        let Some(fetched) = self.node(position.leader.0).serve(position, bytes_max, now_ms) else {
+            return;
+        };
+        let leader_epoch = position.leader_epoch;
+        let append = ReplicaAppend { partition: TIP, leader_epoch, fetch_offset: from, fetched };
+        self.node(at).command(Command::ReplicaAppend { appends: vec![append], answer: 99 }, now_ms);
+    }
+
+    /// Delivers all progress reports of a follower to its leader.
+    fn deliver_progress(&mut self, at: i32) {
+        let now_ms = self.now_ms;
+        for DurableProgress { leader, progress } in std::mem::take(&mut self.node(at).progress) {
+            let command = Command::FollowerProgress {
+                follower: BrokerId(at),
+                broker_epoch: 5,
+                progress: vec![progress],
+            };
+            self.node(leader.0).command(command, now_ms);
+        }
+    }
+
+    /// Fetches until the follower has everything, makes it durable, and reports it.
+    fn catch_up(&mut self, at: i32) {
+        loop {
+            let before = self.node(at).position;
+            self.fetch(at);
+            if self.node(at).position == before {
+                break;
+            }
+        }
+        self.node(at).commit();
+        self.deliver_progress(at);
+    }
+
+    /// The effects of a node since the last call.
+    fn output(&mut self, at: i32) -> String {
+        std::mem::take(&mut self.node(at).output).join(" ")
+    }
+
+    /// Commits the leader's ISR proposal, if there is one.
+    fn grant(&mut self) -> String {
+        let leader = self.leader;
+        let Some(proposal) = self.node(leader).proposals.pop() else { return String::new() };
+        let isr: Vec<BrokerId> = proposal.isr.keys().copied().collect();
+        self.partition_epoch += 1;
+        let answer = IsrResponse {
+            partition: TIP,
+            leader_epoch: proposal.leader_epoch,
+            partition_epoch: proposal.partition_epoch,
+            verdict: IsrResult::Committed {
+                isr: isr.clone(),
+                partition_epoch: self.partition_epoch,
+            },
+        };
+        let now_ms = self.now_ms;
+        self.node(leader).command(Command::IsrResponses { answers: vec![answer] }, now_ms);
+        isr.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+    }
+
+    fn tick(&mut self, by_ms: i64) {
+        self.now_ms += by_ms;
+        let now = Now { wall: TimestampMs(1_000 + self.now_ms), monotonic_ms: self.now_ms };
+        for node in self.nodes.values_mut() {
+            node.core.on_tick(now);
+            node.drain();
+        }
+    }
+}

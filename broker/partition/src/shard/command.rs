@@ -1,0 +1,242 @@
+//! Commands, responses and effects of a log shard.
+
+use std::sync::Arc;
+
+use thiserror::Error;
+use varve_protocol::records::{BatchHeader, ValidatedBatch};
+use varve_protocol::vocabulary::{
+    Acks, BrokerId, LeaderEpoch, Offset, TimestampMs, TopicIdPartition,
+};
+use varve_storage::config::LogConfig;
+use varve_storage::{
+    AppendError, AppendOrigin, Corruption, DirectoryFailed, LogSetError, ProducerSummary,
+    TransactionCheck, TruncateError,
+};
+
+use super::replica::{
+    DurableProgress, FetchPosition, FollowerProgress, IsrResponse, PartitionRole, ProposedIsr,
+    ReplicaAppend, ReplicaAppendError,
+};
+use crate::shard::typed_answer::typed_answers;
+
+#[derive(Debug)]
+pub struct AppendItem {
+    pub partition: TopicIdPartition,
+    pub batch: ValidatedBatch,
+    /// The leader epoch that the batch requires. `None` accepts any epoch.
+    pub epoch: Option<LeaderEpoch>,
+    /// The verification of a client's transactional batch. `None` for all other batches.
+    pub transaction: Option<TransactionCheck>,
+}
+
+/// A log to create.
+#[derive(Clone, Debug)]
+pub struct NewLog {
+    pub partition: TopicIdPartition,
+    pub config: Arc<LogConfig>,
+}
+
+/// A command for a shard. `A` identifies the receiver of the response. The shard does not look into
+/// it.
+#[derive(Debug)]
+pub enum Command<A> {
+    /// Appends batches in the given order. One response covers all of them.
+    Append {
+        items: Vec<AppendItem>,
+        origin: AppendOrigin,
+        acks: Acks,
+        /// The deadline, in milliseconds of the monotonic clock.
+        deadline_ms: i64,
+        answer: A,
+    },
+    /// Remembers that a client's batch was refused before it reached the shard. It has no response.
+    NoteRefusal { partition: TopicIdPartition, header: BatchHeader, error: ProduceError },
+    /// Creates logs. A log that exists already is not an error.
+    Create { logs: Vec<NewLog>, answer: A },
+    /// Deletes logs. A log that does not exist is not an error.
+    Delete { partitions: Vec<TopicIdPartition>, answer: A },
+    /// Like `Delete`, but sets the records aside.
+    SetAside { partitions: Vec<TopicIdPartition>, answer: A },
+    /// These logs should exist at the start, but do not.
+    ReportMissing { partitions: Vec<TopicIdPartition>, answer: A },
+    /// Every log of the metadata exists, so later logs are not in doubt.
+    ReportComplete,
+    /// Changes the settings of logs.
+    SetConfig { configs: Vec<(TopicIdPartition, Arc<LogConfig>)>, answer: A },
+    /// Advances the start of a log to an offset, at most to the last stable offset. `None` stands
+    /// for the last stable offset.
+    DeleteRecords {
+        partition: TopicIdPartition,
+        before: Option<Offset>,
+        /// The deadline, in milliseconds of the monotonic clock.
+        deadline_ms: i64,
+        answer: A,
+    },
+    /// Returns the state of a log's idempotent producers.
+    DescribeProducers { partition: TopicIdPartition, answer: A },
+    /// Applies the roles that the metadata assigns to partitions. A role that is older than the
+    /// current one changes nothing.
+    SetRoles { roles: Vec<PartitionRole>, answer: A },
+    /// Applies what leaders returned for this broker's fetches.
+    ReplicaAppend { appends: Vec<ReplicaAppend>, answer: A },
+    /// Processes the progress that a follower reports. It has no response.
+    FollowerProgress { follower: BrokerId, broker_epoch: i64, progress: Vec<FollowerProgress> },
+    /// Returns the lag of every follower of the partitions that this broker leads.
+    DescribeFollowers { answer: A },
+    /// Processes corruption that a reader found. It has no response.
+    ReportCorruption { corruption: Box<Corruption> },
+    /// Processes the controller's decisions on ISR proposals. It has no response.
+    IsrResponses { answers: Vec<IsrResponse> },
+}
+
+/// The response to a command.
+#[derive(Debug)]
+pub enum Outcome {
+    /// One result for each item, in the order of the items.
+    Appended(Vec<Result<AppendResponse, ProduceError>>),
+    /// One result for each log, in the order of the command.
+    LogsChanged(Vec<Result<(), LogSetError>>),
+    /// The new log start offset.
+    RecordsDeleted(Result<Offset, DeleteRecordsError>),
+    /// `None` if the log does not exist.
+    Producers(Option<Vec<ProducerSummary>>),
+    /// Every follower of every partition that this broker leads.
+    Followers(Vec<FollowerLag>),
+    /// Where to fetch next, for each append, in the order of the appends.
+    ReplicaAppended(Vec<Result<FetchPosition, ReplicaAppendError>>),
+}
+
+typed_answers!(Outcome {
+    Appended => Vec<Result<AppendResponse, ProduceError>>,
+    LogsChanged => Vec<Result<(), LogSetError>>,
+    RecordsDeleted => Result<Offset, DeleteRecordsError>,
+    Producers => Option<Vec<ProducerSummary>>,
+    Followers => Vec<FollowerLag>,
+    ReplicaAppended => Vec<Result<FetchPosition, ReplicaAppendError>>,
+});
+
+/// The lag of a follower, as its leader knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FollowerLag {
+    pub partition: TopicIdPartition,
+    pub follower: BrokerId,
+    /// The number of records that the leader has and the follower has not reported.
+    pub records: u64,
+}
+
+/// Where a batch was appended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AppendResponse {
+    /// Offset of the first record. A duplicate batch gets the offset of the original batch.
+    pub base_offset: Offset,
+    /// The timestamp of all records, if the topic uses `LogAppendTime`.
+    pub log_append_time: Option<TimestampMs>,
+    /// The log start offset.
+    pub log_start: Offset,
+}
+
+/// Why a batch is not acknowledged.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum ProduceError {
+    /// The log rejected the batch.
+    #[error(transparent)]
+    Append(#[from] AppendError),
+    /// A write or sync failed after the append. The batch may or may not be durable.
+    #[error(transparent)]
+    DirectoryFailed(#[from] DirectoryFailed),
+    /// The ISR is smaller than the topic requires.
+    #[error(
+        "too few in-sync replicas for min.insync.replicas, or in too few racks for \
+         min.insync.domains"
+    )]
+    NotEnoughReplicas,
+    /// The batch is in the log, but the ISR shrank below the minimum before enough replicas had the
+    /// batch.
+    #[error(
+        "the batch was appended, but then too few in-sync replicas were left to acknowledge it"
+    )]
+    NotEnoughReplicasAfterAppend,
+    /// This broker does not lead the partition, or no longer does.
+    #[error("this broker is not the partition's leader")]
+    NotLeader,
+    /// The queue of the log's shard has no room for more records. The batch is not written.
+    #[error(
+        "the log shard's queue is full (memory.shard_queue_bytes_max): the disk is slower than the \
+         producers; the batch was not written, send it again"
+    )]
+    QueueFull,
+    /// The batch was not acknowledged within the request's timeout. It may still be committed
+    /// later.
+    #[error("the batch was not acknowledged in time")]
+    TimedOut,
+    /// The partition was deleted while the batch waited.
+    #[error("the partition was deleted")]
+    Deleted,
+    /// The broker is shutting down.
+    #[error("the broker is shutting down")]
+    ShuttingDown,
+}
+
+/// Why records are not deleted.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum DeleteRecordsError {
+    /// The shard has no log of this partition.
+    #[error("the partition has no log on this broker")]
+    UnknownPartition,
+    /// The offset is above the high watermark.
+    #[error("offset {offset} is above the high watermark {high_watermark}")]
+    OutOfRange {
+        /// The requested offset.
+        offset: Offset,
+        /// The high watermark, which is the highest valid offset.
+        high_watermark: Offset,
+    },
+    /// Another broker leads the partition.
+    #[error("this broker is not the partition's leader")]
+    NotLeader,
+    /// The log rejected the change of its start.
+    #[error(transparent)]
+    Truncate(#[from] TruncateError),
+    /// The leader has deleted the records, but not every in-sync replica did so within the
+    /// request's timeout.
+    #[error("not every in-sync replica deleted the records in time")]
+    TimedOut,
+    /// The broker is shutting down.
+    #[error("the broker is shutting down")]
+    ShuttingDown,
+}
+
+/// An action that the owner of the shard must perform.
+#[derive(Debug)]
+pub enum Effect<A> {
+    /// Send a response to the sender of a command.
+    Answer { to: A, outcome: Outcome },
+    /// The high watermark has moved, and perhaps the last stable offset. Publish both, then wake the
+    /// tasks that wait for them. The last stable offset never advances alone.
+    HighWatermark { partition: TopicIdPartition, high_watermark: Offset, last_stable: Offset },
+    /// A partition is ready for use.
+    Opened { partition: TopicIdPartition },
+    /// The settings of a partition have changed.
+    Configured { partition: TopicIdPartition, config: Arc<LogConfig> },
+    /// A partition was deleted.
+    Closed { partition: TopicIdPartition },
+    /// The role of a partition has changed. Publish it, then wake the waiting tasks.
+    RoleChanged { partition: TopicIdPartition },
+    /// The log of a leader has grown. Mark the outboxes of its followers.
+    Appended { partition: TopicIdPartition },
+    /// The start or the cleaned end of a log has advanced. Mark the outboxes of its followers, then
+    /// wake the waiting tasks.
+    LogStartAdvanced { partition: TopicIdPartition },
+    /// Start to fetch a partition from its leader, at this position.
+    Follow(FetchPosition),
+    /// Stop fetching a partition.
+    Unfollow { partition: TopicIdPartition },
+    /// Report the progress of a follower to its leader.
+    FollowerDurable(DurableProgress),
+    /// Send a proposal to the controller.
+    ProposeIsr(ProposedIsr),
+    /// Corruption was found in an open log. Count it.
+    CorruptionFound,
+    /// The last unreadable range of a log has ended. Count it.
+    CorruptionRepaired,
+}

@@ -1,0 +1,612 @@
+//! The state machine of a log shard: its logs, their partitions, and the requests that wait for
+//! them.
+//!
+//! Inputs are `on_*` methods that take the time as an argument. `poll_*` methods return work for
+//! other threads. The owner drains the effects. Only the deletion of logs blocks, as documented in
+//! the storage crate. So a simulator can step the core over a simulated disk.
+//!
+//! ```text
+//! on_command(Append) ─► log append ─► partition.on_appended ──┐
+//! poll_commit ─► CommitJob ─► on_committed ─► on_durable ─────┴─► high watermark ─► answers
+//! ```
+
+mod cleaning;
+mod deletions;
+mod elections;
+mod pending_deletion;
+mod position;
+mod repair;
+mod replicas;
+mod truncation;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use varve_protocol::records::BatchHeader;
+use varve_protocol::vocabulary::{
+    Acks, BrokerId, LeaderEpoch, Offset, TimestampMs, TopicIdPartition,
+};
+use varve_replication::sabotage::{self, Sabotage};
+use varve_replication::{IsrProposal, LeaderReplica};
+use varve_storage::config::LogConfig;
+use varve_storage::{
+    AppendError, AppendOrigin, CommitDone, CommitJob, DirectoryFailed, Disk, Log, LogReader,
+    LogSetError, LogShard, MaintenanceDone, MaintenanceJob, TrackedMap,
+};
+
+use super::command::{AppendItem, AppendResponse, Command, Effect, NewLog, Outcome, ProduceError};
+use super::replica::{ProposedIsr, RoleView};
+use super::requests::Requests;
+use crate::shard::partition::{
+    Partition, RecoveredLog, ReplicaEffect, WaitingAppend, is_retriable,
+};
+use pending_deletion::PendingDeletion;
+
+/// The interval between two checks for lagging followers.
+const FOLLOWERS_CHECK_MS: i64 = 500;
+/// The interval at which a follower outside the ISR repeats its progress report.
+const PROGRESS_REPEAT_MS: i64 = 1_000;
+
+/// The time of an input.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// For record timestamps and retention.
+    pub wall: TimestampMs,
+    /// For deadlines.
+    pub monotonic_ms: i64,
+}
+
+/// The state of a log shard. `A` identifies the receiver of a response.
+#[derive(Debug)]
+pub struct ShardCore<D: Disk, A> {
+    settings: CoreSettings,
+    logs: LogShard<D>,
+    partitions: TrackedMap<TopicIdPartition, Partition>,
+    /// The last result of [`Self::unsettled`], and partitions that may have changed since.
+    unsettled: BTreeSet<TopicIdPartition>,
+    /// Partitions that may have changed since the last maintenance.
+    unmaintained: BTreeSet<TopicIdPartition>,
+    requests: Requests<A>,
+    /// Bounded by the requests that are in progress.
+    deletions: Vec<PendingDeletion<A>>,
+    effects: Vec<Effect<A>>,
+    followers_checked_ms: Option<i64>,
+    progress_repeated_ms: Option<i64>,
+}
+
+/// The settings that stay the same while a shard runs.
+#[derive(Clone, Copy, Debug)]
+pub struct CoreSettings {
+    pub broker: BrokerId,
+    /// A follower that has not caught up for this long leaves the ISR (`replica.lag.time.max.ms`).
+    pub lag_ms_max: i64,
+}
+
+impl<D: Disk, A> ShardCore<D, A> {
+    /// Takes over recovered logs. Their partitions have no role until the metadata assigns one.
+    pub fn new(settings: CoreSettings, logs: LogShard<D>) -> Self {
+        let mut core = Self {
+            settings,
+            partitions: TrackedMap::default(),
+            unsettled: BTreeSet::new(),
+            unmaintained: BTreeSet::new(),
+            requests: Requests::default(),
+            deletions: Vec::new(),
+            effects: Vec::new(),
+            followers_checked_ms: None,
+            progress_repeated_ms: None,
+            logs,
+        };
+        let opened: Vec<_> =
+            core.logs.logs().map(|log| (log.partition(), core.take_over(log))).collect();
+        for (tp, partition) in opened {
+            core.partitions.insert(tp, partition);
+            core.effects.push(Effect::Opened { partition: tp });
+        }
+        core
+    }
+
+    fn take_over(&self, log: &Log<D>) -> Partition {
+        let newest_epoch = log.latest_epoch().map(|it| it.epoch).max(log.confirmed_epoch());
+        let recovered = RecoveredLog {
+            newest_epoch: newest_epoch.unwrap_or(LeaderEpoch(-1)),
+            log_start: log.log_start(),
+            high_watermark: log.recovered_high_watermark(),
+            durable_end: log.durable_end(),
+            log_end: log.log_end(),
+        };
+        let CoreSettings { broker, lag_ms_max } = self.settings;
+        let config = log.config().map(Arc::as_ref);
+        let mut partition = Partition::new(broker, lag_ms_max, config, recovered);
+        partition.on_first_unstable(first_unstable(&partition, log, partition.high_watermark()));
+        partition
+    }
+
+    /// Returns the pending effects. The owner must perform them in this order.
+    pub fn take_effects(&mut self) -> std::vec::Drain<'_, Effect<A>> {
+        self.effects.drain(..)
+    }
+
+    /// Returns a reader of a partition's log.
+    pub fn reader(&self, partition: &TopicIdPartition) -> Option<LogReader<D>> {
+        Some(self.logs.log(partition)?.reader())
+    }
+
+    /// Returns the settings of a partition's log. `None` until they are known.
+    pub(crate) fn config(&self, partition: &TopicIdPartition) -> Option<Arc<LogConfig>> {
+        self.logs.log(partition)?.config().cloned()
+    }
+
+    /// Lists all partitions.
+    pub(crate) fn partitions(&self) -> impl Iterator<Item = TopicIdPartition> + '_ {
+        self.partitions.keys().copied()
+    }
+
+    /// Returns the state of a partition.
+    pub(crate) fn partition(&self, partition: &TopicIdPartition) -> Option<&Partition> {
+        self.partitions.get(partition)
+    }
+
+    /// Returns this broker's role for a partition.
+    pub(crate) fn role(&self, partition: &TopicIdPartition) -> Option<RoleView> {
+        Some(self.partitions.get(partition)?.view())
+    }
+
+    /// Returns the high watermark of a partition.
+    pub fn high_watermark(&self, partition: &TopicIdPartition) -> Option<Offset> {
+        Some(self.partitions.get(partition)?.high_watermark())
+    }
+
+    /// Returns why a log may lack records that its replica has confirmed.
+    pub(crate) fn doubt(&self, partition: &TopicIdPartition) -> Option<varve_storage::Doubt> {
+        self.logs.log(partition)?.doubt()
+    }
+
+    /// Returns the error that stopped all writes, if there was one.
+    pub(crate) fn failure(&self) -> Option<DirectoryFailed> {
+        self.logs.failure()
+    }
+
+    /// Processes one command.
+    pub fn on_command(&mut self, command: Command<A>, now: Now) {
+        match command {
+            Command::Append { items, origin, acks, deadline_ms, answer } => {
+                self.on_append(items, origin, acks, deadline_ms, answer, now);
+            }
+            Command::NoteRefusal { partition, header, error } => {
+                self.on_refused(&partition, &header, &error, now);
+            }
+            Command::Create { logs, answer } => {
+                let results = logs.into_iter().map(|log| self.create(log)).collect();
+                self.answer(answer, Outcome::LogsChanged(results));
+            }
+            Command::Delete { partitions, answer } => {
+                let results = self.remove(&partitions, LogShard::delete_logs);
+                self.answer(answer, Outcome::LogsChanged(results));
+            }
+            Command::SetAside { partitions, answer } => {
+                let results = self.remove(&partitions, |logs, tps| {
+                    logs.set_aside_logs(tps, varve_storage::SetAsideReason::UnknownLog, now.wall)
+                });
+                self.answer(answer, Outcome::LogsChanged(results));
+            }
+            Command::ReportMissing { partitions, answer } => {
+                // A power failure can remove a log without records. Damage can remove one whose
+                // first records are too new for the checkpoint. Both look the same.
+                let raised = self.logs.raise_doubt(&partitions, varve_storage::Doubt::TornEnd);
+                self.answer(answer, Outcome::LogsChanged(vec![raised; partitions.len()]));
+            }
+            Command::ReportComplete => self.logs.clear_shard_doubt(),
+            Command::SetConfig { configs, answer } => {
+                let change = |(tp, config)| self.set_config(tp, config);
+                let results = configs.into_iter().map(change).collect();
+                self.answer(answer, Outcome::LogsChanged(results));
+            }
+            Command::DeleteRecords { partition, before, deadline_ms, answer } => {
+                self.on_delete_records(&partition, before, deadline_ms, answer);
+            }
+            Command::DescribeProducers { partition, answer } => {
+                let producers = self.logs.log(&partition).map(varve_storage::Log::producers);
+                self.answer(answer, Outcome::Producers(producers));
+            }
+            Command::SetRoles { roles, answer } => self.on_set_roles(roles, answer, now),
+            Command::ReplicaAppend { appends, answer } => {
+                self.on_replica_append(appends, answer, now);
+            }
+            Command::FollowerProgress { follower, broker_epoch, progress } => {
+                self.on_follower_progress(follower, broker_epoch, progress, now);
+            }
+            Command::DescribeFollowers { answer } => {
+                let lags = self.follower_lags();
+                self.answer(answer, Outcome::Followers(lags));
+            }
+            Command::ReportCorruption { corruption } => {
+                self.on_corruption_reported(&corruption, now)
+            }
+            Command::IsrResponses { answers } => self.on_isr_responses(answers, now),
+        }
+        self.settle_deletions(now.monotonic_ms);
+    }
+
+    /// Returns a job that makes all appends since the last commit durable. `None` while another
+    /// commit is running.
+    pub fn poll_commit(&mut self) -> Option<CommitJob<D>> {
+        self.logs.take_commit()
+    }
+
+    /// Whether a commit is running.
+    pub(crate) fn is_commit_in_flight(&self) -> bool {
+        self.logs.is_commit_in_flight()
+    }
+
+    /// Processes the result of a commit.
+    pub fn on_committed(&mut self, done: CommitDone) {
+        match self.logs.finish_commit(done) {
+            Ok(durable) => {
+                for (tp, durable_end) in durable {
+                    if let Some(partition) = self.partitions.get_mut(&tp) {
+                        partition.on_durable(durable_end);
+                        // An error marks the log directory as failed. Later operations report it.
+                        let _ = self.follow_log_start(&tp);
+                        self.confirm_leader_epoch(&tp);
+                        self.report_progress(&tp);
+                        self.advance(&tp);
+                    }
+                }
+            }
+            Err(failed) => self.fail_all(&failed),
+        }
+    }
+
+    /// Whether to call [`Self::poll_maintenance`] now instead of at its next regular interval.
+    pub(crate) fn is_maintenance_due(&self) -> bool {
+        self.logs.is_maintenance_due()
+    }
+
+    /// See [`LogShard::stop_compaction`].
+    pub(crate) fn stop_compaction(&self) {
+        self.logs.stop_compaction();
+    }
+
+    /// See [`LogShard::take_prompt_job`].
+    pub(crate) fn poll_prompt_job(&mut self) -> Option<MaintenanceJob<D>> {
+        self.logs.take_prompt_job()
+    }
+
+    /// See [`LogShard::set_clock_trusted`]. Call this before each [`Self::poll_maintenance`].
+    pub(crate) fn set_clock_trusted(&mut self, is_trusted: bool, now: Now) {
+        self.logs.set_clock_trusted(is_trusted, now.wall);
+    }
+
+    /// Returns maintenance jobs, which run outside the append path. Call this about once a second.
+    pub fn poll_maintenance(&mut self, now: Now) -> Vec<MaintenanceJob<D>> {
+        self.note_changes();
+        let mut changed = std::mem::take(&mut self.unmaintained);
+        for tp in self.logs.take_rewritten_logs() {
+            self.report_progress(&tp);
+            changed.insert(tp);
+        }
+        for tp in &changed {
+            if let (Some(partition), Some(log)) = (self.partitions.get(tp), self.logs.log_mut(tp)) {
+                log.set_cleanup_limit(partition.high_watermark());
+                log.note_high_watermark(partition.high_watermark());
+                log.set_leader(partition.leader().is_some());
+            }
+            self.advance_cleaned_end(tp);
+        }
+        let jobs = self.logs.maintain(now.wall);
+        changed.extend(self.logs.advanced_logs());
+        for tp in &changed {
+            let Some(log_start) = self.logs.log(tp).map(Log::log_start) else { continue };
+            let is_behind = |partition: &Partition| partition.positions().log_start < log_start;
+            // A partition that is borrowed without need would be visited again next time.
+            if self.partitions.get(tp).is_some_and(is_behind)
+                && let Some(partition) = self.partitions.get_mut(tp)
+            {
+                partition.on_log_start(log_start);
+                self.effects.push(Effect::LogStartAdvanced { partition: *tp });
+            }
+        }
+        jobs
+    }
+
+    /// Processes the result of a maintenance job.
+    ///
+    /// # Errors
+    /// [`DirectoryFailed`] if the job failed to write.
+    pub fn on_maintained(
+        &mut self,
+        done: MaintenanceDone<D>,
+        now: Now,
+    ) -> Result<(), DirectoryFailed> {
+        self.logs.finish_maintenance(done)?;
+        // A repair that waited for the next tick would copy only two responses in a second.
+        for tp in Vec::from_iter(self.logs.damaged_logs().copied()) {
+            self.repair(&tp, now);
+        }
+        Ok(())
+    }
+
+    /// Advances the clock. Requests whose deadline has passed get a response.
+    pub(crate) fn on_tick(&mut self, now: Now) {
+        for (to, results) in self.requests.take_expired(now.monotonic_ms) {
+            self.answer(to, Outcome::Appended(results));
+        }
+        self.settle_deletions(now.monotonic_ms);
+        let is_due = |last_ms: Option<i64>, interval_ms: i64| {
+            last_ms.is_none_or(|last_ms| now.monotonic_ms.saturating_sub(last_ms) >= interval_ms)
+        };
+        if is_due(self.followers_checked_ms, FOLLOWERS_CHECK_MS) {
+            self.followers_checked_ms = Some(now.monotonic_ms);
+            let unsettled = self.unsettled();
+            self.check_followers(&unsettled, now);
+            self.retry_log_starts(&unsettled);
+            for tp in &unsettled {
+                self.report_log(tp, now);
+            }
+            self.repair_all(&unsettled, now);
+        }
+        if is_due(self.progress_repeated_ms, PROGRESS_REPEAT_MS) {
+            self.progress_repeated_ms = Some(now.monotonic_ms);
+            let unsettled = self.unsettled();
+            self.repeat_progress(&unsettled);
+        }
+    }
+
+    /// Returns the partitions for which the periodic checks may have something to do. Only
+    /// partitions that have changed, or that were in the last result, can be among them.
+    pub(super) fn unsettled(&mut self) -> Vec<TopicIdPartition> {
+        self.note_changes();
+        let (partitions, broker) = (&self.partitions, self.settings.broker);
+        let is_unsettled = |tp: &TopicIdPartition| {
+            partitions.get(tp).is_some_and(|partition| !partition.is_settled(broker))
+        };
+        self.unsettled.retain(is_unsettled);
+        self.unsettled.iter().copied().collect()
+    }
+
+    fn note_changes(&mut self) {
+        let changed = self.partitions.take_changed();
+        self.unmaintained.extend(&changed);
+        self.unsettled.extend(changed);
+    }
+
+    /// Returns the logs, so that the caller can close them.
+    pub(crate) fn into_logs(self) -> LogShard<D> {
+        self.logs
+    }
+
+    fn answer(&mut self, to: A, outcome: Outcome) {
+        self.effects.push(Effect::Answer { to, outcome });
+    }
+
+    fn on_append(
+        &mut self,
+        items: Vec<AppendItem>,
+        origin: AppendOrigin,
+        acks: Acks,
+        deadline_ms: i64,
+        answer: A,
+        now: Now,
+    ) {
+        let request = self.requests.open(items.len(), deadline_ms, answer);
+        for (index, item) in items.into_iter().enumerate() {
+            let (tp, header) = (item.partition, item.batch.header);
+            let result = self.append(item, origin, acks, now);
+            if origin == AppendOrigin::Leader
+                && let Err(error) = &result
+            {
+                self.on_refused(&tp, &header, error, now);
+            }
+            match result {
+                Ok(Progress::Done(appended)) => self.decide(request, index, Ok(appended)),
+                Ok(Progress::Waits { partition, until, answer }) => {
+                    let waiting = WaitingAppend { until, request, index, answer };
+                    let partition = self.partitions.get_mut(&partition);
+                    partition.expect("it was just appended to").waiting.push(waiting);
+                }
+                Err(error) => self.decide(request, index, Err(error)),
+            }
+        }
+    }
+
+    /// A client's batch was not appended. See [`Refusals`](crate::shard::partition::Refusals).
+    fn on_refused(
+        &mut self,
+        tp: &TopicIdPartition,
+        header: &BatchHeader,
+        error: &ProduceError,
+        now: Now,
+    ) {
+        if !header.has_producer() {
+            return;
+        }
+        let (Some(partition), Some(log)) = (self.partitions.get_mut(tp), self.logs.log(tp)) else {
+            return;
+        };
+        if is_retriable(error) {
+            let is_next = log.continues_producer(header);
+            partition.refusals.on_refused(header, is_next, error, now.monotonic_ms);
+        } else {
+            partition.refusals.on_handled(header, now.monotonic_ms);
+        }
+    }
+
+    fn append(
+        &mut self,
+        item: AppendItem,
+        origin: AppendOrigin,
+        acks: Acks,
+        now: Now,
+    ) -> Result<Progress, ProduceError> {
+        let AppendItem { partition: tp, batch, epoch, transaction } = item;
+        let partition = self.partitions.get_mut(&tp).ok_or(AppendError::UnknownPartition)?;
+        let leader = partition.leader().ok_or(ProduceError::NotLeader)?;
+        if epoch.is_some_and(|epoch| epoch != leader.epoch()) {
+            return Err(ProduceError::NotLeader);
+        }
+        if acks == Acks::All && leader.is_under_min_in_sync() {
+            return Err(ProduceError::NotEnoughReplicas);
+        }
+        let leader_epoch = leader.epoch();
+        if let Some(error) = partition.refusals.error_for(&batch.header, now.monotonic_ms)
+            && !self.logs.log(&tp).is_some_and(|log| log.continues_producer(&batch.header))
+        {
+            return Err(error.clone());
+        }
+        let appended =
+            self.logs.append(&tp, &batch, leader_epoch, origin, transaction, now.wall)?;
+        let log_end = self.logs.log(&tp).expect("it was just appended to").log_end();
+        partition.refusals.on_handled(&batch.header, now.monotonic_ms);
+        partition.leader_mut().expect("it leads the partition").on_appended(log_end);
+        let until = appended.last_offset + 1;
+        let is_committed = partition.high_watermark() >= until;
+        if partition.has_followers() && !appended.duplicate {
+            self.effects.push(Effect::Appended { partition: tp });
+        }
+        self.advance(&tp);
+        let answer = AppendResponse {
+            base_offset: appended.base_offset,
+            log_append_time: appended.log_append_time,
+            log_start: appended.log_start,
+        };
+        let is_sabotaged = sabotage::is_on(Sabotage::AcknowledgeBeforeReplicating);
+        if acks != Acks::All || is_committed || is_sabotaged {
+            return Ok(Progress::Done(answer));
+        }
+        Ok(Progress::Waits { partition: tp, until, answer })
+    }
+
+    /// Performs the effects of a partition's replica: processes a new high watermark, and forwards
+    /// ISR proposals.
+    fn advance(&mut self, tp: &TopicIdPartition) {
+        while let Some(partition) = self.partitions.get_mut(tp)
+            && let Some(effect) = partition.poll_effect()
+        {
+            match effect {
+                ReplicaEffect::HighWatermark(high_watermark) => {
+                    self.on_high_watermark(tp, high_watermark);
+                }
+                ReplicaEffect::ProposeIsr(IsrProposal { isr, partition_epoch }) => {
+                    let leader_epoch = partition.view().leader_epoch;
+                    let proposal = ProposedIsr {
+                        partition: *tp,
+                        leader_epoch,
+                        partition_epoch,
+                        isr,
+                        report: None,
+                    };
+                    self.effects.push(Effect::ProposeIsr(proposal));
+                }
+            }
+        }
+    }
+
+    /// Publishes a new high watermark and the last stable offset, and responds to the appends that
+    /// waited.
+    fn on_high_watermark(&mut self, tp: &TopicIdPartition, high_watermark: Offset) {
+        let Some(partition) = self.partitions.get_mut(tp) else { return };
+        if let Some(log) = self.logs.log(tp) {
+            partition.on_first_unstable(first_unstable(partition, log, high_watermark));
+        }
+        // The replica may have advanced further already. Then another effect follows.
+        let last_stable = partition.positions().last_stable.min(high_watermark);
+        self.effects.push(Effect::HighWatermark { partition: *tp, high_watermark, last_stable });
+        self.answer_reached(tp, high_watermark);
+    }
+
+    fn answer_reached(&mut self, tp: &TopicIdPartition, high_watermark: Offset) {
+        while let Some(partition) = self.partitions.get_mut(tp)
+            && let Some(reached) = partition.waiting.pop_reached(high_watermark)
+        {
+            let is_short = partition.leader().is_some_and(LeaderReplica::is_under_min_in_sync);
+            let result = match is_short {
+                true => Err(ProduceError::NotEnoughReplicasAfterAppend),
+                false => Ok(reached.answer),
+            };
+            self.decide(reached.request, reached.index, result);
+        }
+    }
+
+    fn decide(&mut self, request: u64, index: usize, result: Result<AppendResponse, ProduceError>) {
+        if let Some((to, results)) = self.requests.decide(request, index, result) {
+            self.answer(to, Outcome::Appended(results));
+        }
+    }
+
+    fn fail_all(&mut self, failed: &DirectoryFailed) {
+        let tps: Vec<_> = self.partitions.keys().copied().collect();
+        for tp in tps {
+            self.answer_waiting(&tp, &failed.clone().into());
+        }
+    }
+
+    fn create(&mut self, new: NewLog) -> Result<(), LogSetError> {
+        let tp = new.partition;
+        match self.logs.create_log(tp, Arc::clone(&new.config)) {
+            Ok(_) => {}
+            Err(LogSetError::Exists) => return self.set_config(tp, new.config),
+            Err(error) => return Err(error),
+        }
+        let partition = self.take_over(self.logs.log(&tp).expect("it was just made"));
+        self.partitions.insert(tp, partition);
+        self.effects.push(Effect::Opened { partition: tp });
+        Ok(())
+    }
+
+    /// Closes partitions, and removes their logs with `remove_logs`.
+    fn remove(
+        &mut self,
+        tps: &[TopicIdPartition],
+        remove_logs: impl FnOnce(&mut LogShard<D>, &[TopicIdPartition]) -> Vec<Result<(), LogSetError>>,
+    ) -> Vec<Result<(), LogSetError>> {
+        for tp in tps {
+            if let Some(mut partition) = self.partitions.remove(tp) {
+                self.effects.push(Effect::Closed { partition: *tp });
+                if partition.is_fetching() {
+                    self.effects.push(Effect::Unfollow { partition: *tp });
+                }
+                while let Some(waiting) = partition.waiting.pop() {
+                    self.decide(waiting.request, waiting.index, Err(ProduceError::Deleted));
+                }
+            }
+        }
+        let unknown_is_done = |result| match result {
+            Err(LogSetError::Unknown) => Ok(()),
+            other => other,
+        };
+        remove_logs(&mut self.logs, tps).into_iter().map(unknown_is_done).collect()
+    }
+
+    fn set_config(
+        &mut self,
+        tp: TopicIdPartition,
+        config: Arc<LogConfig>,
+    ) -> Result<(), LogSetError> {
+        let log = self.logs.log_mut(&tp).ok_or(LogSetError::Unknown)?;
+        log.set_config(Arc::clone(&config));
+        if let Some(partition) = self.partitions.get_mut(&tp) {
+            partition.on_config(&config);
+        }
+        self.effects.push(Effect::Configured { partition: tp, config });
+        self.advance(&tp);
+        Ok(())
+    }
+}
+
+/// The limit for the last stable offset. An unreadable range may hide an open transaction, so the
+/// offset waits for the repair. The only replica cannot wait. Its reads fail within that range.
+fn first_unstable<D: Disk>(
+    partition: &Partition,
+    log: &Log<D>,
+    high_watermark: Offset,
+) -> Option<Offset> {
+    let unknown = log.transactions_unknown_from().filter(|_| partition.replicas().len() != 1);
+    log.first_unstable_offset(high_watermark).into_iter().chain(unknown).min()
+}
+
+/// The state of one batch after the append.
+enum Progress {
+    Done(AppendResponse),
+    Waits { partition: TopicIdPartition, until: Offset, answer: AppendResponse },
+}

@@ -1,0 +1,593 @@
+//! Handles to one partition and to all partitions of this broker, for use outside the shards.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use parking_lot::RwLock;
+use tokio::sync::mpsc;
+use varve_protocol::records::BatchHeader;
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
+use varve_replication::Positions;
+use varve_runtime::Executor;
+use varve_runtime::metrics::{Metrics, TopicMetrics};
+use varve_storage::config::LogConfig;
+use varve_storage::{AnyDisk, LogSetError, ProducerSummary, ReadError, shard_of};
+
+use super::command::{Command, FollowerLag, NewLog, ProduceError};
+use super::message::{AnswerTo, Message, PendingAnswer};
+use super::outboxes::Outboxes;
+use super::queue_capacity::QueueCapacity;
+use super::replica::{
+    FetchPosition, FollowerProgress, IsrResponse, Outbox, PartitionRole, ReplicaAppend,
+    ReplicaAppendError, ReplicaEvents, ReplicaRole, RoleView,
+};
+use super::watch::{Waiter, Watch, WatchGuard};
+use crate::shard::{HostError, HostFuture, HostedLog, PartitionHost};
+
+/// A partition that has a replica on this broker. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct PartitionHandle {
+    shared: Arc<PartitionShared>,
+}
+
+#[derive(Debug)]
+struct PartitionShared {
+    partition: TopicIdPartition,
+    role: ArcSwap<RoleView>,
+    high_watermark: AtomicI64,
+    last_stable: AtomicI64,
+    config: ArcSwapOption<LogConfig>,
+    reader: varve_storage::LogReader<AnyDisk>,
+    watch: Watch,
+    outboxes: Outboxes,
+    queue: mpsc::Sender<Message>,
+    queue_capacity: Arc<QueueCapacity>,
+    /// The index of the shard.
+    shard: usize,
+    metrics: OnceLock<Arc<TopicMetrics>>,
+}
+
+impl PartitionHandle {
+    pub(super) fn new(
+        reader: varve_storage::LogReader<AnyDisk>,
+        (role, positions): (RoleView, &Positions),
+        config: Option<Arc<LogConfig>>,
+        (queue, queue_capacity): (mpsc::Sender<Message>, Arc<QueueCapacity>),
+        shard: usize,
+    ) -> Self {
+        let shared = PartitionShared {
+            partition: reader.partition(),
+            role: ArcSwap::from_pointee(role),
+            high_watermark: AtomicI64::new(positions.high_watermark.0),
+            last_stable: AtomicI64::new(positions.last_stable.0),
+            config: ArcSwapOption::new(config),
+            reader,
+            watch: Watch::default(),
+            outboxes: Outboxes::default(),
+            queue,
+            queue_capacity,
+            shard,
+            metrics: OnceLock::new(),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// The partition.
+    #[must_use]
+    pub fn partition(&self) -> TopicIdPartition {
+        self.shared.partition
+    }
+
+    /// The role of this broker, and the current leader.
+    #[must_use]
+    pub fn role(&self) -> Arc<RoleView> {
+        self.shared.role.load_full()
+    }
+
+    /// Whether this broker leads the partition.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.shared.role.load().name == ReplicaRole::Leader
+    }
+
+    /// The leader, as far as this broker knows it.
+    #[must_use]
+    pub fn leader(&self) -> Option<BrokerId> {
+        self.shared.role.load().leader
+    }
+
+    /// The leader's epoch.
+    #[must_use]
+    pub fn leader_epoch(&self) -> LeaderEpoch {
+        self.shared.role.load().leader_epoch
+    }
+
+    /// The log end offset, which the next record gets.
+    #[must_use]
+    pub fn log_end(&self) -> Offset {
+        self.shared.reader.log_end()
+    }
+
+    /// The end offset of the records that are on this broker's disk.
+    #[must_use]
+    pub fn durable_end(&self) -> Offset {
+        self.shared.reader.durable_end()
+    }
+
+    /// The index of the shard that owns the partition.
+    #[must_use]
+    pub fn shard(&self) -> usize {
+        self.shared.shard
+    }
+
+    /// Whether both handles refer to the same open log.
+    pub(crate) fn is_same(&self, other: &PartitionHandle) -> bool {
+        Arc::ptr_eq(&self.shared, &other.shared)
+    }
+
+    /// Marks `outbox` at `slot` whenever the log grows or the role changes, until the result is
+    /// dropped.
+    #[must_use]
+    pub fn attach_outbox(&self, outbox: Arc<dyn Outbox>, slot: u32) -> AttachedOutbox {
+        let key = self.shared.outboxes.add(outbox, slot);
+        AttachedOutbox { shared: Arc::clone(&self.shared), key }
+    }
+
+    /// The high watermark. Consumers can read records below this offset.
+    #[must_use]
+    pub fn high_watermark(&self) -> Offset {
+        Offset(self.shared.high_watermark.load(Ordering::SeqCst))
+    }
+
+    /// Whether the high watermark includes everything that earlier leaders committed (KIP-207).
+    /// This is so once it reaches the start of this leader's epoch.
+    #[must_use]
+    pub fn is_high_watermark_current(&self) -> bool {
+        self.high_watermark() >= self.shared.role.load().epoch_start
+    }
+
+    /// The last stable offset: the high watermark, or the start of the oldest transaction that has
+    /// not ended below it. `read_committed` consumers can read records below this offset.
+    #[must_use]
+    pub fn last_stable_offset(&self) -> Offset {
+        // Retention also deletes records of open transactions.
+        Offset(self.shared.last_stable.load(Ordering::SeqCst)).max(self.log_start())
+    }
+
+    /// The log start offset, which is the first that can be read.
+    #[must_use]
+    pub fn log_start(&self) -> Offset {
+        self.shared.reader.log_start()
+    }
+
+    /// A reader of the log that works without the shard.
+    #[must_use]
+    pub fn reader(&self) -> &varve_storage::LogReader<AnyDisk> {
+        &self.shared.reader
+    }
+
+    /// Reports corruption that a read found to the shard. Every reader must call this after an
+    /// error. It never waits: if the queue is full, the next read that fails reports it again.
+    pub fn report(&self, error: &ReadError) {
+        if let ReadError::Corrupt(corruption) = error {
+            let command = Command::ReportCorruption { corruption: corruption.clone() };
+            // The send fails if the queue is full, or if the broker is shutting down.
+            let _ = self.shared.queue.try_send(Message::Command(command));
+        }
+    }
+
+    /// Reports to the shard that a client's batch was refused with a retriable error before it was
+    /// queued. Call this before later batches of the producer are queued. It never waits: if the
+    /// queue is full, the refusal is not remembered.
+    pub fn note_refusal(&self, header: BatchHeader, error: ProduceError) {
+        if header.has_producer() {
+            let command = Command::NoteRefusal { partition: self.partition(), header, error };
+            // The send fails if the queue is full, or if the broker is shutting down.
+            let _ = self.shared.queue.try_send(Message::Command(command));
+        }
+    }
+
+    /// The settings of the log. `None` while the broker is starting and has not applied them yet.
+    #[must_use]
+    pub fn config(&self) -> Option<Arc<LogConfig>> {
+        self.shared.config.load_full()
+    }
+
+    /// The metrics of the partition's topic. The caller provides the name of the topic.
+    #[must_use]
+    pub fn metrics(&self, metrics: &Metrics, topic: &str) -> &TopicMetrics {
+        self.shared.metrics.get_or_init(|| metrics.topics.topic(topic))
+    }
+
+    /// Like [`Self::metrics`], but looks up the name of the topic only if necessary. `None` if the
+    /// topic was deleted.
+    pub fn known_metrics(
+        &self,
+        metrics: &Metrics,
+        topic: impl FnOnce() -> Option<Arc<str>>,
+    ) -> Option<&TopicMetrics> {
+        if let Some(known) = self.shared.metrics.get() {
+            return Some(known);
+        }
+        Some(self.metrics(metrics, &topic()?))
+    }
+
+    /// Returns the state of the log's idempotent producers. `None` if the log was deleted, or if
+    /// the broker is shutting down.
+    pub async fn producers(&self) -> Option<Vec<ProducerSummary>> {
+        let (answer, answered) = PendingAnswer::channel();
+        let command = Command::DescribeProducers { partition: self.shared.partition, answer };
+        self.shared.queue.send(Message::Command(command)).await.ok()?;
+        answered.receive().await.flatten()
+    }
+
+    /// Reports `place` to `waiter` at the next change of the high watermark, the log start or the
+    /// role. Dropping the result cancels this.
+    #[must_use]
+    pub fn watch(&self, waiter: &Arc<Waiter>, place: u64) -> WatchGuard {
+        self.shared.watch.add(waiter, place)
+    }
+
+    /// The queue of the shard.
+    pub(super) fn queue(&self) -> &mpsc::Sender<Message> {
+        &self.shared.queue
+    }
+
+    /// The capacity for records in the queue of the shard.
+    pub(super) fn queue_capacity(&self) -> &Arc<QueueCapacity> {
+        &self.shared.queue_capacity
+    }
+
+    /// Publishes the high watermark first, so that a reader that loads it last never finds it below
+    /// the last stable offset while both advance.
+    pub(super) fn publish_high_watermark(&self, high_watermark: Offset, last_stable: Offset) {
+        self.shared.high_watermark.store(high_watermark.0, Ordering::SeqCst);
+        self.shared.last_stable.store(last_stable.0, Ordering::SeqCst);
+    }
+
+    pub(super) fn publish_config(&self, config: Arc<LogConfig>) {
+        self.shared.config.store(Some(config));
+    }
+
+    pub(super) fn publish_role(&self, role: RoleView) {
+        self.shared.role.store(Arc::new(role));
+    }
+
+    /// Whether a task may wait for changes.
+    pub(super) fn is_watched(&self) -> bool {
+        self.shared.watch.is_used()
+    }
+
+    pub(super) fn wake(&self) {
+        self.shared.watch.wake();
+    }
+
+    pub(super) fn mark_outboxes(&self) {
+        self.shared.outboxes.mark();
+    }
+}
+
+/// An outbox that is attached to a partition. Dropping this value detaches it.
+#[derive(Debug)]
+pub struct AttachedOutbox {
+    shared: Arc<PartitionShared>,
+    key: u64,
+}
+
+impl Drop for AttachedOutbox {
+    fn drop(&mut self) {
+        self.shared.outboxes.remove(self.key);
+    }
+}
+
+/// The partitions of this broker. Cheap to clone; all clones share the same state.
+#[derive(Clone, Debug)]
+pub struct Partitions {
+    inner: Arc<Inner>,
+}
+
+#[derive(Debug)]
+struct Inner {
+    /// Guards the map. Held for a lookup, or while a partition opens or closes.
+    handles: RwLock<HashMap<TopicIdPartition, PartitionHandle>>,
+    /// Indexed by shard.
+    queues: Vec<mpsc::Sender<Message>>,
+    /// The executors of the threads of the shards. Indexed by shard.
+    shard_executors: Vec<Arc<dyn Executor>>,
+    /// Receives replication events. Not set in a cluster of one broker.
+    events: OnceLock<Weak<dyn ReplicaEvents>>,
+}
+
+impl Partitions {
+    pub(super) fn new(
+        queues: Vec<mpsc::Sender<Message>>,
+        shard_executors: Vec<Arc<dyn Executor>>,
+    ) -> Self {
+        let (handles, events) = (RwLock::default(), OnceLock::new());
+        Self { inner: Arc::new(Inner { handles, queues, shard_executors, events }) }
+    }
+
+    /// Returns a partition, if this broker has a replica of it.
+    #[must_use]
+    pub fn get(&self, partition: &TopicIdPartition) -> Option<PartitionHandle> {
+        self.inner.handles.read().get(partition).cloned()
+    }
+
+    /// Returns all partitions, sorted by their IDs.
+    #[must_use]
+    pub fn all(&self) -> Vec<PartitionHandle> {
+        let mut all: Vec<_> = self.inner.handles.read().values().cloned().collect();
+        all.sort_unstable_by_key(PartitionHandle::partition);
+        all
+    }
+
+    /// Returns the sorted IDs of all partitions.
+    #[must_use]
+    pub fn list(&self) -> Vec<TopicIdPartition> {
+        self.all().iter().map(PartitionHandle::partition).collect()
+    }
+
+    /// The number of partitions.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.inner.handles.read().len()
+    }
+
+    /// Creates logs. A log that exists already is not an error. The logs are ready for use on
+    /// return.
+    pub async fn create(&self, logs: Vec<HostedLog>) -> Vec<Result<(), LogSetError>> {
+        let new = logs
+            .into_iter()
+            .map(|log| NewLog { partition: log.partition, config: Arc::new(log.config) });
+        self.change(
+            new.collect(),
+            |log| log.partition,
+            |logs, answer| Command::Create { logs, answer },
+        )
+        .await
+    }
+
+    /// Deletes logs and all their records. A log that does not exist is not an error.
+    pub(crate) async fn delete(
+        &self,
+        partitions: Vec<TopicIdPartition>,
+    ) -> Vec<Result<(), LogSetError>> {
+        self.change(
+            partitions,
+            |partition| *partition,
+            |partitions, answer| Command::Delete { partitions, answer },
+        )
+        .await
+    }
+
+    /// Changes the settings of logs.
+    pub(crate) async fn set_config(
+        &self,
+        configs: Vec<(TopicIdPartition, LogConfig)>,
+    ) -> Vec<Result<(), LogSetError>> {
+        let configs = configs.into_iter().map(|(name, config)| (name, Arc::new(config)));
+        self.change(
+            configs.collect(),
+            |(name, _)| *name,
+            |configs, answer| Command::SetConfig { configs, answer },
+        )
+        .await
+    }
+
+    /// Sets the receiver of replication events. Call this once, before the first `set_roles`.
+    pub fn set_events(&self, events: Weak<dyn ReplicaEvents>) {
+        let first = self.inner.events.set(events).is_ok();
+        assert!(first, "replication is carried by one");
+    }
+
+    pub(super) fn events(&self) -> Option<Arc<dyn ReplicaEvents>> {
+        self.inner.events.get()?.upgrade()
+    }
+
+    /// The executor for the replication tasks of a shard. It runs on the thread of the shard, so
+    /// other tasks must not use it.
+    pub fn shard_executor(&self, shard: usize) -> &Arc<dyn Executor> {
+        &self.inner.shard_executors[shard]
+    }
+
+    /// The number of shards.
+    #[must_use]
+    pub fn shard_count(&self) -> usize {
+        self.inner.queues.len()
+    }
+
+    /// The index of the shard that owns a partition. This broker does not need to have a replica of
+    /// it.
+    #[must_use]
+    pub fn shard_of(&self, partition: &TopicIdPartition) -> usize {
+        let count = u32::try_from(self.inner.queues.len());
+        shard_of(partition, count.expect("the configuration bounds shards")).0 as usize
+    }
+
+    /// Applies the roles that the metadata assigns to partitions on this broker. They are in effect
+    /// on return.
+    pub async fn set_roles(&self, roles: Vec<PartitionRole>) -> Vec<Result<(), LogSetError>> {
+        self.change(
+            roles,
+            |role| role.partition,
+            |roles, answer| Command::SetRoles { roles, answer },
+        )
+        .await
+    }
+
+    /// Passes the responses of leaders to a shard. Returns where to fetch next, in the order of
+    /// `appends`. The shard must own all the partitions. The records are appended on return, but
+    /// not yet durable.
+    pub(crate) async fn replica_append(
+        &self,
+        shard: usize,
+        appends: Vec<ReplicaAppend>,
+    ) -> Vec<Result<FetchPosition, ReplicaAppendError>> {
+        let count = appends.len();
+        let (answer, answered) = PendingAnswer::channel();
+        let command = Command::ReplicaAppend { appends, answer };
+        // If the shard has stopped, the command is dropped, and the response channel closes.
+        let _ = self.inner.queues[shard].send(Message::Command(command)).await;
+        let results = answered.receive().await;
+        results.unwrap_or_else(|| vec![Err(ReplicaAppendError::ShuttingDown); count])
+    }
+
+    /// Passes a follower's progress report to the shards. It never waits: if a queue is full, the
+    /// report is dropped. The follower repeats reports that the leader has not processed.
+    pub fn follower_progress(
+        &self,
+        follower: BrokerId,
+        broker_epoch: i64,
+        progress: Vec<FollowerProgress>,
+    ) {
+        for (queue, progress) in self.by_shard(progress, |progress| progress.partition) {
+            let command = Command::FollowerProgress { follower, broker_epoch, progress };
+            // The send fails if the queue is full, or if the broker is shutting down.
+            let _ = queue.try_send(Message::Command(command));
+        }
+    }
+
+    /// Returns the lag of every follower of the partitions that this broker leads.
+    pub async fn follower_lags(&self) -> Vec<FollowerLag> {
+        let mut lags = Vec::new();
+        for queue in &self.inner.queues {
+            let (answer, answered) = PendingAnswer::<Vec<FollowerLag>>::channel();
+            // If the shard has stopped, the command is dropped, and the response channel closes.
+            let _ = queue.send(Message::Command(Command::DescribeFollowers { answer })).await;
+            if let Some(found) = answered.receive().await {
+                lags.extend(found);
+            }
+        }
+        lags
+    }
+
+    /// Passes the results of ISR proposals to the shards.
+    pub(crate) async fn complete_isr_proposals(&self, answers: Vec<IsrResponse>) {
+        for (queue, answers) in self.by_shard(answers, |answer| answer.partition) {
+            let command = Command::IsrResponses { answers };
+            // The send fails only if the broker is shutting down.
+            let _ = queue.send(Message::Command(command)).await;
+        }
+    }
+
+    /// Groups items by the shard that owns them. Shards without items are left out.
+    fn by_shard<T>(
+        &self,
+        items: Vec<T>,
+        partition_of: impl Fn(&T) -> TopicIdPartition,
+    ) -> impl Iterator<Item = (&mpsc::Sender<Message>, Vec<T>)> {
+        let mut parts: Vec<Vec<T>> =
+            std::iter::repeat_with(Vec::new).take(self.inner.queues.len()).collect();
+        for item in items {
+            parts[self.shard_of(&partition_of(&item))].push(item);
+        }
+        self.inner.queues.iter().zip(parts).filter(|(_, part)| !part.is_empty())
+    }
+
+    pub(super) fn insert(&self, handle: PartitionHandle) {
+        self.inner.handles.write().insert(handle.partition(), handle);
+    }
+
+    pub(super) fn remove(&self, partition: &TopicIdPartition) {
+        self.inner.handles.write().remove(partition);
+    }
+
+    /// Sends each shard its part of `items`, and returns the results in the order of the items.
+    async fn change<T>(
+        &self,
+        items: Vec<T>,
+        partition_of: impl Fn(&T) -> TopicIdPartition,
+        command: impl Fn(Vec<T>, AnswerTo) -> Command<AnswerTo>,
+    ) -> Vec<Result<(), LogSetError>> {
+        let queues = &self.inner.queues;
+        let shard_count = u32::try_from(queues.len()).expect("the configuration bounds shards");
+        let mut by_shard: Vec<(Vec<T>, Vec<usize>)> =
+            std::iter::repeat_with(Default::default).take(queues.len()).collect();
+        let count = items.len();
+        for (index, item) in items.into_iter().enumerate() {
+            let shard = shard_of(&partition_of(&item), shard_count).0 as usize;
+            by_shard[shard].0.push(item);
+            by_shard[shard].1.push(index);
+        }
+        let mut parts = Vec::new();
+        for (queue, (items, indexes)) in queues.iter().zip(by_shard) {
+            if !items.is_empty() {
+                let (answer, answered) = PendingAnswer::<Vec<Result<(), LogSetError>>>::channel();
+                // If the shard has stopped, the command is dropped, and the response channel
+                // closes.
+                let _ = queue.send(Message::Command(command(items, answer))).await;
+                parts.push((answered, indexes));
+            }
+        }
+        let mut results = vec![Err(LogSetError::Unknown); count];
+        for (answered, indexes) in parts {
+            if let Some(changed) = answered.receive().await {
+                for (index, result) in indexes.into_iter().zip(changed) {
+                    results[index] = result;
+                }
+            }
+        }
+        results
+    }
+}
+
+impl PartitionHost for Partitions {
+    fn create(&self, logs: Vec<HostedLog>) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+        Box::pin(async move { host_errors(Partitions::create(self, logs).await) })
+    }
+
+    fn delete(
+        &self,
+        partitions: Vec<TopicIdPartition>,
+    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+        Box::pin(async move { host_errors(Partitions::delete(self, partitions).await) })
+    }
+
+    fn set_aside(
+        &self,
+        partitions: Vec<TopicIdPartition>,
+    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+        let command = |partitions, answer| Command::SetAside { partitions, answer };
+        Box::pin(async move { host_errors(self.change(partitions, |name| *name, command).await) })
+    }
+
+    fn report_missing(
+        &self,
+        partitions: Vec<TopicIdPartition>,
+    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+        let command = |partitions, answer| Command::ReportMissing { partitions, answer };
+        Box::pin(async move { host_errors(self.change(partitions, |name| *name, command).await) })
+    }
+
+    fn report_complete(&self) -> HostFuture<'_, ()> {
+        Box::pin(async move {
+            for queue in &self.inner.queues {
+                // The send fails only if the broker is shutting down.
+                let _ = queue.send(Message::Command(Command::ReportComplete)).await;
+            }
+        })
+    }
+
+    fn set_config(
+        &self,
+        configs: Vec<(TopicIdPartition, LogConfig)>,
+    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+        Box::pin(async move { host_errors(Partitions::set_config(self, configs).await) })
+    }
+
+    fn set_roles(&self, roles: Vec<PartitionRole>) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+        Box::pin(async move { host_errors(Partitions::set_roles(self, roles).await) })
+    }
+
+    fn list(&self) -> Vec<TopicIdPartition> {
+        Partitions::list(self)
+    }
+}
+
+fn host_errors(results: Vec<Result<(), LogSetError>>) -> Vec<Result<(), HostError>> {
+    let to_host =
+        |result: Result<(), LogSetError>| result.map_err(|error| HostError(error.to_string()));
+    results.into_iter().map(to_host).collect()
+}

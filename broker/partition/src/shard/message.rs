@@ -1,0 +1,52 @@
+//! The messages in the queue of a shard thread.
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use varve_storage::{AnyDisk, CommitDone, MaintenanceDone};
+
+use super::command::{Command, Outcome};
+use super::commit_history::CommitTime;
+use super::queue_capacity::QueuedRecords;
+use super::stamps::AppendStamps;
+use crate::shard::typed_answer::TypedAnswer;
+
+/// Receives the response of a shard.
+pub(super) type AnswerTo = oneshot::Sender<Outcome>;
+
+/// The response to a command, whose result has the type `T`.
+#[derive(Debug)]
+pub(super) struct PendingAnswer<T> {
+    receiver: oneshot::Receiver<Outcome>,
+    result: PhantomData<fn() -> T>,
+}
+
+impl<T: TypedAnswer<Outcome>> PendingAnswer<T> {
+    /// Creates the channel for the response. The first half goes into the command.
+    pub(super) fn channel() -> (AnswerTo, Self) {
+        let (sender, receiver) = oneshot::channel();
+        (sender, Self { receiver, result: PhantomData })
+    }
+
+    /// Waits for the result. Returns `None` if the shard has stopped.
+    pub(super) async fn receive(self) -> Option<T> {
+        self.receiver.await.ok().map(T::from_answer)
+    }
+}
+
+/// A message to the shard thread.
+#[derive(Debug)]
+pub(crate) enum Message {
+    /// From a handler.
+    Command(Command<AnswerTo>),
+    /// An append, its latency measurements, and the queue capacity that its records hold until the
+    /// append.
+    Append(Command<AnswerTo>, Arc<AppendStamps>, Option<QueuedRecords>),
+    /// From the sync thread. The time is `None` if there were no records to sync.
+    Committed(CommitDone, Option<CommitTime>),
+    /// From a thread that ran maintenance.
+    Maintained(Box<MaintenanceDone<AnyDisk>>),
+    /// Commit all appends, write a checkpoint, and stop.
+    Close(oneshot::Sender<()>),
+}

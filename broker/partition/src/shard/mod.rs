@@ -1,0 +1,65 @@
+//! Log shards: OS threads that own partitions, and the handles through which other tasks use them.
+//!
+//! - `core`: the state machine of a shard.
+//! - `thread`: the threads that run the core. `commit_history`: which of them runs a commit.
+//! - `partition`: the state of one partition in the core. `host`: how the metadata creates logs.
+//! - `handle`: the API for handlers. `watch`: long polls.
+//! - `responses`: passes responses to the tasks of the network runtime.
+//! - `queue_capacity`: limits the record bytes from clients that wait for a shard.
+//!
+//! ```text
+//! handlers ── bounded queue ──► shard thread ── CommitJob ──► sync thread
+//!     ▲                            │   ▲                           │
+//!     └── oneshot, high watermark ─┘   └──────── CommitDone ───────┘
+//! ```
+
+mod append;
+mod command;
+mod commit_history;
+mod core;
+mod deletion;
+pub mod error_codes;
+mod handle;
+mod host;
+mod message;
+mod observer;
+mod outboxes;
+mod partition;
+mod queue_capacity;
+mod replica;
+mod requests;
+mod responses;
+mod stamps;
+mod start;
+mod thread;
+mod typed_answer;
+mod watch;
+
+#[cfg(test)]
+mod cluster_tests;
+#[cfg(test)]
+mod tests;
+
+pub use append::{StartedAppend, start_append};
+pub use command::FollowerLag;
+pub use command::{AppendResponse, DeleteRecordsError, ProduceError};
+pub use deletion::StartedDeletion;
+pub use handle::{AttachedOutbox, PartitionHandle, Partitions};
+pub use host::{HostError, HostFuture, HostedLog, PartitionHost};
+pub use observer::{Replicas, ShardObserver};
+pub use partition::Partition;
+pub(crate) use replica::REPAIR_EPOCH;
+pub use replica::{
+    DurableProgress, FetchPosition, Fetched, FollowerProgress, IsrResponse, IsrResult, Outbox,
+    PartitionRole, ProposedIsr, ReplicaAppend, ReplicaAppendError, ReplicaEvents, ReplicaRack,
+    ReplicaRole, RoleView,
+};
+pub use stamps::AppendStamps;
+pub use start::ShardError;
+pub use start::{ShardSettings, Shards};
+#[cfg(test)]
+pub(crate) use watch::Watch;
+pub use watch::{Waiter, WatchGuard};
+
+pub use self::core::{CoreSettings, Now, ShardCore};
+pub use command::{AppendItem, Command, Effect, NewLog, Outcome};

@@ -1,0 +1,43 @@
+//! Shows the replicas of a shard to a simulator, which checks its invariants after each step.
+
+use std::fmt::Debug;
+
+use varve_protocol::vocabulary::TopicIdPartition;
+use varve_storage::{AnyDisk, Doubt, LogReader, RecoveryReport};
+
+use super::core::ShardCore;
+use super::message::AnswerTo;
+use crate::shard::partition::Partition;
+
+/// Is called on the threads of the shards.
+pub trait ShardObserver: Debug + Send + Sync {
+    fn on_recovered(&self, report: &RecoveryReport);
+
+    /// Replicas may have changed, and the shard now lets other tasks run.
+    fn on_step(&self, shard: usize, replicas: Replicas<'_>);
+
+    /// Called before and after these partitions receive their roles. A change of the role hides what
+    /// happened earlier in the same step.
+    fn on_roles(&self, shard: usize, replicas: Replicas<'_>, partitions: &[TopicIdPartition]);
+}
+
+/// The replicas of one shard.
+#[derive(Clone, Copy, Debug)]
+pub struct Replicas<'a>(pub(super) &'a ShardCore<AnyDisk, AnswerTo>);
+
+impl<'a> Replicas<'a> {
+    pub fn partitions(self) -> impl Iterator<Item = TopicIdPartition> + 'a {
+        self.0.partitions()
+    }
+
+    #[must_use]
+    pub fn get(self, partition: &TopicIdPartition) -> Option<(&'a Partition, LogReader<AnyDisk>)> {
+        self.0.partition(partition).zip(self.0.reader(partition))
+    }
+
+    /// Why the log may lack records that the replica has confirmed.
+    #[must_use]
+    pub fn doubt(self, partition: &TopicIdPartition) -> Option<Doubt> {
+        self.0.doubt(partition)
+    }
+}

@@ -1,0 +1,176 @@
+//! Starts and stops the shards of a data directory.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use thiserror::Error;
+use tokio::sync::{mpsc, oneshot};
+use varve_protocol::vocabulary::BrokerId;
+use varve_runtime::metrics::{CrcSource, Metrics};
+use varve_runtime::spawn::Thread;
+use varve_runtime::{ThreadKind, clock, spawn};
+use varve_storage::config::{ShardId, ShardOptions};
+use varve_storage::{AnyDisk, CorruptLog, LogShard, OpenError, RecoveryReport};
+
+use super::commit_history::CommitHistory;
+use super::core::{CoreSettings, ShardCore};
+use super::handle::Partitions;
+use super::message::Message;
+use super::observer::ShardObserver;
+use super::queue_capacity::QueueCapacity;
+use super::responses::Responses;
+use super::thread::{ShardThread, run_commits, run_compaction};
+use crate::cluster_clock::ClusterClock;
+
+/// The maximum number of messages in a shard's queue. [`QueueCapacity`] and the memory for requests
+/// limit their size.
+const QUEUE_MAX: usize = 1 << 16;
+
+/// Why the shards failed to start.
+#[derive(Debug, Error)]
+pub enum ShardError {
+    /// The logs of a shard failed to open.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The operating system refused to start another thread.
+    #[error("failed to start a thread: {0}")]
+    Thread(#[from] std::io::Error),
+}
+
+/// The settings of all shards of a broker.
+pub struct ShardSettings {
+    pub broker: BrokerId,
+    pub disk: AnyDisk,
+    /// Decides whether records may expire by the wall clock.
+    pub clock: Arc<ClusterClock>,
+    /// `shard_count` sets the number of shards.
+    pub options: ShardOptions,
+    /// The maximum record bytes from clients that wait for one shard.
+    pub queue_bytes_max: u64,
+    /// A follower that has not caught up for this long leaves the ISR.
+    pub lag_ms_max: i64,
+    pub metrics: Arc<Metrics>,
+    pub observer: Option<Arc<dyn ShardObserver>>,
+}
+
+/// The queue of a shard.
+type ShardQueue = mpsc::Sender<Message>;
+
+#[derive(Debug)]
+pub struct Shards {
+    queues: Vec<ShardQueue>,
+}
+
+impl Shards {
+    /// Recovers all shards in parallel, and starts their threads.
+    pub async fn start(settings: ShardSettings) -> Result<(Self, Partitions), ShardError> {
+        let logs = open_all(&settings).await?;
+        let (queues, receivers): (Vec<_>, Vec<_>) =
+            logs.iter().map(|_| mpsc::channel(QUEUE_MAX)).unzip();
+        let start = |number| Thread::start(&format!("log-{number}"), ThreadKind::Network);
+        let threads = (0..logs.len()).map(start).collect::<Result<Vec<_>, _>>()?;
+        let partitions =
+            Partitions::new(queues.clone(), threads.iter().map(Thread::executor).collect());
+        let (metrics, workers) = (&settings.metrics, spawn::executor());
+        // The shards limit how many jobs they start.
+        let (compaction, jobs) = mpsc::unbounded_channel();
+        let compacting = run_compaction(jobs, Arc::clone(metrics));
+        Thread::start("compaction", ThreadKind::Background)?.run("compaction", compacting);
+
+        let parts = logs.into_iter().zip(receivers).zip(threads);
+        for (number, ((logs, queue), thread)) in parts.enumerate() {
+            let (sync, jobs) = mpsc::channel(1);
+            let committing = run_commits(jobs, queues[number].clone(), Arc::clone(metrics));
+            Thread::start(&format!("sync-{number}"), ThreadKind::Disk)?.run("sync", committing);
+            let core_settings =
+                CoreSettings { broker: settings.broker, lag_ms_max: settings.lag_ms_max };
+            let mut shard = ShardThread {
+                number,
+                core: ShardCore::new(core_settings, logs),
+                queue,
+                own_queue: queues[number].clone(),
+                queue_capacity: QueueCapacity::new(settings.queue_bytes_max),
+                partitions: partitions.clone(),
+                clock: Arc::clone(&settings.clock),
+                metrics: Arc::clone(metrics),
+                workers: Arc::clone(&workers),
+                observer: settings.observer.clone(),
+                responses: Some(Responses::start(&*workers)?),
+                sync,
+                commit_history: CommitHistory::default(),
+                compaction: compaction.clone(),
+                handles: HashMap::new(),
+                maintenance_jobs: 0,
+                unreadable_logs: 0,
+                maintained_ms: clock::monotonic_ms(),
+                has_failed: false,
+            };
+            // Publish the recovered partitions, so that they are ready for use on return.
+            shard.deliver(&mut Vec::new());
+            thread.run("log shard", shard.run());
+        }
+        Ok((Self { queues }, partitions))
+    }
+
+    /// Commits all appends, writes checkpoints, and stops the threads.
+    pub async fn close(self) {
+        let mut closing = Vec::new();
+        for queue in &self.queues {
+            let (closed, is_closed) = oneshot::channel();
+            if queue.send(Message::Close(closed)).await.is_ok() {
+                closing.push(is_closed);
+            }
+        }
+        for is_closed in closing {
+            // An error means that the thread has already stopped.
+            let _ = is_closed.await;
+        }
+    }
+}
+
+fn log_recovery(report: &RecoveryReport, logs: &LogShard<AnyDisk>) {
+    let RecoveryReport { logs: count, scanned_bytes, replayed_bytes, torn_tails, .. } = report;
+    tracing::info!(
+        shard = %logs.id(), logs = count, scanned_bytes, replayed_bytes, torn_tails,
+        logs_in_doubt = report.logs_in_doubt, "logs recovered"
+    );
+    for damage in &report.damage {
+        tracing::error!(
+            shard = %logs.id(), damage,
+            "recovered from damaged data; missing records are copied from other replicas. Replace \
+             the disk if this happens again"
+        );
+    }
+    for file in &report.rebuilt {
+        tracing::error!(
+            file,
+            "rebuilt corrupt segment header. Replace the disk if this happens again"
+        );
+    }
+    for corrupt in &report.corrupt {
+        let CorruptLog { partition, corrupt_from, reason } = corrupt;
+        tracing::error!(
+            %partition, offset = %corrupt_from, reason,
+            "records are missing or corrupt; the broker copies them from any running replica that \
+             has them, and serves all other records. If no replica has them, see \"Recover from \
+             corrupt data\" in docs/operations.md"
+        );
+    }
+}
+
+async fn open_all(settings: &ShardSettings) -> Result<Vec<LogShard<AnyDisk>>, ShardError> {
+    let open = |number| {
+        let (disk, options) = (settings.disk.clone(), settings.options.clone());
+        spawn::blocking(move || LogShard::open(disk, ShardId(number), options, clock::wall()))
+    };
+    let opening: Vec<_> = (0..settings.options.shard_count).map(open).collect();
+    let mut shards = Vec::new();
+    for opened in opening {
+        let (logs, report) = opened.await?;
+        settings.observer.iter().for_each(|observer| observer.on_recovered(&report));
+        log_recovery(&report, &logs);
+        settings.metrics.storage.crc_failed(CrcSource::Disk, report.corrupt.len() as u64);
+        shards.push(logs);
+    }
+    Ok(shards)
+}

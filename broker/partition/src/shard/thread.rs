@@ -1,0 +1,512 @@
+//! The threads of a log shard: one steps the core, the other syncs the disk.
+//!
+//! The shard thread takes all queued messages as one batch, steps the core, and starts the next
+//! commit. Only then does it publish state and send responses. While the commit runs on the sync
+//! thread, the shard thread continues to append. The next commit covers those appends. While the
+//! load is low and the disk is fast, the shard thread runs small commits itself.
+//!
+//! The shard thread also runs the tasks that fetch records for this shard from other brokers, and
+//! those that send its records to followers, unless the brokers use TLS or QUIC. One thread then
+//! receives, appends, syncs and sends a record, without waking another one.
+//!
+//! Maintenance runs on the blocking threads of the runtime. Compaction runs on a low-priority
+//! thread that all shards share.
+//!
+//! A panic in either thread ends the process, because the state of the logs is unknown after it.
+//! Recovery at the next start determines that state.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use varve_protocol::vocabulary::TopicIdPartition;
+use varve_replication::sabotage::{self, Sabotage};
+use varve_runtime::metrics::{CrcSource, Metrics};
+use varve_runtime::{Executor, clock, spawn};
+use varve_storage::{
+    AnyDisk, CommitDone, CommitJob, DirectoryFailed, MaintenanceDone, MaintenanceJob,
+    MaintenanceTally,
+};
+
+use super::command::{Command, Effect, Outcome};
+use super::commit_history::{CommitHistory, CommitTime};
+use super::core::{Now, ShardCore};
+use super::handle::{PartitionHandle, Partitions};
+use super::message::{AnswerTo, Message};
+use super::observer::{Replicas, ShardObserver};
+use super::queue_capacity::QueueCapacity;
+use super::replica::{
+    DurableProgress, FetchPosition, ProposedIsr, ReplicaAppendError, ReplicaEvents,
+};
+use super::responses::{Response, Responses};
+use super::stamps::AppendStamps;
+use crate::cluster_clock::ClusterClock;
+
+/// The maximum number of messages in one step.
+const BATCH_MAX: usize = 512;
+/// The interval between two checks of deadlines.
+const TICK: Duration = Duration::from_millis(100);
+/// The interval between two rounds of maintenance.
+const MAINTENANCE_MS: i64 = 1_000;
+/// While commits are running, compaction pauses for this multiple of the time that it has worked.
+const COMPACTION_PAUSE_FACTOR: u32 = 4;
+const COMPACTION_PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// The state of the shard thread.
+pub(super) struct ShardThread {
+    pub(super) number: usize,
+    pub(super) core: ShardCore<AnyDisk, AnswerTo>,
+    pub(super) queue: mpsc::Receiver<Message>,
+    /// Cloned for the threads that send results to this shard.
+    pub(super) own_queue: mpsc::Sender<Message>,
+    pub(super) queue_capacity: Arc<QueueCapacity>,
+    pub(super) partitions: Partitions,
+    pub(super) clock: Arc<ClusterClock>,
+    pub(super) metrics: Arc<Metrics>,
+    /// Its blocking threads run maintenance.
+    pub(super) workers: Arc<dyn Executor>,
+    pub(super) observer: Option<Arc<dyn ShardObserver>>,
+    /// `None` while the shard closes. The thread then delivers its responses itself, because the
+    /// runtime may end soon.
+    pub(super) responses: Option<Responses>,
+    pub(super) sync: mpsc::Sender<CommitJob<AnyDisk>>,
+    pub(super) commit_history: CommitHistory,
+    pub(super) compaction: mpsc::UnboundedSender<SentJob>,
+    pub(super) handles: HashMap<TopicIdPartition, PartitionHandle>,
+    /// The number of maintenance jobs that are running.
+    pub(super) maintenance_jobs: usize,
+    /// This shard's part of the gauge.
+    pub(super) unreadable_logs: u64,
+    pub(super) maintained_ms: i64,
+    pub(super) has_failed: bool,
+}
+
+impl ShardThread {
+    /// Steps the core until a `Close` message arrives.
+    pub(super) async fn run(mut self) {
+        let mut ticks = interval_at(Instant::from(clock::now() + TICK), TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut batch = Vec::with_capacity(BATCH_MAX);
+        let mut moved = Vec::new();
+        self.deliver(&mut moved);
+        loop {
+            self.observe();
+            if !self.queue.is_empty() {
+                // Without this, the other tasks would wait until the queue is empty.
+                tokio::task::yield_now().await;
+            }
+            let received = tokio::select! {
+                biased;
+                _ = ticks.tick() => None,
+                count = self.queue.recv_many(&mut batch, BATCH_MAX) => Some(count),
+            };
+
+            let now = now();
+            let mut close = None;
+            let has_only_replica_appends = !batch.is_empty() && batch.iter().all(is_replica_append);
+            for message in batch.drain(..) {
+                match message {
+                    Message::Command(command) => self.on_command(command, now),
+                    Message::Append(command, stamps, _queued) => {
+                        self.on_append(command, &stamps, now);
+                    }
+                    Message::Committed(done, time) => self.on_committed(done, time),
+                    Message::Maintained(done) => self.on_maintained(*done),
+                    Message::Close(closed) => close = Some(closed),
+                }
+            }
+            if received.is_none() {
+                self.on_tick(now);
+            }
+            self.commit(has_only_replica_appends, &mut moved).await;
+            self.deliver(&mut moved);
+            if let Some(job) = self.core.poll_prompt_job() {
+                self.start(job);
+            }
+            if self.core.is_maintenance_due() {
+                self.maintain(now);
+            }
+            if let Some(closed) = close {
+                return self.close(closed).await;
+            }
+        }
+    }
+
+    fn observe(&self) {
+        if let Some(observer) = &self.observer {
+            observer.on_step(self.number, Replicas(&self.core));
+        }
+    }
+
+    fn on_command(&mut self, command: Command<AnswerTo>, now: Now) {
+        if matches!(command, Command::ReportComplete) {
+            self.core.on_command(command, now);
+            // Until the next checkpoint, a power failure would put every new log in doubt.
+            return self.maintain(now);
+        }
+        if let (Some(observer), Command::SetRoles { roles, .. }) = (&self.observer, &command) {
+            let partitions: Vec<_> = roles.iter().map(|role| role.partition).collect();
+            observer.on_roles(self.number, Replicas(&self.core), &partitions);
+            self.core.on_command(command, now);
+            return observer.on_roles(self.number, Replicas(&self.core), &partitions);
+        }
+        if !matches!(command, Command::ReplicaAppend { .. }) {
+            return self.core.on_command(command, now);
+        }
+        let began = clock::now();
+        self.core.on_command(command, now);
+        self.metrics.storage.append_duration.observe(clock::since(began));
+    }
+
+    fn on_append(&mut self, command: Command<AnswerTo>, stamps: &AppendStamps, now: Now) {
+        let taken = clock::now();
+        self.core.on_command(command, now);
+        let appended = clock::now();
+        self.metrics.storage.append_duration.observe(appended - taken);
+        stamps.note(taken, appended);
+    }
+
+    /// Runs the next commit, or starts it on the sync thread. If the current step has only replica
+    /// appends, their responses are sent after a commit on this thread, so that the fetcher wakes
+    /// only once.
+    async fn commit(&mut self, has_only_replica_appends: bool, moved: &mut Vec<PartitionHandle>) {
+        while let Some(job) = self.core.poll_commit() {
+            if !self.may_run_here(&job) {
+                return self.start_commit(job);
+            }
+            self.observe();
+            if !has_only_replica_appends {
+                // Followers copy the records during the commit. Their connections are tasks of this
+                // thread, and send the records now.
+                self.deliver(moved);
+                tokio::task::yield_now().await;
+            }
+            let (done, time) = run_commit(job, &self.metrics).await;
+            self.on_committed(done, time);
+        }
+    }
+
+    /// Whether this thread may wait for the commit. Nothing else waits for this thread then.
+    fn may_run_here(&self, job: &CommitJob<AnyDisk>) -> bool {
+        job.synced_segment_count() == 0
+            && self.queue.is_empty()
+            && self.commit_history.allows_blocking(clock::now())
+    }
+
+    fn start_commit(&self, job: CommitJob<AnyDisk>) {
+        // Only one commit runs at a time, so the channel has room. The sync thread stops after
+        // this one.
+        assert!(self.sync.try_send(job).is_ok(), "the sync thread waits for a commit");
+    }
+
+    fn on_committed(&mut self, done: CommitDone, time: Option<CommitTime>) {
+        if let Some(time) = time {
+            self.commit_history.add(time);
+        }
+        self.core.on_committed(done);
+        if let Some(failed) = self.core.failure() {
+            self.note_failure(&failed);
+        }
+    }
+
+    fn on_maintained(&mut self, done: MaintenanceDone<AnyDisk>) {
+        self.maintenance_jobs -= 1;
+        let MaintenanceTally { segments_deleted, compaction_runs, bytes_reclaimed } = done.tally();
+        let storage = &self.metrics.storage;
+        storage.segments_deleted.add(segments_deleted);
+        storage.compaction_runs.add(compaction_runs);
+        storage.compaction_bytes_reclaimed.add(bytes_reclaimed);
+        if let Err(failed) = self.core.on_maintained(done, now()) {
+            self.note_failure(&failed);
+        }
+    }
+
+    fn note_failure(&mut self, failed: &DirectoryFailed) {
+        if !self.has_failed {
+            self.has_failed = true;
+            self.metrics.storage.failed_directories.set(1);
+            tracing::error!(
+                shard = self.number, error = %failed,
+                "log directory failed, rejecting writes; other brokers take over if there are any. \
+                 Check the disk and restart the broker"
+            );
+        }
+    }
+
+    fn on_tick(&mut self, now: Now) {
+        self.core.on_tick(now);
+        // An append can fail the directory too.
+        if let Some(failed) = self.core.failure() {
+            self.note_failure(&failed);
+        }
+        if now.monotonic_ms - self.maintained_ms >= MAINTENANCE_MS {
+            self.maintain(now);
+        }
+    }
+
+    fn maintain(&mut self, now: Now) {
+        self.maintained_ms = now.monotonic_ms;
+        self.core.set_clock_trusted(self.clock.is_trusted(now.wall, now.monotonic_ms), now);
+        for job in self.core.poll_maintenance(now) {
+            self.start(job);
+        }
+        let (gauge, count) =
+            (&self.metrics.storage.unreadable_logs, self.core.unreadable_log_count() as u64);
+        gauge.add(count.saturating_sub(self.unreadable_logs));
+        gauge.subtract(self.unreadable_logs.saturating_sub(count));
+        self.unreadable_logs = count;
+    }
+
+    fn start(&mut self, job: MaintenanceJob<AnyDisk>) {
+        self.maintenance_jobs += 1;
+        let sent = SentJob { job, queue: self.own_queue.clone() };
+        if sent.job.is_heavy() {
+            self.compaction.send(sent).expect("the thread lives as long as the shards");
+        } else {
+            spawn::critical_on(&*self.workers, "maintenance", async move {
+                let SentJob { job, queue } = sent;
+                return_result(&queue, spawn::blocking(move || job.run()).await).await;
+            });
+        }
+    }
+
+    /// Publishes state, sends responses, and then wakes the waiters. In this order a woken waiter
+    /// sees the published state.
+    pub(super) fn deliver(&mut self, moved: &mut Vec<PartitionHandle>) {
+        let effects: Vec<_> = self.core.take_effects().collect();
+        // Responses to the fetchers, which are tasks of this thread and need no event.
+        let mut fetched = Vec::new();
+        let mut answers = Vec::new();
+        let mut grown: Vec<PartitionHandle> = Vec::new();
+        let mut replication = ReplicationEvents::default();
+        for effect in effects {
+            match effect {
+                Effect::HighWatermark { partition, high_watermark, last_stable } => {
+                    if let Some(handle) = self.handles.get(&partition) {
+                        handle.publish_high_watermark(high_watermark, last_stable);
+                        moved.push(handle.clone());
+                    }
+                }
+                Effect::Answer { to, outcome } => {
+                    let answer = Response::Answer(to, outcome);
+                    if let Response::Answer(_, Outcome::ReplicaAppended(results)) = &answer {
+                        self.count_corrupt(results);
+                        fetched.push(answer);
+                    } else {
+                        answers.push(answer);
+                    }
+                }
+                Effect::Opened { partition } => self.open(partition),
+                Effect::Configured { partition, config } => {
+                    if let Some(handle) = self.handles.get(&partition) {
+                        handle.publish_config(config);
+                    }
+                }
+                Effect::Closed { partition } => {
+                    self.partitions.remove(&partition);
+                    // Wake the waiters, so that they find that the partition is gone.
+                    moved.extend(self.handles.remove(&partition));
+                }
+                Effect::RoleChanged { partition } => {
+                    if let (Some(handle), Some(role)) =
+                        (self.handles.get(&partition), self.core.role(&partition))
+                    {
+                        handle.publish_role(role);
+                        grown.push(handle.clone());
+                        moved.push(handle.clone());
+                    }
+                }
+                Effect::Appended { partition } => {
+                    grown.extend(self.handles.get(&partition).cloned())
+                }
+                Effect::LogStartAdvanced { partition } => {
+                    let handle = self.handles.get(&partition);
+                    grown.extend(handle.cloned());
+                    moved.extend(handle.cloned());
+                }
+                Effect::Follow(position) => replication.follow.push(position),
+                Effect::Unfollow { partition } => replication.unfollow.push(partition),
+                Effect::FollowerDurable(progress) => replication.durable.push(progress),
+                Effect::ProposeIsr(proposal) => replication.proposals.push(proposal),
+                Effect::CorruptionFound => self.metrics.storage.crc_failed(CrcSource::Disk, 1),
+                Effect::CorruptionRepaired => self.metrics.storage.logs_repaired.add(1),
+            }
+        }
+        for handle in grown {
+            handle.mark_outboxes();
+        }
+        replication.publish(self.number, self.partitions.events().as_ref());
+        fetched.into_iter().for_each(Response::deliver);
+        // A task that starts to wait later reads the state that was published above.
+        let watched = moved.drain(..).filter(PartitionHandle::is_watched);
+        let watched = watched.filter(|_| !sabotage::is_on(Sabotage::WakeNoReaders));
+        let changed = watched.map(Response::Changed);
+        let responses = answers.into_iter().chain(changed);
+        match &self.responses {
+            Some(sender) => sender.send(responses),
+            None => responses.for_each(Response::deliver),
+        }
+    }
+
+    fn count_corrupt(&self, results: &[Result<FetchPosition, ReplicaAppendError>]) {
+        let is_corrupt =
+            |result: &&Result<_, _>| matches!(result, Err(ReplicaAppendError::CorruptRecords(_)));
+        let corrupt = results.iter().filter(is_corrupt).count();
+        if corrupt > 0 {
+            self.metrics.storage.crc_failed(CrcSource::Replica, corrupt as u64);
+        }
+    }
+
+    fn open(&mut self, partition: TopicIdPartition) {
+        let core = &self.core;
+        let (Some(reader), Some(role), Some(opened)) =
+            (core.reader(&partition), core.role(&partition), core.partition(&partition))
+        else {
+            // The partition was deleted in the same step.
+            return;
+        };
+        let queue = (self.own_queue.clone(), Arc::clone(&self.queue_capacity));
+        let config = core.config(&partition);
+        let handle =
+            PartitionHandle::new(reader, (role, opened.positions()), config, queue, self.number);
+        self.handles.insert(partition, handle.clone());
+        self.partitions.insert(handle);
+    }
+
+    /// Waits until all commits and maintenance jobs have completed, then closes the logs.
+    async fn close(mut self, closed: oneshot::Sender<()>) {
+        self.core.stop_compaction();
+        self.responses = None;
+        loop {
+            if let Some(job) = self.core.poll_commit() {
+                self.start_commit(job);
+            }
+            let mut moved = Vec::new();
+            self.deliver(&mut moved);
+            self.observe();
+            if !self.core.is_commit_in_flight() && self.maintenance_jobs == 0 {
+                break;
+            }
+            match self.queue.recv().await {
+                Some(Message::Committed(done, time)) => self.on_committed(done, time),
+                Some(Message::Maintained(done)) => self.on_maintained(*done),
+                Some(Message::Command(command) | Message::Append(command, _, _)) => {
+                    self.core.on_command(command, now());
+                }
+                Some(Message::Close(_)) => {}
+                None => break,
+            }
+        }
+        let mut logs = self.core.into_logs();
+        if let Err(failed) = logs.close() {
+            tracing::error!(
+                shard = self.number, error = %failed,
+                "failed to write the last checkpoint, the next start takes longer"
+            );
+        }
+        drop(logs);
+        // The receiver may be gone.
+        let _ = closed.send(());
+    }
+}
+
+/// A maintenance job, and the queue of the shard that receives the result.
+#[derive(Debug)]
+pub(super) struct SentJob {
+    job: MaintenanceJob<AnyDisk>,
+    queue: mpsc::Sender<Message>,
+}
+
+async fn return_result(queue: &mpsc::Sender<Message>, done: MaintenanceDone<AnyDisk>) {
+    // The send fails only if the shard has stopped.
+    let _ = queue.send(Message::Maintained(Box::new(done))).await;
+}
+
+/// Runs the compaction jobs of all shards, on the compaction thread.
+pub(super) async fn run_compaction(
+    mut jobs: mpsc::UnboundedReceiver<SentJob>,
+    metrics: Arc<Metrics>,
+) {
+    while let Some(SentJob { job, queue }) = jobs.recv().await {
+        let mut resumed = clock::now();
+        let mut commits = metrics.storage.fsync_duration.count();
+        let done = job.run_paced(&mut || {
+            // Pause only if there were commits, because they compete for the disk.
+            let commits_now = metrics.storage.fsync_duration.count();
+            if commits_now != std::mem::replace(&mut commits, commits_now) {
+                let pause = clock::since(resumed).saturating_mul(COMPACTION_PAUSE_FACTOR);
+                std::thread::sleep(pause.min(COMPACTION_PAUSE_MAX));
+            }
+            resumed = clock::now();
+        });
+        return_result(&queue, done).await;
+    }
+}
+
+/// The replication events of one step.
+#[derive(Default)]
+struct ReplicationEvents {
+    unfollow: Vec<TopicIdPartition>,
+    follow: Vec<FetchPosition>,
+    durable: Vec<DurableProgress>,
+    proposals: Vec<ProposedIsr>,
+}
+
+impl ReplicationEvents {
+    /// Sends unfollow events first. A partition that was unfollowed and then followed again stays
+    /// followed.
+    fn publish(self, shard: usize, events: Option<&Arc<dyn ReplicaEvents>>) {
+        let Some(events) = events else { return };
+        if !self.unfollow.is_empty() {
+            events.on_unfollow(shard, self.unfollow);
+        }
+        if !self.follow.is_empty() {
+            events.on_follow(shard, self.follow);
+        }
+        if !self.durable.is_empty() {
+            events.on_follower_durable(shard, self.durable);
+        }
+        if !self.proposals.is_empty() {
+            events.on_isr_proposals(self.proposals);
+        }
+    }
+}
+
+/// Runs commits on the sync thread, until the shard drops its end of the channel.
+pub(super) async fn run_commits(
+    mut jobs: mpsc::Receiver<CommitJob<AnyDisk>>,
+    queue: mpsc::Sender<Message>,
+    metrics: Arc<Metrics>,
+) {
+    while let Some(job) = jobs.recv().await {
+        let (done, time) = run_commit(job, &metrics).await;
+        if queue.send(Message::Committed(done, time)).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Runs a commit on the calling thread. The time is `None` if there were no records to sync.
+async fn run_commit(
+    job: CommitJob<AnyDisk>,
+    metrics: &Metrics,
+) -> (CommitDone, Option<CommitTime>) {
+    let began = clock::now();
+    let log_count = job.log_count();
+    spawn::disk_latency().await;
+    let done = job.run();
+    let duration = clock::since(began);
+    metrics.storage.fsync_duration.observe(duration);
+    metrics.storage.committed_partitions.add(log_count as u64);
+    (done, (log_count > 0).then_some(CommitTime { began, duration }))
+}
+
+fn is_replica_append(message: &Message) -> bool {
+    matches!(message, Message::Command(Command::ReplicaAppend { .. }))
+}
+
+fn now() -> Now {
+    Now { wall: clock::wall(), monotonic_ms: clock::monotonic_ms() }
+}

@@ -1,0 +1,98 @@
+//! The state that the request handlers of a broker share.
+
+use std::sync::Arc;
+
+use varve_config::BrokerConfig;
+use varve_partition::consumer_fetch::session::SessionCache;
+use varve_partition::shard::Partitions;
+use varve_protocol::error_code::ErrorCode;
+use varve_replication::sabotage::{self, Sabotage};
+use varve_runtime::clock;
+use varve_runtime::memory::Memory;
+use varve_runtime::metrics::Metrics;
+use varve_storage::AnyDisk;
+
+use crate::coordinator::groups::GroupCoordinator;
+use crate::coordinator::transactions::TransactionCoordinator;
+use crate::coordinator::transactions::marker_writer::MarkerWriter;
+use crate::coordinator::transactions::verified_partitions::VerifiedPartitions;
+use crate::forward::Forwarder;
+use crate::lease::Lease;
+use crate::metadata_log::MetadataHandle;
+use crate::response_cache::ResponseCache;
+use crate::security::Authorizer;
+
+/// The state that all request handlers of a broker share.
+#[derive(Debug)]
+pub struct Broker {
+    /// The configuration at the start.
+    pub config: Arc<BrokerConfig>,
+    /// Whether retention and compaction are off, because the metadata was restored from a backup.
+    pub is_cleanup_paused: bool,
+    /// Topics, brokers and configurations of the cluster.
+    pub metadata: MetadataHandle,
+    /// The partitions that this broker hosts.
+    pub partitions: Partitions,
+    /// The consumer groups that this broker coordinates.
+    pub groups: GroupCoordinator,
+    /// The transactions that this broker coordinates.
+    pub transactions: TransactionCoordinator,
+    /// The metrics.
+    pub metrics: Arc<Metrics>,
+    /// The memory budgets for requests and responses.
+    pub memory: Memory,
+    pub(crate) disk: AnyDisk,
+    pub(crate) fetch_sessions: SessionCache,
+    pub(crate) metadata_responses: ResponseCache,
+    pub(crate) marker_writer: MarkerWriter,
+    pub(crate) verified_partitions: Arc<VerifiedPartitions>,
+    /// Forwards requests to the controller. `None` in a cluster of one broker.
+    pub(crate) forwarder: Option<Arc<Forwarder>>,
+    /// Not used in a cluster of one broker.
+    pub(crate) lease: Lease,
+    /// Decides which operations clients may perform.
+    pub(crate) authorizer: Box<dyn Authorizer>,
+}
+
+impl Broker {
+    /// Whether the data directory has failed, and other brokers must take over. The metadata of this
+    /// broker no longer changes.
+    pub(crate) fn must_hand_over(&self) -> bool {
+        self.metrics.storage.failed_directories.value() > 0
+            && self.metadata.load().brokers().count() > 1
+    }
+
+    /// Whether data that was just read from partitions led by this broker was the latest. That is
+    /// the case while no other broker can be their leader.
+    pub(crate) fn is_up_to_date(&self) -> bool {
+        self.forwarder.is_none()
+            || self.lease.holds(clock::monotonic_ms())
+            || sabotage::is_on(Sabotage::NoLease)
+    }
+
+    /// Waits until this broker can serve the latest data, for a limited time. Check
+    /// [`Self::is_up_to_date`] after reading.
+    pub(crate) async fn until_up_to_date(&self) {
+        if !self.is_up_to_date() {
+            self.lease.wait_for_renewal_or_timeout().await;
+        }
+    }
+
+    /// Runs a request that a coordinator may confirm from its memory. A replaced coordinator would
+    /// take it for the retry of an earlier one.
+    ///
+    /// # Errors
+    /// COORDINATOR_NOT_AVAILABLE without a lease, or the error of the request.
+    pub(crate) async fn with_lease<T>(
+        &self,
+        request: impl Future<Output = Result<T, ErrorCode>>,
+    ) -> Result<T, ErrorCode> {
+        if !self.is_up_to_date() {
+            self.until_up_to_date().await;
+            if !self.is_up_to_date() {
+                return Err(ErrorCode::CoordinatorNotAvailable);
+            }
+        }
+        request.await
+    }
+}

@@ -1,0 +1,91 @@
+//! Consumer groups as a kind of coordinator: their topic, log messages and metrics.
+
+use std::sync::Arc;
+
+use varve_coordinator::groups::{Coordinator, GroupEvent, GroupSettings};
+use varve_protocol::vocabulary::PartitionIndex;
+use varve_runtime::metrics::Metrics;
+
+use crate::coordinator::kind::{CoordinatorKind, LogEvent};
+use crate::metadata_log::InternalTopic;
+
+/// What the coordinators of consumer groups share.
+#[derive(Debug)]
+pub(super) struct ConsumerGroups {
+    settings: Arc<GroupSettings>,
+    metrics: Arc<Metrics>,
+}
+
+impl ConsumerGroups {
+    pub(super) fn new(settings: GroupSettings, metrics: Arc<Metrics>) -> Self {
+        Self { settings: Arc::new(settings), metrics }
+    }
+}
+
+impl CoordinatorKind for ConsumerGroups {
+    type Machine = Coordinator;
+    const TOPIC: InternalTopic = InternalTopic::ConsumerOffsets;
+    const TASK: &'static str = "group coordinator";
+
+    fn new_machine(&self) -> Coordinator {
+        Coordinator::new(Arc::clone(&self.settings))
+    }
+
+    fn on_event(&self, event: GroupEvent) {
+        let counts = &self.metrics.groups;
+        match event {
+            GroupEvent::RebalanceStarted { group, reason } => {
+                tracing::info!(%group, reason, "group rebalance started");
+            }
+            GroupEvent::RebalanceCompleted { group, generation, members } => {
+                tracing::info!(%group, generation, members, "group rebalance completed");
+            }
+            GroupEvent::GroupEmptied { group, generation } => {
+                tracing::info!(%group, generation, "group is now empty");
+            }
+            GroupEvent::MemberExpired { group, member } => {
+                counts.members_expired.increment();
+                tracing::info!(%group, %member, "group member timed out");
+            }
+            GroupEvent::OffsetsCommitted { count } => {
+                counts.offsets_committed.add(count as u64);
+            }
+            GroupEvent::OffsetsExpired { group, count } => {
+                counts.offsets_expired.add(count as u64);
+                tracing::info!(%group, offsets = count, "committed offsets expired");
+            }
+        }
+    }
+
+    fn on_log_event(&self, PartitionIndex(partition): PartitionIndex, event: &LogEvent) {
+        let topic = Self::TOPIC.name();
+        match event {
+            LogEvent::Loaded { records: 0, .. } => {}
+            LogEvent::Loaded { entries: groups, records, duration_ms } => {
+                tracing::info!(
+                    topic,
+                    partition,
+                    groups,
+                    records,
+                    duration_ms,
+                    "loaded consumer groups"
+                );
+            }
+            LogEvent::LoadFailed(error) => {
+                tracing::error!(
+                    topic, partition, %error,
+                    "failed to load consumer groups, clients cannot use them until a retry \
+                     succeeds; check the log with `varve storage check`"
+                );
+            }
+            LogEvent::AppendFailed(error) => {
+                tracing::warn!(
+                    topic,
+                    partition,
+                    ?error,
+                    "failed to write committed offsets or group metadata"
+                );
+            }
+        }
+    }
+}

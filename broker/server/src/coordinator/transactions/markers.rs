@@ -1,0 +1,262 @@
+//! Writes the markers that end transactions.
+//!
+//! The outcome of a transaction is durable before this module receives it. One task for each
+//! transaction sends the markers to the leaders of its partitions and repeats them until each
+//! partition has one. Then the coordinator completes the transaction. If the coordinator moves to
+//! another broker, the task ends, and the new coordinator starts again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use varve_coordinator::TransactionMarker;
+use varve_coordinator::transactions::MarkerWork;
+use varve_metadata::MetadataImage;
+use varve_net::peers::Peers;
+use varve_protocol::backoff::{Backoff, Jitter};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::WriteTxnMarkersRequest;
+use varve_protocol::messages::write_txn_markers::{WritableTxnMarker, WritableTxnMarkerTopic};
+use varve_protocol::vocabulary::{BrokerId, PartitionIndex};
+use varve_replication::sabotage::{self, Sabotage};
+use varve_runtime::spawn::{self, Tasks};
+
+use super::kind::Transactions;
+use crate::coordinator::runtime::CoordinatorRuntime;
+use crate::coordinator::transactions::marker_writer::{
+    MarkerWriter, PartitionName, group_by_topic,
+};
+
+/// How long another broker may take to write markers. It waits for the in-sync replicas.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+/// After this many attempts, a warning names the partitions.
+const WARNING_ATTEMPTS: u32 = 12;
+
+/// Sends markers to the leaders of partitions, which may be this broker. Clones share the same
+/// connections.
+#[derive(Clone, Debug)]
+pub struct MarkerSender {
+    writer: MarkerWriter,
+    /// `None` in a cluster of one broker.
+    peers: Option<Peers>,
+}
+
+impl MarkerSender {
+    pub(crate) fn new(writer: MarkerWriter, peers: Option<Peers>) -> Self {
+        Self { writer, peers }
+    }
+
+    /// Returns the partitions that need another attempt.
+    async fn write(
+        self,
+        leader: BrokerId,
+        work: MarkerWork,
+        mut partitions: Vec<PartitionName>,
+    ) -> Vec<PartitionName> {
+        let results = if leader == self.writer.metadata.broker_id() {
+            let marker = TransactionMarker {
+                producer_id: work.producer_id,
+                producer_epoch: work.producer_epoch,
+                coordinator_epoch: work.coordinator_epoch,
+                is_commit: work.is_commit,
+                transaction_version: work.transaction_version,
+            };
+            self.writer.write(marker, &work.id, partitions.clone()).await
+        } else {
+            self.send(leader, &request(&work, &partitions)).await
+        };
+        let written = results.into_iter().filter(|(_, code)| is_written(*code));
+        let written: BTreeSet<PartitionName> = written.map(|(name, _)| name).collect();
+        partitions.retain(|name| !written.contains(name));
+        partitions
+    }
+
+    /// Returns no results if the broker does not respond.
+    async fn send(
+        &self,
+        leader: BrokerId,
+        request: &WriteTxnMarkersRequest,
+    ) -> Vec<(PartitionName, ErrorCode)> {
+        let Some(peers) = &self.peers else { return Vec::new() };
+        let markers = match peers.request(leader, request, WRITE_TIMEOUT).await {
+            Ok(response) => response.markers,
+            Err(error) => {
+                tracing::debug!(%leader, %error, "failed to send transaction markers");
+                return Vec::new();
+            }
+        };
+        let mut results = Vec::new();
+        for topic in markers.into_iter().flat_map(|marker| marker.topics) {
+            results.extend(topic.partitions.into_iter().map(|partition| {
+                let name = (topic.name.clone(), partition.partition_index);
+                (name, ErrorCode::from_code(partition.error_code))
+            }));
+        }
+        results
+    }
+}
+
+/// Whether a partition needs no further marker.
+pub(crate) fn is_written(code: ErrorCode) -> bool {
+    match code {
+        ErrorCode::None => true,
+        // The partition already has the marker: since then, the producer has written with a later
+        // epoch, or has begun its next transaction in the epoch of the marker.
+        ErrorCode::InvalidProducerEpoch => true,
+        _ => sabotage::is_on(Sabotage::CountFailedMarkers),
+    }
+}
+
+pub(crate) fn request(work: &MarkerWork, partitions: &[PartitionName]) -> WriteTxnMarkersRequest {
+    let topic = |(name, partition_indexes): (&str, Vec<i32>)| WritableTxnMarkerTopic {
+        name: name.to_owned(),
+        partition_indexes,
+    };
+    let marker = WritableTxnMarker {
+        producer_id: work.producer_id.0,
+        producer_epoch: work.producer_epoch.0,
+        transaction_result: work.is_commit,
+        topics: group_by_topic(partitions).into_iter().map(topic).collect(),
+        coordinator_epoch: work.coordinator_epoch,
+        transaction_version: work.transaction_version,
+        transactional_id: work.id.to_string(),
+    };
+    WriteTxnMarkersRequest { markers: vec![marker] }
+}
+
+/// Where to send the markers of partitions.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Destinations {
+    pub(crate) leaders: BTreeMap<BrokerId, Vec<PartitionName>>,
+    /// Partitions without a leader.
+    pub(crate) leaderless: Vec<PartitionName>,
+}
+
+impl Destinations {
+    pub(crate) fn find(image: &MetadataImage, partitions: Vec<PartitionName>) -> Self {
+        let mut found = Self::default();
+        for name in partitions {
+            let topic = image.topic(&name.0);
+            let partition = topic.and_then(|topic| topic.partition(PartitionIndex(name.1)));
+            match partition.map(|partition| partition.leader) {
+                Some(Some(leader)) => found.leaders.entry(leader).or_default().push(name),
+                Some(None) => found.leaderless.push(name),
+                // The topic was deleted, because a partition joins a transaction only if the
+                // coordinator's metadata has it.
+                None => {}
+            }
+        }
+        found
+    }
+}
+
+/// Starts a task for each transaction that ends.
+pub(super) async fn run(
+    runtime: CoordinatorRuntime<Transactions>,
+    sender: MarkerSender,
+    mut works: mpsc::UnboundedReceiver<MarkerWork>,
+) {
+    let mut tasks = Tasks::new();
+    while let Some(work) = works.recv().await {
+        let task = write_markers(runtime.clone(), sender.clone(), work);
+        tasks.spawn_critical("transaction markers", task);
+    }
+}
+
+/// Writes all markers of a transaction, and completes it.
+async fn write_markers(
+    runtime: CoordinatorRuntime<Transactions>,
+    sender: MarkerSender,
+    work: MarkerWork,
+) {
+    let mut partitions = work.partitions.clone();
+    let mut backoff = BACKOFF;
+    loop {
+        partitions = attempt(&sender, &work, partitions).await;
+        if partitions.is_empty() {
+            // An error means that this broker is no longer the coordinator.
+            let _ =
+                runtime.step(&work.id, |machine, now| machine.on_markers_written(now, &work)).await;
+            return;
+        }
+        let delay = backoff.next(Jitter::NONE);
+        if backoff.failures() == WARNING_ATTEMPTS {
+            tracing::warn!(
+                transactional_id = %work.id, ?partitions,
+                "failed to write transaction markers, retrying; consumers with read_committed \
+                 wait for them"
+            );
+        }
+        tokio::time::sleep(delay).await;
+        let is_needed = runtime.step(&work.id, |machine, _| machine.is_writing(&work)).await;
+        if is_needed != Ok(true) {
+            return;
+        }
+    }
+}
+
+/// Sends markers to all leaders at the same time. Returns the partitions that need another attempt.
+async fn attempt(
+    sender: &MarkerSender,
+    work: &MarkerWork,
+    partitions: Vec<PartitionName>,
+) -> Vec<PartitionName> {
+    let found = Destinations::find(&sender.writer.metadata.image(), partitions);
+    let mut remaining = found.leaderless;
+    let mut writing = Vec::with_capacity(found.leaders.len());
+    for (leader, partitions) in found.leaders {
+        let failed = sender.clone().write(leader, work.clone(), partitions.clone());
+        writing.push((partitions, spawn::started(failed)));
+    }
+    for (partitions, failed) in writing {
+        remaining.extend(failed.await.unwrap_or(partitions));
+    }
+    remaining
+}
+
+#[cfg(test)]
+mod tests {
+    use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
+
+    use super::*;
+
+    fn name(topic: &str, index: i32) -> PartitionName {
+        (topic.to_owned(), index)
+    }
+
+    #[test]
+    fn one_request_has_all_partitions_of_a_leader() {
+        let partitions = vec![name("b", 1), name("a", 2), name("b", 0)];
+        let work = MarkerWork {
+            id: "id".into(),
+            producer_id: ProducerId(7),
+            producer_epoch: ProducerEpoch(3),
+            coordinator_epoch: 5,
+            is_commit: true,
+            transaction_version: 2,
+            partitions: partitions.clone(),
+        };
+        let markers = request(&work, &partitions).markers;
+        let [marker] = markers.as_slice() else { panic!("{markers:?}") };
+        assert_eq!((marker.producer_id, marker.producer_epoch), (7, 3));
+        assert_eq!((marker.coordinator_epoch, marker.transaction_version), (5, 2));
+        assert!(marker.transaction_result);
+        let topics = marker.topics.iter().map(|topic| (&*topic.name, &*topic.partition_indexes));
+        assert_eq!(topics.collect::<Vec<_>>(), [("a", &[2][..]), ("b", &[1, 0][..])]);
+    }
+
+    #[test]
+    fn deleted_partitions_need_no_marker() {
+        let found = Destinations::find(&MetadataImage::default(), vec![name("a", 0)]);
+        assert_eq!(found, Destinations::default());
+    }
+
+    #[test]
+    fn later_epochs_end_the_wait_for_a_partition() {
+        assert!(is_written(ErrorCode::None));
+        assert!(is_written(ErrorCode::InvalidProducerEpoch));
+        assert!(!is_written(ErrorCode::TransactionCoordinatorFenced));
+        assert!(!is_written(ErrorCode::NotLeaderOrFollower));
+    }
+}

@@ -1,0 +1,268 @@
+//! The transactions of this broker, for request handlers.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use varve_config::BrokerConfig;
+use varve_coordinator::StateMachine;
+use varve_coordinator::transactions::{
+    AddPartitions, End, Init, PartitionCodes, ProducerIdentity, Request, Response,
+    TransactionDescription, TransactionListing, TransactionSettings,
+};
+use varve_partition::shard::Partitions;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::ProducerId;
+use varve_runtime::metrics::Metrics;
+use varve_runtime::spawn::Tasks;
+
+use super::kind::Transactions;
+use super::markers::{self, MarkerSender};
+use crate::coordinator::runtime::CoordinatorRuntime;
+use crate::metadata_log::{MetadataHandle, ProducerIds};
+
+/// If there are too many transactional IDs, the coordinator removes a hundredth of the limit at
+/// once, so that it rarely has to search for unused ones.
+const REMOVED_DIVISOR: usize = 100;
+/// How often InitProducerId tries to get room for a new transactional ID.
+const INIT_ATTEMPTS_MAX: u32 = 8;
+
+/// The transactions of this broker. Clones share the same state.
+///
+/// Errors are the codes of the latest request versions. All methods for one transactional ID also
+/// fail with NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE and COORDINATOR_LOAD_IN_PROGRESS.
+#[derive(Clone, Debug)]
+pub struct TransactionCoordinator {
+    runtime: CoordinatorRuntime<Transactions>,
+    /// The IDs of all producers that this broker initializes, also of those without transactions.
+    producer_ids: Arc<ProducerIds>,
+    ids_max: usize,
+    /// Held while unused transactional IDs are removed, so that concurrent requests do not remove
+    /// more than necessary.
+    removing: Arc<tokio::sync::Mutex<()>>,
+    /// The tasks that write markers. Empty after [`TransactionCoordinator::close`].
+    tasks: Arc<Mutex<Tasks>>,
+}
+
+fn settings_of(config: &BrokerConfig) -> TransactionSettings {
+    let transactions = &config.transactions;
+    TransactionSettings::new(
+        i32::try_from(transactions.timeout_max_ms.0).unwrap_or(i32::MAX),
+        usize::try_from(transactions.ids_max).unwrap_or(usize::MAX),
+    )
+}
+
+impl TransactionCoordinator {
+    /// Starts the coordinators of the partitions that this broker leads, and follows the metadata
+    /// until [`TransactionCoordinator::close`].
+    #[must_use]
+    pub fn start(
+        config: &BrokerConfig,
+        metadata: MetadataHandle,
+        partitions: Partitions,
+        metrics: Arc<Metrics>,
+        markers: MarkerSender,
+    ) -> Self {
+        let (sender, works) = mpsc::unbounded_channel();
+        let settings = settings_of(config);
+        let ids_max = settings.ids_max;
+        let transactions = Transactions::new(settings, metrics, sender);
+        let runtime = CoordinatorRuntime::start(transactions, metadata, partitions);
+        let mut tasks = Tasks::new();
+        let writing = markers::run(runtime.clone(), markers, works);
+        tasks.spawn_critical("transaction markers", writing);
+        Self {
+            runtime,
+            producer_ids: Arc::default(),
+            ids_max,
+            removing: Arc::default(),
+            tasks: Arc::new(Mutex::new(tasks)),
+        }
+    }
+
+    /// Creates the topic for the state of transactions if it does not exist. Returns its number of
+    /// partitions.
+    ///
+    /// # Errors
+    /// COORDINATOR_NOT_AVAILABLE when the topic cannot be created now.
+    pub async fn ensure(&self) -> Result<i32, ErrorCode> {
+        self.runtime.ensure().await
+    }
+
+    /// Allocates an ID for a producer of any kind.
+    ///
+    /// # Errors
+    /// COORDINATOR_NOT_AVAILABLE while the controller allocates none.
+    pub async fn allocate_producer_id(&self) -> Result<ProducerId, ErrorCode> {
+        self.producer_ids.next(self.runtime.metadata()).await.map_err(|error| {
+            tracing::warn!(%error, "failed to allocate a producer id");
+            ErrorCode::CoordinatorNotAvailable
+        })
+    }
+
+    /// InitProducerId: returns the producer's identity, and fences the former producer. If there
+    /// are too many transactional IDs, removes those that were not used for the longest time.
+    ///
+    /// `expected` is the present identity of a producer that continues after an error (KIP-360).
+    /// `fresh` is a newly allocated ID, used if the transactional ID has none, or if its epochs are
+    /// exhausted.
+    ///
+    /// # Errors
+    /// CONCURRENT_TRANSACTIONS while the last transaction ends, which this request causes if
+    /// necessary; PRODUCER_FENCED; INVALID_TRANSACTION_TIMEOUT; INVALID_REQUEST for an invalid
+    /// transactional ID; POLICY_VIOLATION if too many are in use.
+    pub async fn init(
+        &self,
+        id: &str,
+        timeout_ms: i32,
+        expected: Option<ProducerIdentity>,
+        fresh: ProducerId,
+    ) -> Result<ProducerIdentity, ErrorCode> {
+        let init = Request::Init(Init { timeout_ms, expected, fresh });
+        for _ in 0..INIT_ATTEMPTS_MAX {
+            let response = self.ask(id, init.clone()).await?;
+            if response != Response::Failed(ErrorCode::PolicyViolation) || !self.make_room().await {
+                return done(response);
+            }
+        }
+        // Other requests have taken the room each time. The client repeats this one.
+        Err(ErrorCode::ConcurrentTransactions)
+    }
+
+    /// If there are too many transactional IDs, removes those that were not used for the longest
+    /// time. Returns whether there is room for another one.
+    async fn make_room(&self) -> bool {
+        let _removing = self.removing.lock().await;
+        // Errors come from partitions that another broker coordinates, or whose log is loading.
+        let counts = self.runtime.each(|machine| machine.entry_count()).into_iter().flatten();
+        if counts.sum::<usize>() < self.ids_max {
+            return true;
+        }
+        let unused = self.runtime.each(|machine| machine.unused()).into_iter().flatten();
+        let mut unused: Vec<_> = unused.flatten().collect();
+        let removed_max = (self.ids_max / REMOVED_DIVISOR).max(1);
+        if unused.len() > removed_max {
+            unused.select_nth_unstable(removed_max);
+            unused.truncate(removed_max);
+        }
+        if unused.is_empty() {
+            return false;
+        }
+        tracing::info!(
+            count = unused.len(),
+            "transactional id limit reached, removing the least recently used transactional ids"
+        );
+        self.runtime.step_by_partition(
+            unused,
+            |(_, id)| id,
+            |machine, unused| {
+                for (unused_since, id) in unused {
+                    machine.remove_unused(&id, unused_since);
+                }
+            },
+        );
+        true
+    }
+
+    /// Adds partitions to the producer's transaction. Starts a transaction if there is none. The
+    /// offsets of a group are a partition of `__consumer_offsets`.
+    ///
+    /// # Errors
+    /// CONCURRENT_TRANSACTIONS while the last transaction ends; INVALID_PRODUCER_ID_MAPPING;
+    /// PRODUCER_FENCED; TRANSACTION_ABORTABLE if the transaction has too many partitions.
+    pub async fn add_partitions(
+        &self,
+        id: &str,
+        producer: ProducerIdentity,
+        partitions: Vec<(String, i32)>,
+    ) -> Result<(), ErrorCode> {
+        let add = AddPartitions { producer, partitions };
+        done(self.ask(id, Request::AddPartitions(add)).await?).map(|_| ())
+    }
+
+    /// Returns for each partition whether it belongs to the ongoing transaction: no error, or
+    /// TRANSACTION_ABORTABLE. Adds nothing.
+    ///
+    /// # Errors
+    /// As [`TransactionCoordinator::add_partitions`].
+    pub async fn verify_partitions(
+        &self,
+        id: &str,
+        producer: ProducerIdentity,
+        partitions: Vec<(String, i32)>,
+    ) -> Result<PartitionCodes, ErrorCode> {
+        self.runtime.step(id, |machine, _| machine.verify(id, producer, partitions)).await?
+    }
+
+    /// EndTxn: commits or aborts the transaction. Returns when the outcome is durable; the markers
+    /// follow. The producer has to use the returned identity for its next transaction. With
+    /// `bumps_epoch` (`transaction.version` 2), it is a new one.
+    ///
+    /// # Errors
+    /// CONCURRENT_TRANSACTIONS if the transaction has ended and its markers are being written;
+    /// INVALID_TXN_STATE if there is no transaction, or it has ended otherwise;
+    /// INVALID_PRODUCER_ID_MAPPING; PRODUCER_FENCED.
+    pub async fn end(
+        &self,
+        id: &str,
+        producer: ProducerIdentity,
+        is_commit: bool,
+        bumps_epoch: bool,
+    ) -> Result<ProducerIdentity, ErrorCode> {
+        let end = End { producer, is_commit, bumps_epoch, fresh: None };
+        let response = self.ask(id, Request::End(end.clone())).await?;
+        if response != Response::NeedsProducerId {
+            return done(response);
+        }
+        let fresh = self.allocate_producer_id().await?;
+        done(self.ask(id, Request::End(End { fresh: Some(fresh), ..end })).await?)
+    }
+
+    /// DescribeTransactions, for one transactional ID.
+    ///
+    /// # Errors
+    /// TRANSACTIONAL_ID_NOT_FOUND.
+    pub async fn describe(&self, id: &str) -> Result<TransactionDescription, ErrorCode> {
+        self.runtime.step(id, |machine, _| machine.describe(id)).await?
+    }
+
+    /// Returns the transactional IDs of all coordinators on this broker.
+    ///
+    /// # Errors
+    /// COORDINATOR_LOAD_IN_PROGRESS if a coordinator is loading its log.
+    pub fn list(&self) -> Result<Vec<TransactionListing>, ErrorCode> {
+        let mut all = Vec::new();
+        for listed in self.runtime.each(|machine| machine.list()) {
+            match listed {
+                Ok(listed) => all.extend(listed),
+                Err(ErrorCode::CoordinatorLoadInProgress) => {
+                    return Err(ErrorCode::CoordinatorLoadInProgress);
+                }
+                // Another broker leads the partition.
+                Err(_) => {}
+            }
+        }
+        Ok(all)
+    }
+
+    /// Stops all coordinators. Pending requests receive NOT_COORDINATOR. The next coordinators
+    /// write the missing markers.
+    pub fn close(&self) {
+        self.runtime.close();
+        *self.tasks.lock() = Tasks::new();
+    }
+
+    async fn ask(&self, id: &str, request: Request) -> Result<Response, ErrorCode> {
+        self.runtime
+            .ask(id, |machine, now, token| machine.on_request(now, id, request, token))
+            .await
+    }
+}
+
+fn done(response: Response) -> Result<ProducerIdentity, ErrorCode> {
+    match response {
+        Response::Done(producer) => Ok(producer),
+        Response::Failed(error) => Err(error),
+        Response::NeedsProducerId => Err(ErrorCode::CoordinatorNotAvailable),
+    }
+}

@@ -1,0 +1,351 @@
+//! Forwards requests that only the controller can decide: those of clients (KIP-590) and the
+//! broker's own.
+//!
+//! A client's request is forwarded unchanged, with its header. The response is returned once this
+//! broker's own metadata contains the change, so that the client's next request sees it. If no
+//! controller is known or the connection breaks, the request is sent again. If the change was made
+//! already, the response says so.
+
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use thiserror::Error;
+use tokio::time::Instant;
+use varve_controller::{ChangeError, CreatedTopic, NewTopic, ProducerIdBlock, TopicError};
+use varve_metadata::topic_config::ConfigMap;
+use varve_net::listener::{Peer, Response};
+use varve_net::peers::{PeerError, Peers};
+use varve_partition::shard::HostFuture;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::create_topics::{
+    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig, CreatableTopicResult,
+};
+use varve_protocol::messages::describe_configs::{BROKER_RESOURCE, DescribeConfigsResource};
+use varve_protocol::messages::{
+    AllocateProducerIdsRequest, CreateTopicsRequest, DescribeConfigsRequest, ForwardRequest,
+    ForwardResponse,
+};
+use varve_protocol::vocabulary::{BrokerId, ProducerId};
+use varve_protocol::wire::{
+    ApiKey, EncodedFrame, FramePiece, Message, Reader, Request, RequestHeader, ResponseHeader,
+    encode_request,
+};
+use varve_runtime::clock;
+
+use crate::metadata_log::{ControllerGateway, KAFKA_LISTENER, MetadataHandle};
+use crate::overview::WARNINGS;
+use crate::security::Principal;
+
+/// How long a request waits until a controller is known.
+const CONTROLLER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The limit for a forwarded request, over all controllers that it is sent to.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause before the next attempt, if a controller did not answer or no longer is one.
+const PAUSE: Duration = Duration::from_millis(20);
+/// How long a response waits for this broker's metadata.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a health check waits for the warnings of another broker.
+const WARNINGS_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Whether every broker answers this forwarded request, not only the controller.
+pub(crate) fn is_for_any_broker(request: &ForwardRequest) -> bool {
+    request.frame.starts_with(&ApiKey::DescribeConfigs.code().to_be_bytes())
+}
+
+/// Wraps the frame of a client's request for [`Forwarder::forward`].
+pub(crate) fn envelope(
+    client_id: Option<String>,
+    client: &Peer,
+    principal: &Principal,
+    frame: Bytes,
+) -> ForwardRequest {
+    ForwardRequest {
+        client_id,
+        listener: KAFKA_LISTENER.to_owned(),
+        principal: principal.to_string(),
+        peer_host: client.remote.ip().to_string(),
+        frame,
+    }
+}
+
+/// Forwards requests to the controller. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Forwarder {
+    peers: Peers,
+    metadata: MetadataHandle,
+}
+
+/// Why a request could not be forwarded.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub(crate) enum ForwardError {
+    /// This broker has become the controller and decides itself.
+    #[error("this broker is the controller")]
+    LocalController,
+    /// There was no controller, or no response, within the limit.
+    #[error("no controller answered")]
+    NoController,
+    /// The request could not be encoded.
+    #[error(transparent)]
+    Peer(PeerError),
+}
+
+impl Forwarder {
+    pub(crate) fn new(peers: Peers, metadata: MetadataHandle) -> Forwarder {
+        Forwarder { peers, metadata }
+    }
+
+    /// The connections to other brokers.
+    pub(crate) const fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    /// Forwards a client's request to the controller. Returns the response, and how long the
+    /// client's connection is muted after it.
+    ///
+    /// # Errors
+    /// [`ForwardError`].
+    pub(crate) async fn forward(&self, request: &ForwardRequest) -> Result<Response, ForwardError> {
+        let forwarded = self.forward_to_controller(request).await?;
+        // Without a frame, the controller would have closed the client's connection.
+        client_response(forwarded).ok_or(ForwardError::NoController)
+    }
+
+    async fn forward_to_controller(
+        &self,
+        request: &ForwardRequest,
+    ) -> Result<ForwardResponse, ForwardError> {
+        let is_done =
+            |response: &ForwardResponse| response.error_code != ErrorCode::NotController.code();
+        let response = self.send_until_done(request, is_done).await?;
+        let index = u64::try_from(response.applied_index).unwrap_or(0);
+        // If this broker's metadata lags that far behind, the response is sent anyway: the change
+        // was made.
+        let _ = tokio::time::timeout(APPLY_TIMEOUT, self.metadata.wait_applied(index)).await;
+        Ok(response)
+    }
+
+    /// Sends a request to the controller until a response satisfies `is_done`.
+    pub(crate) async fn send_until_done<R: Request>(
+        &self,
+        request: &R,
+        is_done: impl Fn(&R::Response) -> bool,
+    ) -> Result<R::Response, ForwardError> {
+        let deadline = Instant::from(clock::now()) + FORWARD_TIMEOUT;
+        let mut controllers = self.metadata.watch_controller();
+        loop {
+            let left = deadline.saturating_duration_since(Instant::from(clock::now()));
+            if left.is_zero() {
+                return Err(ForwardError::NoController);
+            }
+            let known = controllers.wait_for(Option::is_some);
+            let controller =
+                match tokio::time::timeout(CONTROLLER_WAIT_TIMEOUT.min(left), known).await {
+                    Ok(Ok(known)) => known.expect("waited for"),
+                    _ => return Err(ForwardError::NoController),
+                };
+            if controller == self.metadata.broker_id() {
+                return Err(ForwardError::LocalController);
+            }
+            match self.send_to_broker(controller, request, left, &mut controllers).await {
+                Some(Ok(response)) if is_done(&response) => return Ok(response),
+                Some(Err(error @ (PeerError::Encode(_) | PeerError::Decode { .. }))) => {
+                    return Err(ForwardError::Peer(error));
+                }
+                Some(Err(error)) => tracing::debug!(
+                    %controller, %error,
+                    "request to the controller failed, retrying"
+                ),
+                Some(Ok(_)) => {}
+                // Another broker has become the controller. Ask that one at once.
+                None => continue,
+            }
+            if let Ok(Err(_)) = tokio::time::timeout(PAUSE, controllers.changed()).await {
+                // The broker is shutting down.
+                return Err(ForwardError::NoController);
+            }
+        }
+    }
+
+    /// Sends a request to one broker; none if another becomes the controller before it responds.
+    async fn send_to_broker<R: Request>(
+        &self,
+        controller: BrokerId,
+        request: &R,
+        patience: Duration,
+        controllers: &mut tokio::sync::watch::Receiver<Option<BrokerId>>,
+    ) -> Option<Result<R::Response, PeerError>> {
+        tokio::select! {
+            biased;
+            answered = self.peers.request(controller, request, patience) => Some(answered),
+            // While there is no new controller, the old one may still respond.
+            Ok(_) = controllers.wait_for(|now| now.is_some_and(|now| now != controller)) => None,
+        }
+    }
+
+    /// Asks another broker for its warnings. `None` if it has none, or does not answer in time.
+    pub(crate) async fn warnings_of(&self, broker: BrokerId) -> Option<Vec<String>> {
+        let resource = DescribeConfigsResource {
+            resource_type: BROKER_RESOURCE,
+            resource_name: broker.to_string(),
+            configuration_keys: Some(vec![WARNINGS.to_owned()]),
+        };
+        let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+        let forwarded = self.peers.request(broker, &own_request(&request)?, WARNINGS_TIMEOUT).await;
+        let mut response = own_response::<DescribeConfigsRequest>(forwarded.ok()?)?;
+        let warnings = response.results.pop()?.configs.pop()?.value?;
+        Some(warnings.lines().map(str::to_owned).collect())
+    }
+
+    async fn create(
+        &self,
+        topics: Vec<NewTopic>,
+    ) -> Result<Vec<Result<CreatedTopic, TopicError>>, ChangeError> {
+        let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
+        let topics = topics.into_iter().map(creatable).collect();
+        let request = CreateTopicsRequest { topics, ..CreateTopicsRequest::default() };
+        let request = own_request(&request).ok_or(ChangeError::NotController)?;
+        let forwarded =
+            self.forward_to_controller(&request).await.map_err(|_| ChangeError::NotController)?;
+        let response =
+            own_response::<CreateTopicsRequest>(forwarded).ok_or(ChangeError::NotController)?;
+        let mut results: Vec<Result<CreatedTopic, TopicError>> = Vec::new();
+        for name in names {
+            let found = response.topics.iter().find(|topic| topic.name == name);
+            results.push(found.map_or(Err(TopicError::UnknownTopic), result));
+        }
+        Ok(results)
+    }
+
+    async fn allocate(&self) -> Result<ProducerIdBlock, ChangeError> {
+        let broker_id = self.metadata.broker_id().0;
+        let request = AllocateProducerIdsRequest { broker_id, broker_epoch: self.peers.epoch() };
+        let not_controller = ErrorCode::NotController.code();
+        let asked =
+            self.send_until_done(&request, |response| response.error_code != not_controller).await;
+        let response = asked.ok().filter(|response| response.error_code == 0);
+        let response = response.ok_or(ChangeError::NotController)?;
+        let start = response.producer_id_start;
+        let end = start + i64::from(response.producer_id_len);
+        Ok(ProducerIdBlock { start: ProducerId(start), end: ProducerId(end) })
+    }
+}
+
+impl ControllerGateway for Forwarder {
+    fn create_topics(
+        &self,
+        topics: Vec<NewTopic>,
+    ) -> HostFuture<'_, Result<Vec<Result<CreatedTopic, TopicError>>, ChangeError>> {
+        Box::pin(self.create(topics))
+    }
+
+    fn allocate_producer_ids(&self) -> HostFuture<'_, Result<ProducerIdBlock, ChangeError>> {
+        Box::pin(self.allocate())
+    }
+}
+
+const SIZE_BYTES: usize = 4;
+
+/// The response to the client. `None` if the controller sent none.
+fn client_response(forwarded: ForwardResponse) -> Option<Response> {
+    let frame = framed(forwarded.frame?);
+    let throttle_time_ms = u64::try_from(forwarded.throttle_time_ms).unwrap_or(0);
+    Some(Response { frame, mute: Duration::from_millis(throttle_time_ms) })
+}
+
+/// Puts the size back in front of a frame.
+fn framed(bytes: Bytes) -> EncodedFrame {
+    let mut size = BytesMut::with_capacity(SIZE_BYTES);
+    size.put_i32(i32::try_from(bytes.len()).expect("it came in a frame"));
+    let len = SIZE_BYTES + bytes.len();
+    let pieces = vec![FramePiece::Bytes(size.freeze()), FramePiece::Bytes(bytes)];
+    EncodedFrame { pieces, len }
+}
+
+fn creatable(topic: NewTopic) -> CreatableTopic {
+    let assignments = topic.assignments.into_iter().map(|assignment| CreatableReplicaAssignment {
+        partition_index: assignment.partition,
+        broker_ids: assignment.brokers,
+    });
+    let configs = topic.configs.into_iter();
+    CreatableTopic {
+        name: topic.name,
+        num_partitions: topic.partition_count.unwrap_or(-1),
+        replication_factor: topic.replication_factor.unwrap_or(-1),
+        assignments: assignments.collect(),
+        configs: configs.map(|(name, value)| CreatableTopicConfig { name, value }).collect(),
+    }
+}
+
+/// Wraps a request of this broker, in the newest version.
+fn own_request<R: Request>(request: &R) -> Option<ForwardRequest> {
+    let header = RequestHeader {
+        api_key: R::API.code(),
+        api_version: R::API.announced().max_version,
+        correlation_id: 0,
+        client_id: None,
+    };
+    Some(ForwardRequest {
+        client_id: None,
+        listener: KAFKA_LISTENER.to_owned(),
+        principal: Principal::broker().to_string(),
+        peer_host: String::new(),
+        frame: encode_request(&header, request).ok()?.to_bytes().ok()?.slice(SIZE_BYTES..),
+    })
+}
+
+/// Unwraps the response to an [`own_request`].
+fn own_response<R: Request>(forwarded: ForwardResponse) -> Option<R::Response> {
+    let version = R::API.announced().max_version;
+    let mut reader = Reader::new(forwarded.frame?);
+    ResponseHeader::decode(&mut reader, R::API, version).ok()?;
+    Message::decode(&mut reader, version).ok()
+}
+
+fn result(topic: &CreatableTopicResult) -> Result<CreatedTopic, TopicError> {
+    let words = || topic.error_message.clone().unwrap_or_default();
+    match ErrorCode::from_code(topic.error_code) {
+        ErrorCode::None => Ok(CreatedTopic {
+            id: topic.topic_id,
+            partition_count: topic.num_partitions,
+            replication_factor: topic.replication_factor,
+            configs: ConfigMap::new(),
+        }),
+        ErrorCode::TopicAlreadyExists => Err(TopicError::Exists(topic.name.clone())),
+        code => Err(TopicError::ByController { code, message: words() }),
+    }
+}
+
+/// The controller's response to a forwarded request. `applied_index` is the last metadata log entry
+/// that the controller has applied.
+pub(crate) fn answer(applied_index: u64, response: Option<&Response>) -> ForwardResponse {
+    let bytes = response.and_then(|response| response.frame.to_bytes().ok());
+    let mute = response.map_or(Duration::ZERO, |response| response.mute);
+    let code = if bytes.is_some() { ErrorCode::None } else { ErrorCode::UnknownServerError };
+    ForwardResponse {
+        error_code: code.code(),
+        applied_index: i64::try_from(applied_index).unwrap_or(i64::MAX),
+        frame: bytes.map(|bytes| bytes.slice(SIZE_BYTES.min(bytes.len())..)),
+        throttle_time_ms: i32::try_from(mute.as_millis()).unwrap_or(i32::MAX),
+    }
+}
+
+/// The response of a broker that is not the controller.
+pub(crate) fn not_controller() -> ForwardResponse {
+    ForwardResponse { error_code: ErrorCode::NotController.code(), ..ForwardResponse::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forwarded_response_mutes_the_client() {
+        let response = |mute| Response { frame: framed(Bytes::from_static(b"response")), mute };
+        for mute in [Duration::ZERO, Duration::from_millis(250)] {
+            let received = client_response(answer(7, Some(&response(mute)))).unwrap();
+            assert_eq!(received.mute, mute);
+            assert_eq!(received.frame.to_bytes().unwrap(), b"\0\0\0\x08response"[..]);
+        }
+        assert!(client_response(answer(7, None)).is_none());
+    }
+}

@@ -1,0 +1,90 @@
+//! AddRaftVoter and RemoveRaftVoter (APIs 80 and 81; KIP-853): change the voters of the metadata
+//! quorum.
+
+use std::sync::Arc;
+
+use varve_controller::{VoterChange, VoterError};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::{
+    AddRaftVoterRequest, AddRaftVoterResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
+};
+use varve_protocol::vocabulary::BrokerId;
+
+use crate::broker::Broker;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::metadata_log::MetadataHandle;
+use crate::security::{Access, Operation, Resource};
+
+impl Handler for AddRaftVoterRequest {
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Alter.on([Resource::Cluster])
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> AddRaftVoterResponse {
+        let voter_change = VoterChange {
+            broker: BrokerId(request.voter_id),
+            directory: request.voter_directory_id.0,
+            votes: true,
+            allow_even: request.allow_even,
+        };
+        let changed = change(&broker.metadata, request.cluster_id, voter_change);
+        let (code, error_message) = context.remotely(changed).await;
+        context.note_codes(std::iter::once(code.code()));
+        let error_code = code.code();
+        AddRaftVoterResponse { error_code, error_message, ..AddRaftVoterResponse::default() }
+    }
+}
+
+impl Handler for RemoveRaftVoterRequest {
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Alter.on([Resource::Cluster])
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> RemoveRaftVoterResponse {
+        let voter_change = VoterChange {
+            broker: BrokerId(request.voter_id),
+            directory: request.voter_directory_id.0,
+            votes: false,
+            allow_even: request.allow_even,
+        };
+        let changed = change(&broker.metadata, request.cluster_id, voter_change);
+        let (code, error_message) = context.remotely(changed).await;
+        context.note_codes(std::iter::once(code.code()));
+        let error_code = code.code();
+        RemoveRaftVoterResponse { error_code, error_message, ..RemoveRaftVoterResponse::default() }
+    }
+}
+
+async fn change(
+    metadata: &MetadataHandle,
+    cluster_id: Option<String>,
+    voter_change: VoterChange,
+) -> (ErrorCode, Option<String>) {
+    let ours = metadata.load().cluster_id().to_owned();
+    if let Some(theirs) = cluster_id.filter(|theirs| !theirs.is_empty() && *theirs != ours) {
+        let words = format!("wrong cluster id {theirs}: this is cluster {ours}");
+        return (ErrorCode::InconsistentClusterId, Some(words));
+    }
+    match metadata.submit(voter_change).await {
+        Ok(Ok(())) => (ErrorCode::None, None),
+        Ok(Err(rejected)) => {
+            if let VoterError::IsController(_) = rejected {
+                metadata.resign_leadership();
+            }
+            (rejected.code(), Some(rejected.to_string()))
+        }
+        Err(error) => (error.code(), Some(error.to_string())),
+    }
+}

@@ -1,0 +1,60 @@
+//! AlterConfigs (API 33): sets the given keys of a resource, and resets all others to their
+//! defaults.
+
+use std::sync::Arc;
+
+use varve_controller::ConfigEdits;
+use varve_protocol::messages::alter_configs::{
+    AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse,
+};
+
+use super::config_changes::{ResourceChange, apply_changes};
+use crate::broker::Broker;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::metadata_log::MetadataHandle;
+use crate::security::{Access, Operation, Resource};
+
+impl Handler for AlterConfigsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let resources = self
+            .resources
+            .iter()
+            .map(|resource| Resource::of_config(resource.resource_type, &resource.resource_name));
+        Operation::AlterConfigs.on(resources)
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> AlterConfigsResponse {
+        let response = context.remotely(respond(&broker.metadata, request)).await;
+        context.note_codes(response.responses.iter().map(|resource| resource.error_code));
+        response
+    }
+}
+
+pub(crate) async fn respond(
+    metadata: &MetadataHandle,
+    request: AlterConfigsRequest,
+) -> AlterConfigsResponse {
+    let change = |resource: varve_protocol::messages::alter_configs::AlterConfigsResource| {
+        let values = resource.configs.into_iter().map(|config| (config.name, config.value));
+        ResourceChange {
+            kind: resource.resource_type,
+            name: resource.resource_name,
+            edits: Ok(ConfigEdits::Replace(values.collect())),
+        }
+    };
+    let changes = request.resources.into_iter().map(change).collect();
+    let outcomes = apply_changes(metadata, changes, request.validate_only).await;
+    let responses = outcomes.into_iter().map(|outcome| AlterConfigsResourceResponse {
+        error_code: outcome.error_code,
+        error_message: outcome.error_message,
+        resource_type: outcome.kind,
+        resource_name: outcome.name,
+    });
+    AlterConfigsResponse { responses: responses.collect(), ..AlterConfigsResponse::default() }
+}

@@ -1,0 +1,154 @@
+//! DescribeConfigs (API 32): returns the configuration of topics and of this broker, with the
+//! source of each value.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use varve_controller::{ConfigError, ConfigResource};
+use varve_metadata::check_topic_name;
+use varve_metadata::topic_config::{ConfigEntry, ConfigKind, ConfigSource, ConfigSynonym};
+use varve_protocol::messages::describe_configs::{
+    BROKER_RESOURCE, DescribeConfigsRequest, DescribeConfigsResource,
+    DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
+    DescribeConfigsSynonym,
+};
+
+use super::config_resource::{ResourceError, is_without_keys, parse_own_resource};
+use crate::broker::Broker;
+use crate::handlers::message::message;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::metadata_log::MetadataHandle;
+use crate::overview::WARNINGS;
+use crate::security::{Access, Operation, Resource};
+
+impl Handler for DescribeConfigsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let resources = self
+            .resources
+            .iter()
+            .map(|resource| Resource::of_config(resource.resource_type, &resource.resource_name));
+        Operation::DescribeConfigs.on(resources)
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> DescribeConfigsResponse {
+        let wants_warnings = |resource: &DescribeConfigsResource| {
+            let keys = resource.configuration_keys.as_deref().unwrap_or_default();
+            resource.resource_type == BROKER_RESOURCE
+                && !resource.resource_name.is_empty()
+                && (keys.is_empty() || keys.iter().any(|key| key == WARNINGS))
+        };
+        let wanted: Vec<bool> = request.resources.iter().map(wants_warnings).collect();
+        let mut response = respond(&broker.metadata, request);
+        for (result, is_wanted) in response.results.iter_mut().zip(wanted) {
+            if is_wanted && result.error_code == 0 {
+                result.configs.extend(warnings(broker));
+            }
+        }
+        context.note_codes(response.results.iter().map(|resource| resource.error_code));
+        response
+    }
+}
+
+pub(crate) fn respond(
+    metadata: &MetadataHandle,
+    request: DescribeConfigsRequest,
+) -> DescribeConfigsResponse {
+    let DescribeConfigsRequest { include_synonyms, include_documentation, .. } = request;
+    // Describe each resource only once, because the description is about a thousand times larger
+    // than the name.
+    let mut seen = HashSet::new();
+    let mut describe = |resource: DescribeConfigsResource| {
+        let found = if seen.insert((resource.resource_type, resource.resource_name.clone())) {
+            describe_resource(metadata, &resource)
+        } else {
+            Err(ResourceError::Repeated)
+        };
+        let (error_code, error_message, entries) = match found {
+            Ok(entries) => (0, Some(String::new()), entries),
+            Err(error) => (error.code().code(), message(&error), Vec::new()),
+        };
+        let is_wanted = |entry: &ConfigEntry| match resource.configuration_keys.as_deref() {
+            // An empty list requests all keys, as in Kafka.
+            None | Some([]) => true,
+            Some(keys) => keys.iter().any(|key| key == entry.definition.name),
+        };
+        let configs = entries.into_iter().filter(is_wanted);
+        let configs = configs.map(|entry| result(entry, include_synonyms, include_documentation));
+        DescribeConfigsResult {
+            error_code,
+            error_message,
+            resource_type: resource.resource_type,
+            resource_name: resource.resource_name.clone(),
+            configs: configs.collect(),
+        }
+    };
+    let results = request.resources.into_iter().map(&mut describe).collect();
+    DescribeConfigsResponse { results, ..DescribeConfigsResponse::default() }
+}
+
+/// The warnings of this broker as a read-only value. `None` if there are none.
+fn warnings(broker: &Broker) -> Option<DescribeConfigsResourceResult> {
+    let warnings = broker.warnings();
+    (!warnings.is_empty()).then(|| DescribeConfigsResourceResult {
+        name: WARNINGS.to_owned(),
+        value: Some(warnings.join("\n")),
+        read_only: true,
+        config_source: ConfigSource::Default.code(),
+        config_type: ConfigKind::String.code(),
+        ..DescribeConfigsResourceResult::default()
+    })
+}
+
+fn describe_resource(
+    metadata: &MetadataHandle,
+    resource: &DescribeConfigsResource,
+) -> Result<Vec<ConfigEntry>, ResourceError> {
+    if is_without_keys(resource.resource_type, &resource.resource_name)? {
+        return Ok(Vec::new());
+    }
+    let image = metadata.load();
+    let layers = metadata.layers(&image);
+    let voter_count = metadata.quorum_status().membership.voters.len();
+    match parse_own_resource(metadata, resource.resource_type, &resource.resource_name)? {
+        ConfigResource::Topic(name) => {
+            check_topic_name(&name).map_err(ConfigError::from)?;
+            let topic = image.topic(&name).ok_or(ConfigError::UnknownTopic(name))?;
+            Ok(layers.describe_topic(&topic.configs, topic.replication_factor()))
+        }
+        ConfigResource::Broker(_) => Ok(layers.describe_broker(voter_count)),
+        ConfigResource::Cluster => Ok(layers.describe_cluster_defaults(voter_count)),
+    }
+}
+
+fn result(
+    entry: ConfigEntry,
+    include_synonyms: bool,
+    include_documentation: bool,
+) -> DescribeConfigsResourceResult {
+    let ConfigEntry { definition, value, source, is_read_only, synonyms } = entry;
+    let synonyms = if include_synonyms { synonyms } else { Vec::new() };
+    DescribeConfigsResourceResult {
+        name: definition.name.to_owned(),
+        value,
+        read_only: is_read_only,
+        config_source: source.code(),
+        is_sensitive: definition.is_sensitive,
+        synonyms: synonyms.into_iter().map(synonym).collect(),
+        config_type: definition.kind.code(),
+        documentation: include_documentation.then(|| definition.documentation.to_owned()),
+    }
+}
+
+fn synonym(synonym: ConfigSynonym) -> DescribeConfigsSynonym {
+    DescribeConfigsSynonym {
+        name: synonym.name.to_owned(),
+        value: synonym.value,
+        source: synonym.source.code(),
+    }
+}

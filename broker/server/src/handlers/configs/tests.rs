@@ -1,0 +1,243 @@
+//! Compares the handlers for configurations with Apache Kafka 4.3.1. The expected responses were
+//! recorded from a Kafka cluster of three brokers. The tests use a single broker.
+
+use varve_protocol::messages::describe_configs::{
+    DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult,
+};
+use varve_protocol::messages::{alter_configs as alter, incremental_alter_configs as incremental};
+
+use super::{alter_configs, describe_configs, incremental_alter_configs};
+use crate::metadata_log::MetadataHandle;
+use crate::metadata_log::tests::world::with_topic;
+
+fn describe(
+    handle: &MetadataHandle,
+    kind: i8,
+    name: &str,
+    keys: Option<&[&str]>,
+) -> DescribeConfigsResult {
+    let request = DescribeConfigsRequest {
+        resources: vec![DescribeConfigsResource {
+            resource_type: kind,
+            resource_name: name.to_owned(),
+            configuration_keys: keys.map(|keys| keys.iter().map(|key| (*key).to_owned()).collect()),
+        }],
+        include_synonyms: true,
+        include_documentation: true,
+    };
+    describe_configs::respond(handle, request).results.remove(0)
+}
+
+#[test]
+fn configurations_are_described() {
+    with_topic(async |handle| {
+        let chosen = describe(&handle, 2, "odd-a", Some(&["retention.ms", "no.such"]));
+        let [entry] = &chosen.configs[..] else { panic!("{chosen:?}") };
+        assert_eq!((chosen.error_code, chosen.error_message.as_deref()), (0, Some("")));
+        assert_eq!(
+            (entry.name.as_str(), entry.value.as_deref()),
+            ("retention.ms", Some("604800000"))
+        );
+        assert_eq!((entry.config_source, entry.config_type), (5, 5));
+        assert_eq!(entry.synonyms[0].name, "log.retention.ms");
+        assert!(entry.documentation.as_ref().is_some_and(|text| !text.is_empty()));
+        assert_eq!(describe(&handle, 2, "odd-a", None).configs.len(), 36);
+        assert_eq!(describe(&handle, 2, "odd-a", Some(&[])).configs.len(), 36);
+        let broker = describe(&handle, 4, "1", None);
+        assert!(
+            broker.configs.iter().any(|config| config.name == "num.partitions" && config.read_only)
+        );
+        assert!(describe(&handle, 4, "", None).configs.is_empty());
+    });
+}
+
+#[test]
+fn a_resource_is_described_once() {
+    with_topic(async |handle| {
+        let resource = || DescribeConfigsResource {
+            resource_type: 2,
+            resource_name: "odd-a".to_owned(),
+            configuration_keys: None,
+        };
+        let request = DescribeConfigsRequest {
+            resources: vec![resource(), resource()],
+            ..DescribeConfigsRequest::default()
+        };
+        let response = describe_configs::respond(&handle, request);
+        let reported =
+            response.results.iter().map(|reported| (reported.error_code, reported.configs.len()));
+        assert_eq!(reported.collect::<Vec<_>>(), [(0, 36), (42, 0)]);
+    });
+}
+
+#[test]
+fn messages_fit_every_version() {
+    with_topic(async |handle| {
+        let long = "ä".repeat(16_000);
+        let request = alter::AlterConfigsRequest {
+            resources: vec![replace(2, "odd-a", &[(&long, Some("1"))])],
+            validate_only: false,
+        };
+        let response = alter_configs::respond(&handle, request).await;
+        let message = response.responses[0].error_message.clone().unwrap();
+        assert!(message.starts_with("Unknown topic config name: ä") && message.len() < 2_100);
+    });
+}
+
+#[test]
+fn resources_that_cannot_be_described() {
+    with_topic(async |handle| {
+        let reported = |kind, name| {
+            let result = describe(&handle, kind, name, None);
+            assert!(result.configs.is_empty());
+            (result.error_code, result.error_message.unwrap())
+        };
+        assert_eq!(reported(2, "odd-unknown").0, 3);
+        assert_eq!(
+            reported(2, "a b"),
+            (
+                17,
+                "Topic name is invalid: 'a b' contains one or more characters other than ASCII \
+                 alphanumerics, '.', '_' and '-'"
+                    .to_owned()
+            )
+        );
+        for kind in [0, 99, 8] {
+            assert_eq!(reported(kind, "x").0, 42);
+        }
+        // These are resource types of groups and client metrics. varve has no configuration keys
+        // for them.
+        for kind in [16, 32] {
+            assert_eq!(reported(kind, "x").0, 0);
+            assert_eq!(reported(kind, "").0, 42);
+        }
+        let other = "Unexpected broker id, expected 1 or empty string, but received 2";
+        assert_eq!(reported(4, "2"), (42, other.to_owned()));
+        let text = "Broker id must be an integer, but it is: abc";
+        assert_eq!(reported(4, "abc"), (42, text.to_owned()));
+    });
+}
+
+fn replace(kind: i8, name: &str, configs: &[(&str, Option<&str>)]) -> alter::AlterConfigsResource {
+    let config = |(name, value): &(&str, Option<&str>)| alter::AlterableConfig {
+        name: (*name).to_owned(),
+        value: value.map(str::to_owned),
+    };
+    alter::AlterConfigsResource {
+        resource_type: kind,
+        resource_name: name.to_owned(),
+        configs: configs.iter().map(config).collect(),
+    }
+}
+
+#[test]
+fn configurations_are_replaced() {
+    with_topic(async |handle| {
+        let respond = async |resource| {
+            let request =
+                alter::AlterConfigsRequest { resources: vec![resource], validate_only: false };
+            let response = alter_configs::respond(&handle, request).await;
+            let reported = &response.responses[0];
+            (reported.error_code, reported.error_message.clone())
+        };
+        let value = || {
+            let found = describe(&handle, 2, "odd-a", Some(&["retention.ms"]));
+            (found.configs[0].value.clone().unwrap(), found.configs[0].config_source)
+        };
+        let set = replace(2, "odd-a", &[("retention.ms", Some("86400000"))]);
+        assert_eq!(respond(set).await, (0, None));
+        assert_eq!(value(), ("86400000".to_owned(), 1));
+        let reported = |code: i16, message: &str| (code, Some(message.to_owned()));
+        assert_eq!(
+            respond(replace(2, "odd-a", &[("retention.ms", Some("x"))])).await,
+            reported(
+                40,
+                "Invalid value x for configuration retention.ms: Not a number of type LONG"
+            )
+        );
+        assert_eq!(
+            respond(replace(2, "odd-a", &[("no.such", Some("x"))])).await,
+            reported(40, "Unknown topic config name: no.such")
+        );
+        assert_eq!(
+            respond(replace(2, "odd-a", &[("retention.ms", None)])).await,
+            reported(42, "Null value not supported for : retention.ms")
+        );
+        assert_eq!(
+            respond(replace(
+                2,
+                "odd-a",
+                &[("retention.ms", Some("1")), ("retention.ms", Some("2"))]
+            ))
+            .await,
+            reported(42, "Error due to duplicate config keys")
+        );
+        assert_eq!(
+            respond(replace(2, "odd-unknown", &[("retention.ms", Some("1"))])).await,
+            reported(3, "The topic 'odd-unknown' does not exist.")
+        );
+        assert_eq!(respond(replace(99, "x", &[])).await, reported(42, "Unknown resource type 99"));
+        assert_eq!(respond(replace(2, "odd-a", &[])).await, (0, None));
+        assert_eq!(value(), ("604800000".to_owned(), 5));
+    });
+}
+
+#[test]
+fn configurations_are_edited() {
+    with_topic(async |handle| {
+        let resource = |configs: &[(&str, i8, Option<&str>)]| incremental::AlterConfigsResource {
+            resource_type: 2,
+            resource_name: "odd-a".to_owned(),
+            configs: configs
+                .iter()
+                .map(|(name, config_operation, value)| incremental::AlterableConfig {
+                    name: (*name).to_owned(),
+                    config_operation: *config_operation,
+                    value: value.map(str::to_owned),
+                })
+                .collect(),
+        };
+        let respond = async |resources, validate_only| {
+            let request = incremental::IncrementalAlterConfigsRequest { resources, validate_only };
+            let response = incremental_alter_configs::respond(&handle, request).await;
+            let reported = response.responses.into_iter();
+            reported
+                .map(|reported| (reported.error_code, reported.error_message))
+                .collect::<Vec<_>>()
+        };
+        let value =
+            |key| describe(&handle, 2, "odd-a", Some(&[key])).configs[0].value.clone().unwrap();
+        let one = |configs| vec![resource(configs)];
+        assert_eq!(
+            respond(one(&[("cleanup.policy", 2, Some("compact"))]), true).await,
+            [(0, None)]
+        );
+        assert_eq!(value("cleanup.policy"), "delete", "only validated");
+        assert_eq!(
+            respond(one(&[("cleanup.policy", 2, Some("compact"))]), false).await,
+            [(0, None)]
+        );
+        assert_eq!(value("cleanup.policy"), "delete,compact");
+        assert_eq!(
+            respond(one(&[("cleanup.policy", 3, Some("delete"))]), false).await,
+            [(0, None)]
+        );
+        assert_eq!(value("cleanup.policy"), "compact");
+        assert_eq!(respond(one(&[("cleanup.policy", 1, None)]), false).await, [(0, None)]);
+        assert_eq!(value("cleanup.policy"), "delete");
+        assert_eq!(respond(one(&[]), false).await, [(0, None)]);
+        assert_eq!(respond(one(&[("retention.ms", 9, Some("1"))]), false).await[0].0, -1);
+        let null = "Null value not supported for : retention.ms";
+        assert_eq!(
+            respond(one(&[("retention.ms", 0, None)]), false).await,
+            [(42, Some(null.to_owned()))]
+        );
+        let twice = [("retention.ms", 0, Some("5000")), ("retention.ms", 1, None)];
+        let duplicate = "Error due to duplicate config keys";
+        assert_eq!(respond(one(&twice), false).await, [(42, Some(duplicate.to_owned()))]);
+        let set = resource(&[("retention.ms", 0, Some("7777777"))]);
+        let once = (42, Some("Each resource must appear at most once.".to_owned()));
+        assert_eq!(respond(vec![set.clone(), set], false).await, [once.clone(), once]);
+        assert_eq!(value("retention.ms"), "604800000");
+    });
+}

@@ -1,0 +1,129 @@
+//! OffsetCommit (API 8): commits a group's offsets. They are durable before the response is sent.
+
+use std::sync::Arc;
+
+use varve_coordinator::groups::{Commit, CommitOffset};
+use varve_metadata::{MetadataImage, TopicImage};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
+    OffsetCommitResponsePartition, OffsetCommitResponseTopic,
+};
+use varve_protocol::vocabulary::PartitionIndex;
+
+use crate::broker::Broker;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
+
+/// The first version with a separate error code for groups that do not exist.
+const NOT_FOUND_VERSION_MIN: i16 = 9;
+
+impl Handler for OffsetCommitRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let group = [Resource::Group(&self.group_id)];
+        let topics = self.topics.iter().map(|topic| Resource::topic(&topic.name, topic.topic_id));
+        Operation::Read.on(group).chain(Operation::Read.on(topics))
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> OffsetCommitResponse {
+        let image = broker.metadata.committed();
+        let metadata_bytes_max = broker.groups.offset_metadata_bytes_max();
+        let (offsets, rejections) = split_rejected(&image, metadata_bytes_max, &request);
+        let error = if offsets.is_empty() {
+            ErrorCode::None
+        } else {
+            context.remotely(commit(broker, context.api_version, &request, offsets)).await
+        };
+        context.note_error_or_none(error);
+        context.note_codes(rejections.iter().flatten().map(|error| error.code()));
+        // All offsets that were not rejected share the result of the commit.
+        let mut rejections = rejections.into_iter();
+        let mut respond = |partition: OffsetCommitRequestPartition| OffsetCommitResponsePartition {
+            partition_index: partition.partition_index,
+            error_code: rejections.next().flatten().unwrap_or(error).code(),
+        };
+        let mut topics = Vec::with_capacity(request.topics.len());
+        for topic in request.topics {
+            let partitions = topic.partitions.into_iter().map(&mut respond).collect();
+            topics.push(OffsetCommitResponseTopic {
+                name: topic.name,
+                partitions,
+                ..Default::default()
+            });
+        }
+        OffsetCommitResponse { topics, ..Default::default() }
+    }
+}
+
+/// Separates the offsets for the coordinator from those that are rejected. The errors have the
+/// order of the request.
+fn split_rejected(
+    image: &MetadataImage,
+    metadata_bytes_max: usize,
+    request: &OffsetCommitRequest,
+) -> (Vec<CommitOffset>, Vec<Option<ErrorCode>>) {
+    let mut offsets = Vec::new();
+    let mut rejections = Vec::new();
+    for topic in &request.topics {
+        let known = image.topic(&topic.name);
+        for partition in &topic.partitions {
+            match accept(known.map(|known| &**known), partition, metadata_bytes_max) {
+                Ok(topic) => {
+                    rejections.push(None);
+                    offsets.push(CommitOffset {
+                        topic: topic.name.to_string(),
+                        topic_id: topic.id,
+                        partition: partition.partition_index,
+                        offset: partition.committed_offset,
+                        leader_epoch: partition.committed_leader_epoch,
+                        metadata: partition.committed_metadata.clone().unwrap_or_default(),
+                    });
+                }
+                Err(error) => rejections.push(Some(error)),
+            }
+        }
+    }
+    (offsets, rejections)
+}
+
+fn accept<'a>(
+    topic: Option<&'a TopicImage>,
+    partition: &OffsetCommitRequestPartition,
+    metadata_bytes_max: usize,
+) -> Result<&'a TopicImage, ErrorCode> {
+    let topic = topic.ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    let index = PartitionIndex(partition.partition_index);
+    topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
+    if metadata.len() > metadata_bytes_max {
+        return Err(ErrorCode::OffsetMetadataTooLarge);
+    }
+    Ok(topic)
+}
+
+async fn commit(
+    broker: &Arc<Broker>,
+    version: i16,
+    request: &OffsetCommitRequest,
+    offsets: Vec<CommitOffset>,
+) -> ErrorCode {
+    if let Err(error) = broker.groups.ensure().await {
+        return error;
+    }
+    let commit = Commit {
+        group_id: request.group_id.clone(),
+        member_id: request.member_id.clone(),
+        instance_id: request.group_instance_id.clone(),
+        generation: request.generation_id_or_member_epoch,
+        offsets,
+        retention_ms: (request.retention_time_ms >= 0).then_some(request.retention_time_ms),
+        knows_group_id_not_found: version >= NOT_FOUND_VERSION_MIN,
+    };
+    broker.groups.commit(commit).await.err().unwrap_or(ErrorCode::None)
+}

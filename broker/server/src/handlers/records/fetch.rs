@@ -1,0 +1,383 @@
+//! Fetch (API 1): resolves the fetch session, reads the partitions, and waits until there are
+//! enough records.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use varve_metadata::MetadataImage;
+use varve_partition::consumer_fetch::read::{self, Bounds, Target};
+use varve_partition::consumer_fetch::session::{
+    MarkedPartition, PartitionKey, ReadConditions, RequestSession, RequestedPartition,
+    SessionRequest, TopicKey,
+};
+use varve_partition::leadership::{LeaderHints, hosted_partition};
+use varve_partition::shard::{PartitionHandle, ReplicaRole};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::fetch::{
+    FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchableTopicResponse,
+    LeaderIdAndEpoch, NodeEndpoint, PartitionData,
+};
+use varve_protocol::records::{BatchHeader, Compression, HEADER_BYTES};
+use varve_protocol::vocabulary::{
+    BrokerId, IsolationLevel, PartitionIndex, TopicId, TopicIdPartition,
+};
+use varve_protocol::wire::RecordSet;
+use varve_replication::sabotage::{self, Sabotage};
+use varve_runtime::{clock, random};
+
+use crate::broker::Broker;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
+
+/// Memory per partition until the response is written, without its records.
+const PARTITION_BYTES: u64 = 1_024;
+/// The first version with fetch sessions.
+const SESSION_VERSION_MIN: i16 = 7;
+/// The first version whose clients support zstd.
+const ZSTD_VERSION_MIN: i16 = 10;
+/// The first version with topic IDs.
+const TOPIC_ID_VERSION_MIN: i16 = 13;
+
+impl Handler for FetchRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let topics = self.topics.iter().map(|topic| Resource::topic(&topic.topic, topic.topic_id));
+        Operation::Read.on(topics)
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        mut request: Self,
+    ) -> FetchResponse {
+        let is_replica = request.replica_id >= 0 || request.replica_state.replica_id >= 0;
+        let version = context.api_version;
+        let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
+        let bytes_min = usize::try_from(request.min_bytes).unwrap_or(0);
+        let Some(isolation) = IsolationLevel::from_wire(request.isolation_level) else {
+            return reject(context, version, request);
+        };
+        let limit = usize::try_from(broker.config.limits.fetch_bytes_max.0).unwrap_or(usize::MAX);
+        let bounds = Bounds {
+            bytes_max: usize::try_from(request.max_bytes).unwrap_or(0).min(limit),
+            is_read_committed: isolation == IsolationLevel::ReadCommitted
+                && !sabotage::is_on(Sabotage::IgnoreIsolationLevel),
+            allows_follower: !request.rack_id.is_empty(),
+        };
+        let rack = std::mem::take(&mut request.rack_id);
+        let conditions = ReadConditions {
+            is_read_committed: bounds.is_read_committed,
+            rack: rack.clone(),
+            // Read this before the image. If the metadata changes in between, the next fetch reads all
+            // partitions again.
+            metadata_index: broker.metadata.applied_index(),
+        };
+        let session = session_request(version, request, conditions);
+        let resolved = broker.fetch_sessions.resolve(session, clock::monotonic_ms());
+        let (session, partitions) = match resolved {
+            Ok(resolved) => resolved,
+            Err(code) => {
+                context.note_error(code);
+                return FetchResponse { error_code: code.code(), ..FetchResponse::default() };
+            }
+        };
+        // A small request can read many partitions through its session.
+        let hold = |count: usize| {
+            (count > 16).then(|| broker.memory.requests.hold(count as u64 * PARTITION_BYTES))
+        };
+        let count = partitions.len();
+        let _held = hold(count);
+        let find = |partitions| find_targets(broker, &session, partitions, is_replica, &rack);
+        let until = WaitUntil { bytes_min, timeout: wait };
+        let outcomes = read_until(context, &session, partitions, find, bounds, until).await;
+        let _held_for_changed = hold(outcomes.len().saturating_sub(count));
+        let mut results = Vec::with_capacity(outcomes.len());
+        let mut hints = LeaderHints::default();
+        for (target, mut data) in outcomes {
+            // Do not return OFFSET_OUT_OF_RANGE if this broker may lack records: a partitioned leader
+            // does not know what its successor has appended, and a follower may lag. The client would
+            // reset its position.
+            if is_past_end(&data, &target) && !(leads(&target) && broker.is_up_to_date()) {
+                data = read::refused(ErrorCode::NotLeaderOrFollower);
+            }
+            if version < ZSTD_VERSION_MIN {
+                reject_zstd(&mut data);
+            }
+            let key = &target.marked.key;
+            data.partition_index = key.partition;
+            if LeaderHints::is_due(data.error_code) {
+                add_current_leader(broker, key, &mut data, &mut hints);
+            }
+            if data.error_code != 0 {
+                context.note_error(ErrorCode::from_code(data.error_code));
+            } else {
+                count_bytes_out(broker, key, &target, data.records.len());
+            }
+            results.push((target.marked, data));
+        }
+        let draw = || random::number() as i32;
+        let now_ms = clock::monotonic_ms();
+        let (session_id, changed) = broker.fetch_sessions.finish(session, results, now_ms, draw);
+        let image = broker.metadata.load();
+        let endpoints = hints.endpoints(&image, context.listener);
+        let node_endpoints = endpoints.map(|(id, endpoint, rack)| NodeEndpoint {
+            node_id: id.0,
+            host: endpoint.host.clone(),
+            port: i32::from(endpoint.port),
+            rack,
+        });
+        let node_endpoints = node_endpoints.collect();
+        let responses = by_topic(changed);
+        FetchResponse { session_id, responses, node_endpoints, ..FetchResponse::default() }
+    }
+}
+
+/// Finds partitions on this broker, and watches them.
+fn find_targets(
+    broker: &Broker,
+    session: &RequestSession,
+    partitions: Vec<MarkedPartition>,
+    is_replica: bool,
+    rack: &str,
+) -> Vec<Target> {
+    let image = broker.metadata.load();
+    let target = |marked: MarkedPartition| {
+        let (key, place) = (&marked.key, marked.place);
+        let partition = if is_replica {
+            // Followers use a separate listener, so a replica ID on this listener is not trusted.
+            Err(ErrorCode::ClusterAuthorizationFailed)
+        } else {
+            find(&image, key).and_then(|name| hosted_partition(&image, &broker.partitions, &name))
+        };
+        if let Ok(handle) = &partition {
+            session.keep_watch(place, handle.watch(session.waiter(), place));
+        }
+        let nearest = partition.as_ref().ok().and_then(|handle| nearest(&image, handle, rack));
+        Target { marked, partition, nearest }
+    };
+    partitions.into_iter().map(target).collect()
+}
+
+/// Adds the current leader of a partition to its response, if it is known (KIP-951).
+fn add_current_leader(
+    broker: &Broker,
+    key: &PartitionKey,
+    data: &mut PartitionData,
+    hints: &mut LeaderHints,
+) {
+    let image = broker.metadata.load();
+    let Ok(name) = find(&image, key) else { return };
+    if let Some((leader, epoch)) = hints.note(&image, &broker.partitions, &name) {
+        data.current_leader = LeaderIdAndEpoch { leader_id: leader.0, leader_epoch: epoch.0 };
+    }
+}
+
+/// Adds the size of the returned records to the metrics of their topic.
+fn count_bytes_out(broker: &Broker, key: &PartitionKey, target: &Target, size: usize) {
+    if size > 0
+        && let Ok(handle) = &target.partition
+        && let Some(series) = handle.known_metrics(&broker.metrics, || topic_name(broker, key))
+    {
+        series.bytes_out.add(size as u64);
+    }
+}
+
+/// Whether the response is OFFSET_OUT_OF_RANGE for an offset that is not before the log start.
+fn is_past_end(data: &PartitionData, target: &Target) -> bool {
+    let Ok(handle) = &target.partition else { return false };
+    data.error_code == ErrorCode::OffsetOutOfRange.code()
+        && target.marked.requested.fetch_offset >= handle.log_start().0
+}
+
+/// Whether this broker is the leader of the partition, according to its own state.
+fn leads(target: &Target) -> bool {
+    target.partition.as_ref().is_ok_and(|handle| handle.role().name == ReplicaRole::Leader)
+}
+
+/// Returns an in-sync replica in the client's rack, if this broker leads the partition from another
+/// rack (KIP-392).
+fn nearest(image: &MetadataImage, handle: &PartitionHandle, rack: &str) -> Option<BrokerId> {
+    if rack.is_empty() {
+        return None;
+    }
+    let role = handle.role();
+    let is_near = |id: &BrokerId| {
+        let broker = image.broker(*id).filter(|broker| !broker.is_fenced);
+        broker.is_some_and(|broker| broker.rack.as_deref() == Some(rack))
+    };
+    if role.name != ReplicaRole::Leader || role.leader.is_some_and(|leader| is_near(&leader)) {
+        return None;
+    }
+    role.isr.iter().copied().find(is_near)
+}
+
+/// Rejects an invalid request with an error for every partition, as Kafka does.
+fn reject(context: &RequestContext, version: i16, request: FetchRequest) -> FetchResponse {
+    let code = ErrorCode::UnknownServerError;
+    context.note_error(code);
+    let partition = |partition: FetchPartition| PartitionData {
+        partition_index: partition.partition,
+        ..read::refused(code)
+    };
+    let topic = |topic: FetchTopic| FetchableTopicResponse {
+        topic: topic.topic,
+        topic_id: topic.topic_id,
+        partitions: topic.partitions.into_iter().map(partition).collect(),
+    };
+    let by_name = request.topics.into_iter().filter(|_| version < TOPIC_ID_VERSION_MIN);
+    FetchResponse {
+        error_code: code.code(),
+        responses: by_name.map(topic).collect(),
+        ..FetchResponse::default()
+    }
+}
+
+/// The latest result for a partition.
+struct ReadResult {
+    target: Target,
+    data: PartitionData,
+    /// The size of the records. Stays the same when they are dropped during the wait.
+    bytes: usize,
+}
+
+/// When a fetch stops waiting for records.
+#[derive(Clone, Copy)]
+struct WaitUntil {
+    bytes_min: usize,
+    timeout: Duration,
+}
+
+/// Reads until there are `bytes_min` bytes or an error, or until the time is over. After the first
+/// pass, reads only partitions that have changed.
+async fn read_until(
+    context: &RequestContext,
+    session: &RequestSession,
+    mut partitions: Vec<MarkedPartition>,
+    find: impl Fn(Vec<MarkedPartition>) -> Vec<Target>,
+    bounds: Bounds,
+    until: WaitUntil,
+) -> Vec<(Target, PartitionData)> {
+    let time_over = tokio::time::sleep(until.timeout);
+    tokio::pin!(time_over);
+    let mut is_over = until.timeout.is_zero() || session.is_empty();
+    let mut results: BTreeMap<u64, ReadResult> = BTreeMap::new();
+    loop {
+        let pass = read::read(find(partitions), bounds).await;
+        for (target, data) in pass.partitions {
+            let (place, bytes) = (target.marked.place, data.records.len());
+            results.insert(place, ReadResult { target, data, bytes });
+        }
+        let bytes = results.values().map(|result| result.bytes).sum::<usize>();
+        is_over |= pass.has_error || bytes >= until.bytes_min;
+        if is_over && bytes == pass.bytes {
+            return results.into_values().map(|result| (result.target, result.data)).collect();
+        }
+        if is_over {
+            // Read the dropped records again.
+            let with_records = results.values().filter(|result| result.bytes > 0);
+            partitions = with_records.map(|result| result.target.marked.clone()).collect();
+            continue;
+        }
+        // Records keep their segment files open, so drop them during the wait.
+        for result in results.values_mut() {
+            result.data.records = RecordSet::default();
+        }
+        let is_timeout = context.remotely(async {
+            tokio::select! {
+            biased;
+                            () = &mut time_over => true,
+            () = session.waiter().woken() => false,
+                        }
+        });
+        is_over = is_timeout.await;
+        partitions = session.take_changed();
+    }
+}
+
+fn session_request(
+    version: i16,
+    request: FetchRequest,
+    conditions: ReadConditions,
+) -> SessionRequest {
+    let uses_ids = version >= TOPIC_ID_VERSION_MIN;
+    let key_of = |name: String, id: TopicId| {
+        if uses_ids { TopicKey::Id(id) } else { TopicKey::Name(name.into()) }
+    };
+    let mut partitions = Vec::new();
+    for topic in request.topics {
+        let key = key_of(topic.topic, topic.topic_id);
+        for partition in topic.partitions {
+            let requested = RequestedPartition {
+                fetch_offset: partition.fetch_offset,
+                bytes_max: partition.partition_max_bytes,
+                current_leader_epoch: partition.current_leader_epoch,
+                last_fetched_epoch: partition.last_fetched_epoch,
+            };
+            let key = PartitionKey { topic: key.clone(), partition: partition.partition };
+            partitions.push((key, requested));
+        }
+    }
+    let mut forgotten = Vec::new();
+    for topic in request.forgotten_topics_data {
+        let key = key_of(topic.topic, topic.topic_id);
+        for partition in topic.partitions {
+            forgotten.push(PartitionKey { topic: key.clone(), partition });
+        }
+    }
+    let has_sessions = version >= SESSION_VERSION_MIN;
+    SessionRequest {
+        id: request.session_id,
+        epoch: if has_sessions { request.session_epoch } else { -1 },
+        uses_ids,
+        conditions,
+        partitions,
+        forgotten,
+    }
+}
+
+fn find(image: &MetadataImage, key: &PartitionKey) -> Result<TopicIdPartition, ErrorCode> {
+    let topic_id = match &key.topic {
+        TopicKey::Name(name) => image.topic_id(name).ok_or(ErrorCode::UnknownTopicOrPartition)?,
+        TopicKey::Id(id) => image.topic_by_id(*id).ok_or(ErrorCode::UnknownTopicId)?.id,
+    };
+    Ok(TopicIdPartition { topic_id, partition: PartitionIndex(key.partition) })
+}
+
+fn topic_name(broker: &Broker, key: &PartitionKey) -> Option<Arc<str>> {
+    match &key.topic {
+        TopicKey::Name(name) => Some(Arc::clone(name)),
+        TopicKey::Id(id) => Some(Arc::clone(&broker.metadata.load().topic_by_id(*id)?.name)),
+    }
+}
+
+/// Clients with such an old version do not support zstd. Return an error instead of the records.
+fn reject_zstd(data: &mut PartitionData) {
+    let first = data.records.pieces.first().and_then(|piece| piece.to_bytes().ok());
+    let header = first.filter(|bytes| bytes.len() >= HEADER_BYTES);
+    let header = header.and_then(|bytes| BatchHeader::parse(&bytes).ok());
+    if header.is_some_and(|header| header.compression() == Some(Compression::Zstd)) {
+        data.records = RecordSet::default();
+        data.error_code = ErrorCode::UnsupportedCompressionType.code();
+    }
+}
+
+fn by_topic(partitions: Vec<(PartitionKey, PartitionData)>) -> Vec<FetchableTopicResponse> {
+    let mut responses: Vec<FetchableTopicResponse> = Vec::new();
+    let mut last: Option<TopicKey> = None;
+    for (key, data) in partitions {
+        if last.as_ref() != Some(&key.topic) {
+            let (topic, topic_id) = match &key.topic {
+                TopicKey::Name(name) => (name.to_string(), TopicId::ZERO),
+                TopicKey::Id(id) => (String::new(), *id),
+            };
+            responses.push(FetchableTopicResponse { topic, topic_id, partitions: Vec::new() });
+            last = Some(key.topic);
+        }
+        if let Some(response) = responses.last_mut() {
+            response.partitions.push(data);
+        }
+    }
+    responses
+}

@@ -1,0 +1,213 @@
+//! ListOffsets (API 2): returns offsets by timestamp, and the first and last offsets of partitions.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use varve_partition::leadership::leader_partition;
+use varve_partition::shard::PartitionHandle;
+use varve_partition::shard::error_codes::read_error;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::list_offsets::{
+    ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
+    ListOffsetsTopicResponse,
+};
+use varve_protocol::vocabulary::{
+    IsolationLevel, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicIdPartition,
+};
+use varve_runtime::spawn;
+use varve_storage::{ReadError, TimestampOffset};
+
+use crate::broker::Broker;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
+
+/// The end of the records that a consumer with this isolation level can read.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+/// The record with the latest timestamp (KIP-734).
+const MAX_TIMESTAMP: i64 = -3;
+/// The first offset in local storage (KIP-405). Same as `EARLIEST`, because varve has no remote
+/// storage.
+const EARLIEST_LOCAL: i64 = -4;
+/// The last offset in remote storage (KIP-1005). There is none.
+const LATEST_TIERED: i64 = -5;
+/// The first offset that is not in remote storage yet (KIP-1023). Same as `EARLIEST`.
+const EARLIEST_PENDING_UPLOAD: i64 = -6;
+
+/// The first version whose clients support OFFSET_NOT_AVAILABLE.
+const OFFSET_NOT_AVAILABLE_VERSION_MIN: i16 = 5;
+
+impl Handler for ListOffsetsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Describe.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> ListOffsetsResponse {
+        // Followers use a separate listener, so a replica ID on this listener is not trusted. As in
+        // Kafka, an invalid isolation level fails all partitions.
+        let isolation = if request.replica_id >= 0 {
+            Err(ErrorCode::ClusterAuthorizationFailed)
+        } else {
+            IsolationLevel::from_wire(request.isolation_level).ok_or(ErrorCode::UnknownServerError)
+        };
+        let mut counts: HashMap<(&str, i32), usize> = HashMap::new();
+        for topic in &request.topics {
+            for partition in &topic.partitions {
+                *counts.entry((&topic.name, partition.partition_index)).or_default() += 1;
+            }
+        }
+        let mut asked = request.topics.iter().flat_map(|topic| &topic.partitions);
+        if asked.any(|partition| partition.timestamp == LATEST) {
+            context.remotely(broker.until_up_to_date()).await;
+        }
+        let mut topics = Vec::with_capacity(request.topics.len());
+        for topic in &request.topics {
+            let mut partitions = Vec::with_capacity(topic.partitions.len());
+            for partition in &topic.partitions {
+                let found = match counts.get_mut(&(topic.name.as_str(), partition.partition_index))
+                {
+                    // The response already contains an error for this partition.
+                    Some(0) => continue,
+                    // A partition that occurs several times gets a single error.
+                    Some(count) if *count > 1 => {
+                        *count = 0;
+                        Err(ErrorCode::InvalidRequest)
+                    }
+                    _ => match isolation {
+                        Ok(isolation) => {
+                            find(broker, context, &topic.name, partition, isolation).await
+                        }
+                        Err(code) => Err(code),
+                    },
+                };
+                partitions.push(respond(context, partition.partition_index, found));
+            }
+            if !partitions.is_empty() || topic.partitions.is_empty() {
+                topics.push(ListOffsetsTopicResponse { name: topic.name.clone(), partitions });
+            }
+        }
+        ListOffsetsResponse { topics, ..ListOffsetsResponse::default() }
+    }
+}
+
+fn respond(
+    context: &RequestContext,
+    partition_index: i32,
+    found: Result<TimestampOffset, ErrorCode>,
+) -> ListOffsetsPartitionResponse {
+    match found {
+        Ok(found) => ListOffsetsPartitionResponse {
+            partition_index,
+            timestamp: found.timestamp.0,
+            offset: found.offset.0,
+            leader_epoch: found.leader_epoch.0,
+            ..ListOffsetsPartitionResponse::default()
+        },
+        Err(code) => {
+            context.note_error(code);
+            ListOffsetsPartitionResponse {
+                partition_index,
+                error_code: code.code(),
+                ..ListOffsetsPartitionResponse::default()
+            }
+        }
+    }
+}
+
+async fn find(
+    broker: &Arc<Broker>,
+    context: &RequestContext,
+    topic: &str,
+    wanted: &ListOffsetsPartition,
+    isolation: IsolationLevel,
+) -> Result<TimestampOffset, ErrorCode> {
+    let unknown = ErrorCode::UnknownTopicOrPartition;
+    let handle = {
+        let image = broker.metadata.load();
+        let topic_id = image.topic_id(topic).ok_or(unknown)?;
+        let partition = PartitionIndex(wanted.partition_index);
+        let name = TopicIdPartition { topic_id, partition };
+        leader_partition(&image, &broker.partitions, &name, wanted.current_leader_epoch)?
+    };
+    check_version(context.api_version, wanted.timestamp)?;
+    let upper = match isolation {
+        IsolationLevel::ReadCommitted => handle.last_stable_offset(),
+        IsolationLevel::ReadUncommitted => handle.high_watermark(),
+    };
+    // A new leader may not know the latest high watermark yet. It returns an error until it does,
+    // so that the end offset never moves backwards (KIP-207).
+    let not_available = match context.api_version {
+        OFFSET_NOT_AVAILABLE_VERSION_MIN.. => ErrorCode::OffsetNotAvailable,
+        _ => ErrorCode::LeaderNotAvailable,
+    };
+    let is_current = handle.is_high_watermark_current();
+    let epoch = handle.leader_epoch();
+    let nothing = TimestampOffset {
+        timestamp: TimestampMs(-1),
+        offset: Offset(-1),
+        leader_epoch: LeaderEpoch(-1),
+    };
+    match wanted.timestamp {
+        LATEST if !is_current => Err(not_available),
+        // A partitioned leader does not know what its successor has appended.
+        LATEST if !broker.is_up_to_date() => Err(ErrorCode::NotLeaderOrFollower),
+        LATEST => Ok(TimestampOffset { offset: upper, leader_epoch: epoch, ..nothing }),
+        EARLIEST | EARLIEST_LOCAL | EARLIEST_PENDING_UPLOAD => {
+            let offset = handle.log_start();
+            let leader_epoch = handle.reader().epoch_at(offset).unwrap_or(epoch);
+            Ok(TimestampOffset { offset, leader_epoch, ..nothing })
+        }
+        LATEST_TIERED => Ok(nothing),
+        timestamp => {
+            let partition = handle.partition();
+            let found = search(handle, timestamp, upper).await.map_err(|error| {
+                tracing::warn!(
+                    %partition, timestamp, %error,
+                    "failed to find the offset for a timestamp"
+                );
+                read_error(&error)
+            })?;
+            match found {
+                Some(found) if is_current || timestamp != MAX_TIMESTAMP => Ok(found),
+                None if is_current => Ok(nothing),
+                _ => Err(not_available),
+            }
+        }
+    }
+}
+
+/// Looks up a record by timestamp. Runs on a blocking thread, because it reads from disk.
+async fn search(
+    handle: PartitionHandle,
+    timestamp: i64,
+    upper: Offset,
+) -> Result<Option<TimestampOffset>, ReadError> {
+    spawn::blocking(move || {
+        if timestamp == MAX_TIMESTAMP {
+            handle.reader().max_timestamp(upper)
+        } else {
+            handle.reader().offset_for_timestamp(TimestampMs(timestamp), upper)
+        }
+    })
+    .await
+}
+
+/// Checks that the version supports the special timestamp. Each one was added in a certain version,
+/// and lower values are reserved for later versions.
+fn check_version(version: i16, timestamp: i64) -> Result<(), ErrorCode> {
+    let version_min = match timestamp {
+        ..EARLIEST_PENDING_UPLOAD => return Err(ErrorCode::UnsupportedVersion),
+        MAX_TIMESTAMP => 7,
+        EARLIEST_LOCAL => 8,
+        LATEST_TIERED => 9,
+        EARLIEST_PENDING_UPLOAD => 11,
+        _ => return Ok(()),
+    };
+    if version < version_min { Err(ErrorCode::UnsupportedVersion) } else { Ok(()) }
+}

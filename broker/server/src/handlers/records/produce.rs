@@ -1,0 +1,473 @@
+//! Produce (API 0): validates batches, appends them through their shards, and returns the results.
+//!
+//! [`start`] runs on a network worker and never waits. It validates every batch and queues the
+//! valid ones. While it decompresses the records of a large request, another thread runs the other
+//! tasks of the worker, for example heartbeats between brokers. A batch is not copied: it stays a
+//! slice of the request's frame until the log has written it. `produced_batches` verifies
+//! transactional batches first.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+use varve_metadata::TopicImage;
+use varve_partition::leadership::{LeaderHints, leader_partition};
+use varve_partition::shard::error_codes::batch_error;
+use varve_partition::shard::{AppendResponse, PartitionHandle, ProduceError};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::produce::{
+    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceData,
+    PartitionProduceResponse, ProduceRequest, ProduceResponse, TopicProduceData,
+    TopicProduceResponse,
+};
+use varve_protocol::records::{
+    BatchError, BatchHeader, BatchOrigin, Compression, DecompressLimits, TimestampType,
+    ValidatedBatch, ValidationLimits, validate_batch,
+};
+use varve_protocol::vocabulary::{
+    Acks, LeaderEpoch, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
+};
+use varve_replication::sabotage::{self, Sabotage};
+use varve_runtime::metrics::CrcSource;
+use varve_runtime::{clock, spawn};
+use varve_storage::AppendError;
+use varve_storage::config::LogConfig;
+
+use crate::broker::Broker;
+use crate::handlers::RequestContext;
+use crate::handlers::transactions::{NotAppended, ProducedBatches, StartedBatches};
+use crate::security::{Access, Operation, Resource};
+
+/// The first version whose clients support zstd.
+const ZSTD_VERSION_MIN: i16 = 7;
+/// The first version with topic IDs.
+const TOPIC_ID_VERSION_MIN: i16 = 13;
+/// Kafka's admin client may write to internal topics.
+const ADMIN_CLIENT_ID: &str = "__admin_client";
+/// A request with at least this many bytes of records can keep a network worker busy for long, if
+/// they are compressed. Smaller ones are faster without a change of threads.
+const LARGE_REQUEST_BYTES: usize = 128 << 10;
+/// Limits how many threads validate large requests in addition to the network workers, because each
+/// of them needs memory for decompression.
+static LONG_VALIDATIONS: Semaphore = Semaphore::const_new(2);
+
+/// Why a batch is rejected before it is appended.
+struct PartitionError {
+    code: ErrorCode,
+    message: String,
+    /// The indexes of the invalid records, if the error concerns single records.
+    records: Vec<i32>,
+}
+
+impl PartitionError {
+    fn new(code: ErrorCode, message: impl Into<String>) -> Self {
+        Self { code, message: message.into(), records: Vec::new() }
+    }
+}
+
+/// One partition of the request.
+struct Target {
+    topic: usize,
+    index: i32,
+    /// `None` if the topic is unknown.
+    partition: Option<TopicIdPartition>,
+    state: TargetState,
+}
+
+enum TargetState {
+    Rejected(PartitionError),
+    /// The batch was queued in its shard.
+    Started {
+        handle: PartitionHandle,
+        /// The leader epoch before the batch was queued.
+        epoch: LeaderEpoch,
+        bytes: usize,
+        records: i32,
+    },
+}
+
+/// A request whose batches are queued in their shards.
+pub(crate) struct StartedProduce {
+    topics: Vec<(String, TopicId)>,
+    targets: Vec<Target>,
+    batches: StartedBatches,
+}
+
+/// The operations and resources that the client must be allowed.
+pub(crate) fn accesses(request: &ProduceRequest) -> impl Iterator<Item = Access<'_>> {
+    let topics =
+        request.topic_data.iter().map(|topic| Resource::topic(&topic.name, topic.topic_id));
+    let id = request.transactional_id.iter().map(|id| Resource::TransactionalId(id));
+    Operation::Write.on(topics.chain(id))
+}
+
+/// Validates the batches and queues the valid ones.
+pub(crate) fn start(
+    broker: &Arc<Broker>,
+    context: &RequestContext,
+    request: ProduceRequest,
+) -> StartedProduce {
+    let ProduceRequest { transactional_id, acks: wire_acks, timeout_ms, topic_data } = request;
+    let acks = Acks::from_wire(wire_acks);
+    let validator = ProduceValidator {
+        broker,
+        context,
+        acks: acks.ok_or(wire_acks),
+        is_transactional: transactional_id.is_some(),
+        is_large: records_bytes(&topic_data) >= LARGE_REQUEST_BYTES,
+    };
+    let mut topics = Vec::with_capacity(topic_data.len());
+    let mut targets = Vec::new();
+    let mut batches = ProducedBatches::new(context.api_version);
+    let image = broker.metadata.load();
+    for TopicProduceData { name, topic_id, partition_data } in topic_data {
+        let found = if context.api_version >= TOPIC_ID_VERSION_MIN {
+            image.topic_by_id(topic_id).ok_or(ErrorCode::UnknownTopicId)
+        } else {
+            image.topic(&name).ok_or(ErrorCode::UnknownTopicOrPartition)
+        };
+        for PartitionProduceData { index, records } in partition_data {
+            let checked = match found {
+                Ok(topic) => validator.check(topic, index, records),
+                Err(code) => Err(PartitionError::new(code, "unknown topic")),
+            };
+            let checked = checked.map(|(handle, batch)| {
+                let bytes = batch.bytes.len();
+                let records = batch.header.record_count;
+                let epoch = handle.leader_epoch();
+                batches.push(&broker.verified_partitions, handle.clone(), batch);
+                TargetState::Started { handle, epoch, bytes, records }
+            });
+            let state = checked.unwrap_or_else(TargetState::Rejected);
+            let partition = found.ok().map(|topic| TopicIdPartition {
+                topic_id: topic.id,
+                partition: PartitionIndex(index),
+            });
+            targets.push(Target { topic: topics.len(), index, partition, state });
+        }
+        // Metrics use the current name of the topic, not the requested one.
+        let name = found.map_or(name, |topic| topic.name.to_string());
+        topics.push((name, topic_id));
+    }
+    drop(image);
+    let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
+    let acks = match acks.unwrap_or(Acks::All) {
+        Acks::All if sabotage::is_on(Sabotage::IgnoreAcks) => Acks::Leader,
+        acks => acks,
+    };
+    let batches = batches.start(transactional_id, acks, timeout);
+    StartedProduce { topics, targets, batches }
+}
+
+fn records_bytes(topics: &[TopicProduceData]) -> usize {
+    let partitions = topics.iter().flat_map(|topic| &topic.partition_data);
+    partitions.filter_map(|partition| partition.records.as_ref()).map(Bytes::len).sum()
+}
+
+impl StartedProduce {
+    /// Whether a shard has no room for its batches yet, or the transaction coordinator must verify
+    /// them. Later requests of the same connection must then wait, because they could overtake this
+    /// one.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.batches.is_blocked()
+    }
+
+    /// Waits for the acknowledgements, and creates the response.
+    pub(crate) async fn finish(self, broker: &Broker, context: &RequestContext) -> ProduceResponse {
+        let mut appended = self.batches.wait(broker, context).await.into_iter();
+        let mut responses: Vec<TopicProduceResponse> = Vec::with_capacity(self.topics.len());
+        let is_by_id = context.api_version >= TOPIC_ID_VERSION_MIN;
+        let mut names = Vec::with_capacity(self.topics.len());
+        for (name, topic_id) in self.topics {
+            names.push(name.clone());
+            let name = if is_by_id { String::new() } else { name };
+            let response = TopicProduceResponse { name, topic_id, ..Default::default() };
+            responses.push(response);
+        }
+        let mut hints = LeaderHints::default();
+        for target in self.targets {
+            let mut response = match target.state {
+                TargetState::Rejected(rejection) => {
+                    if target.partition.is_some() {
+                        let series = broker.metrics.topics.topic(&names[target.topic]);
+                        series.refused(rejection.code.code());
+                    }
+                    rejected(target.index, rejection)
+                }
+                TargetState::Started { handle, epoch, bytes, records } => {
+                    let mut result = appended.next().expect("every started batch has a result");
+                    match &result {
+                        // The next leader may have the missing batches. The result can be old,
+                        // and a broker that has been replaced since then has a lease again.
+                        Err(NotAppended::Failed(ProduceError::Append(
+                            AppendError::OutOfOrderSequence { .. }
+                            | AppendError::UnknownProducer { .. },
+                        ))) if !broker.is_up_to_date() || handle.leader_epoch() != epoch => {
+                            result = Err(NotAppended::Failed(ProduceError::NotLeader));
+                        }
+                        Err(NotAppended::Failed(ProduceError::Append(
+                            AppendError::DiskFull | AppendError::SpaceLow,
+                        ))) => broker.metrics.storage.disk_full.increment(),
+                        Err(NotAppended::Outdated(producer_id)) => {
+                            broker.verified_partitions.remove(&handle.partition(), *producer_id);
+                        }
+                        _ => {}
+                    }
+                    let response =
+                        partition_response(target.index, result, context.api_version, &handle);
+                    let series = handle.metrics(&broker.metrics, &names[target.topic]);
+                    if response.error_code == 0 {
+                        series.appended(bytes as u64, u64::try_from(records).unwrap_or(0));
+                    } else {
+                        series.refused(response.error_code);
+                    }
+                    response
+                }
+            };
+            if response.error_code != 0 {
+                context.note_error(ErrorCode::from_code(response.error_code));
+            }
+            if LeaderHints::is_due(response.error_code)
+                && let Some(partition) = target.partition
+                && let Some((leader, epoch)) =
+                    hints.note(&broker.metadata.load(), &broker.partitions, &partition)
+            {
+                response.current_leader =
+                    LeaderIdAndEpoch { leader_id: leader.0, leader_epoch: epoch.0 };
+            }
+            responses[target.topic].partition_responses.push(response);
+        }
+        let image = broker.metadata.load();
+        let endpoints = hints.endpoints(&image, context.listener);
+        let node_endpoints = endpoints.map(|(id, endpoint, rack)| NodeEndpoint {
+            node_id: id.0,
+            host: endpoint.host.clone(),
+            port: i32::from(endpoint.port),
+            rack,
+        });
+        ProduceResponse {
+            responses,
+            node_endpoints: node_endpoints.collect(),
+            ..ProduceResponse::default()
+        }
+    }
+}
+
+fn rejected(index: i32, rejection: PartitionError) -> PartitionProduceResponse {
+    let per_record = |batch_index| BatchIndexAndErrorMessage {
+        batch_index,
+        batch_index_error_message: Some(rejection.message.clone()),
+    };
+    PartitionProduceResponse {
+        index,
+        error_code: rejection.code.code(),
+        base_offset: -1,
+        record_errors: rejection.records.iter().copied().map(per_record).collect(),
+        error_message: Some(rejection.message),
+        ..PartitionProduceResponse::default()
+    }
+}
+
+fn partition_response(
+    index: i32,
+    result: Result<AppendResponse, NotAppended>,
+    version: i16,
+    handle: &PartitionHandle,
+) -> PartitionProduceResponse {
+    match result {
+        Ok(response) => PartitionProduceResponse {
+            index,
+            base_offset: response.base_offset.0,
+            log_append_time_ms: response.log_append_time.map_or(-1, |time| time.0),
+            log_start_offset: response.log_start.0,
+            ..PartitionProduceResponse::default()
+        },
+        Err(error) => PartitionProduceResponse {
+            index,
+            error_code: error.code(version).code(),
+            base_offset: -1,
+            log_start_offset: handle.log_start().0,
+            error_message: Some(error.to_string()),
+            ..PartitionProduceResponse::default()
+        },
+    }
+}
+
+/// Validates batches before they are queued.
+struct ProduceValidator<'a> {
+    broker: &'a Broker,
+    context: &'a RequestContext,
+    acks: Result<Acks, i16>,
+    is_transactional: bool,
+    /// Whether the request has at least [`LARGE_REQUEST_BYTES`].
+    is_large: bool,
+}
+
+impl ProduceValidator<'_> {
+    fn check(
+        &self,
+        topic: &TopicImage,
+        index: i32,
+        records: Option<Bytes>,
+    ) -> Result<(PartitionHandle, ValidatedBatch), PartitionError> {
+        self.acks.map_err(|acks| {
+            PartitionError::new(
+                ErrorCode::InvalidRequiredAcks,
+                format!("invalid acks {acks}, must be -1, 0 or 1"),
+            )
+        })?;
+        if topic.is_internal && self.context.client_id != ADMIN_CLIENT_ID {
+            let message = format!("clients cannot write to the internal topic {}", topic.name);
+            return Err(PartitionError::new(ErrorCode::InvalidTopicException, message));
+        }
+        let partition = PartitionIndex(index);
+        let name = TopicIdPartition { topic_id: topic.id, partition };
+        let image = self.broker.metadata.load();
+        let handle = leader_partition(&image, &self.broker.partitions, &name, -1).map_err(
+            |code| match code {
+                ErrorCode::NotLeaderOrFollower => {
+                    self.note_refusal(&name, records.as_deref());
+                    PartitionError::new(code, "this broker does not lead the partition")
+                }
+                code => PartitionError::new(code, "unknown partition"),
+            },
+        )?;
+        let config = handle.config().ok_or_else(|| {
+            self.note_refusal(&name, records.as_deref());
+            let message = "this broker is starting and has not loaded the topic's configuration \
+                           yet";
+            PartitionError::new(ErrorCode::NotLeaderOrFollower, message)
+        })?;
+        let batch = self.validate(records.unwrap_or_default(), &config)?;
+        if topic.is_internal && batch.header.attributes.is_transactional() {
+            // The coordinator of the partition would not know these records when their marker comes.
+            let message =
+                format!("clients cannot write transactions to the internal topic {}", topic.name);
+            return Err(PartitionError::new(ErrorCode::InvalidTopicException, message));
+        }
+        Ok((handle, batch))
+    }
+
+    /// Reports a rejected batch to its shard. It is rejected because this broker does not lead the
+    /// partition yet.
+    fn note_refusal(&self, partition: &TopicIdPartition, records: Option<&[u8]>) {
+        if let Some(handle) = self.broker.partitions.get(partition)
+            && let Some(Ok(header)) = records.map(BatchHeader::parse)
+        {
+            handle.note_refusal(header, ProduceError::NotLeader);
+        }
+    }
+
+    fn validate(
+        &self,
+        records: Bytes,
+        config: &LogConfig,
+    ) -> Result<ValidatedBatch, PartitionError> {
+        let takes_long = self.is_large && uses_compression(&records, config);
+        match takes_long.then(|| LONG_VALIDATIONS.try_acquire()) {
+            Some(Ok(_permit)) => spawn::long_work(|| self.validate_here(records, config)),
+            _ => self.validate_here(records, config),
+        }
+    }
+
+    fn validate_here(
+        &self,
+        records: Bytes,
+        config: &LogConfig,
+    ) -> Result<ValidatedBatch, PartitionError> {
+        if records.is_empty() {
+            let message = "a partition needs exactly one record batch, found none";
+            return Err(PartitionError::new(ErrorCode::InvalidRecord, message));
+        }
+        let limits = ValidationLimits { decompress: limits(), origin: BatchOrigin::Client };
+        let batch = validate_batch(records, &limits)
+            .inspect_err(|error| {
+                if matches!(error, BatchError::Crc { .. }) {
+                    self.broker.metrics.storage.crc_failed(CrcSource::Produce, 1);
+                }
+            })
+            .map_err(|error| PartitionError::new(batch_error(&error), error.to_string()))?;
+        let is_old = self.context.api_version < ZSTD_VERSION_MIN;
+        if is_old && batch.compression() == Compression::Zstd {
+            let message = "zstd needs version 7 of Produce";
+            return Err(PartitionError::new(ErrorCode::UnsupportedCompressionType, message));
+        }
+        if batch.header.attributes.is_transactional() {
+            self.check_transactional(&batch)?;
+        }
+        check_records(&batch, config)?;
+        let batch = match config.compression {
+            Some(compression) if compression != batch.compression() => {
+                let mut batch = batch
+                    .recompressed(compression, config.compression_level, &limits.decompress)
+                    .map_err(|error| PartitionError::new(batch_error(&error), error.to_string()))?;
+                batch.bytes = self.broker.memory.requests.hold_bytes(batch.bytes);
+                batch
+            }
+            _ => batch,
+        };
+        // As in Kafka, the limit applies to the stored size, not to the received size.
+        let (size, size_max) = (batch.bytes.len(), config.max_message_bytes as usize);
+        if size > size_max {
+            let message =
+                format!("the batch has {size} bytes, more than max.message.bytes of {size_max}");
+            return Err(PartitionError::new(ErrorCode::MessageTooLarge, message));
+        }
+        Ok(batch)
+    }
+
+    fn check_transactional(&self, batch: &ValidatedBatch) -> Result<(), PartitionError> {
+        if !self.is_transactional {
+            let message = "transactional records need a transactional id";
+            return Err(PartitionError::new(
+                ErrorCode::TransactionalIdAuthorizationFailed,
+                message,
+            ));
+        }
+        if !batch.header.has_producer() {
+            let message = "transactional records need a producer id";
+            return Err(PartitionError::new(ErrorCode::InvalidRecord, message));
+        }
+        Ok(())
+    }
+}
+
+/// Whether the records must be decompressed or compressed.
+fn uses_compression(records: &[u8], config: &LogConfig) -> bool {
+    let received = BatchHeader::parse(records).ok().and_then(|header| header.compression());
+    [received, config.compression].iter().flatten().any(|codec| *codec != Compression::None)
+}
+
+/// Checks the requirements of the topic for single records.
+fn check_records(batch: &ValidatedBatch, config: &LogConfig) -> Result<(), PartitionError> {
+    if config.cleanup.compact && batch.has_keyless {
+        let message = "records of a compacted topic must have a key";
+        let records = batch.keyless_indexes(&limits());
+        return Err(PartitionError {
+            records,
+            ..PartitionError::new(ErrorCode::InvalidRecord, message)
+        });
+    }
+    if config.message_timestamp_type == TimestampType::CreateTime {
+        let now = clock::wall();
+        let least = TimestampMs(now.0.saturating_sub(config.message_timestamp_before_max_ms));
+        let most = TimestampMs(now.0.saturating_add(config.message_timestamp_after_max_ms));
+        if batch.min_timestamp < least || batch.max_timestamp > most {
+            let records = batch.indexes_outside(&limits(), least, most);
+            if !records.is_empty() {
+                let message =
+                    format!("a record's timestamp is outside the allowed range, {least} to {most}");
+                return Err(PartitionError {
+                    records,
+                    ..PartitionError::new(ErrorCode::InvalidTimestamp, message)
+                });
+            }
+        }
+    }
+    Ok(())
+}
+
+fn limits() -> DecompressLimits {
+    DecompressLimits::default()
+}

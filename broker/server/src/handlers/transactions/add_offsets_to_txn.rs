@@ -1,0 +1,69 @@
+//! AddOffsetsToTxn (API 25): adds the committed offsets of a group to the ongoing transaction.
+
+use std::sync::Arc;
+
+use varve_coordinator::groups::partition_of;
+use varve_metadata::CONSUMER_OFFSETS;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
+
+use super::{FENCED_VERSION_MIN, fencing_error};
+use crate::broker::Broker;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
+
+/// The first version with TRANSACTION_ABORTABLE.
+const ABORTABLE_VERSION_MIN: i16 = 4;
+
+impl Handler for AddOffsetsToTxnRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let id = [Resource::TransactionalId(&self.transactional_id)];
+        let group = [Resource::Group(&self.group_id)];
+        Operation::Write.on(id).chain(Operation::Read.on(group))
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> AddOffsetsToTxnResponse {
+        let added = context.remotely(add(broker, &request)).await;
+        let error = client_error(added.err().unwrap_or(ErrorCode::None), context.api_version);
+        context.note_error_or_none(error);
+        AddOffsetsToTxnResponse { error_code: error.code(), ..AddOffsetsToTxnResponse::default() }
+    }
+}
+
+async fn add(broker: &Broker, request: &AddOffsetsToTxnRequest) -> Result<(), ErrorCode> {
+    let partition = partition_of(&request.group_id, broker.groups.ensure().await?);
+    let producer = (ProducerId(request.producer_id), ProducerEpoch(request.producer_epoch));
+    let partitions = vec![(CONSUMER_OFFSETS.to_owned(), partition)];
+    broker.transactions.add_partitions(&request.transactional_id, producer, partitions).await
+}
+
+/// Translates errors that older clients do not know. No error makes all of these clients abort the
+/// transaction, so INVALID_TXN_STATE stops the producer.
+fn client_error(error: ErrorCode, version: i16) -> ErrorCode {
+    match error {
+        ErrorCode::TransactionAbortable if version < ABORTABLE_VERSION_MIN => {
+            ErrorCode::InvalidTxnState
+        }
+        error => fencing_error(error, version, FENCED_VERSION_MIN),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn older_clients_get_codes_that_they_know() {
+        use ErrorCode::*;
+        assert_eq!(client_error(TransactionAbortable, 3), InvalidTxnState);
+        assert_eq!(client_error(TransactionAbortable, 4), TransactionAbortable);
+        assert_eq!(client_error(ProducerFenced, 1), InvalidProducerEpoch);
+    }
+}

@@ -1,0 +1,137 @@
+//! AddPartitionsToTxn (API 24): adds partitions to the ongoing transaction. Brokers also use it to
+//! verify that a partition belongs to a transaction.
+
+use std::sync::Arc;
+
+use varve_metadata::{MetadataImage, is_internal_topic};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::add_partitions_to_txn::{
+    AddPartitionsToTxnTopic, AddPartitionsToTxnTopicResult,
+};
+use varve_protocol::messages::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
+use varve_protocol::vocabulary::{PartitionIndex, ProducerEpoch, ProducerId};
+
+use super::partition_check::{check_locally, names, results_by_topic, with_code};
+use super::{FENCED_VERSION_MIN, fencing_error};
+use crate::broker::Broker;
+use crate::coordinator::transactions::marker_writer::PartitionName;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
+
+impl Handler for AddPartitionsToTxnRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let id = [Resource::TransactionalId(&self.v3_and_below_transactional_id)];
+        let topics = self.v3_and_below_topics.iter().map(|topic| Resource::Topic(&topic.name));
+        Operation::Write.on(id).chain(Operation::Write.on(topics))
+    }
+
+    /// Handles a client's request, which has one transaction.
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> AddPartitionsToTxnResponse {
+        let empty = empty_topics(&request.v3_and_below_topics);
+        let partitions = names(request.v3_and_below_topics);
+        let results = match reject(&broker.metadata.image(), &partitions) {
+            Some(rejected) => rejected,
+            None => {
+                let id = &request.v3_and_below_transactional_id;
+                let producer = (
+                    ProducerId(request.v3_and_below_producer_id),
+                    ProducerEpoch(request.v3_and_below_producer_epoch),
+                );
+                let added = broker.transactions.add_partitions(id, producer, partitions.clone());
+                let error = context.remotely(added).await.err().unwrap_or(ErrorCode::None);
+                with_code(partitions, client_error(error, context.api_version))
+            }
+        };
+        context.note_codes(results.iter().map(|(_, error)| error.code()));
+        let mut topics = results_by_topic(results);
+        topics.extend(empty);
+        AddPartitionsToTxnResponse {
+            results_by_topic_v3_and_below: topics,
+            ..AddPartitionsToTxnResponse::default()
+        }
+    }
+}
+
+/// As in Kafka, the response also has the topics without partitions.
+fn empty_topics(topics: &[AddPartitionsToTxnTopic]) -> Vec<AddPartitionsToTxnTopicResult> {
+    let empty = topics.iter().filter(|topic| topic.partitions.is_empty());
+    empty
+        .map(|topic| AddPartitionsToTxnTopicResult {
+            name: topic.name.clone(),
+            results_by_partition: Vec::new(),
+        })
+        .collect()
+}
+
+/// Handles a request of another broker, which can have several transactions.
+pub(crate) async fn handle_broker(
+    broker: &Broker,
+    request: AddPartitionsToTxnRequest,
+) -> AddPartitionsToTxnResponse {
+    let mut results = Vec::with_capacity(request.transactions.len());
+    for transaction in request.transactions {
+        results.push(check_locally(broker, transaction).await);
+    }
+    AddPartitionsToTxnResponse {
+        results_by_transaction: results,
+        ..AddPartitionsToTxnResponse::default()
+    }
+}
+
+/// The versions for clients have no TRANSACTION_ABORTABLE. Clients also abort the transaction after
+/// OPERATION_NOT_ATTEMPTED.
+fn client_error(error: ErrorCode, version: i16) -> ErrorCode {
+    match error {
+        ErrorCode::TransactionAbortable => ErrorCode::OperationNotAttempted,
+        error => fencing_error(error, version, FENCED_VERSION_MIN),
+    }
+}
+
+/// Returns the errors of all partitions if one of them cannot be in a transaction. The request then
+/// changes nothing.
+fn reject(
+    image: &MetadataImage,
+    partitions: &[PartitionName],
+) -> Option<Vec<(PartitionName, ErrorCode)>> {
+    let error = |(topic, index): &PartitionName| {
+        if is_internal_topic(topic) {
+            return ErrorCode::TopicAuthorizationFailed;
+        }
+        let found = image.topic(topic).and_then(|topic| topic.partition(PartitionIndex(*index)));
+        found.map_or(ErrorCode::UnknownTopicOrPartition, |_| ErrorCode::OperationNotAttempted)
+    };
+    let errors: Vec<_> = partitions.iter().map(|name| (name.clone(), error(name))).collect();
+    errors.iter().any(|(_, error)| *error != ErrorCode::OperationNotAttempted).then_some(errors)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn topics_without_partitions_are_repeated() {
+        let topic = |name: &str, partitions: &[i32]| AddPartitionsToTxnTopic {
+            name: name.to_owned(),
+            partitions: partitions.to_vec(),
+        };
+        let empty = empty_topics(&[topic("a", &[]), topic("b", &[0])]);
+        let names: Vec<&str> = empty.iter().map(|topic| topic.name.as_str()).collect();
+        assert_eq!(names, ["a"]);
+    }
+
+    #[test]
+    fn clients_get_codes_that_they_know() {
+        use ErrorCode::*;
+        assert_eq!(client_error(TransactionAbortable, 0), OperationNotAttempted);
+        assert_eq!(client_error(TransactionAbortable, 3), OperationNotAttempted);
+        assert_eq!(client_error(ProducerFenced, 1), InvalidProducerEpoch);
+        assert_eq!(client_error(ProducerFenced, 2), ProducerFenced);
+        assert_eq!(client_error(ConcurrentTransactions, 3), ConcurrentTransactions);
+    }
+}

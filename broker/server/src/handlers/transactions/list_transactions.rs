@@ -1,0 +1,176 @@
+//! ListTransactions (API 66): lists the transactional IDs that this broker coordinates (KIP-664).
+
+use std::sync::Arc;
+
+use regex::{Regex, RegexBuilder};
+use varve_coordinator::transactions::TransactionListing;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::list_transactions::{
+    ListTransactionsRequest, ListTransactionsResponse, TransactionState,
+};
+use varve_protocol::vocabulary::TimestampMs;
+use varve_runtime::{clock, spawn};
+
+use crate::broker::Broker;
+use crate::coordinator::transactions::{self, TransactionCoordinator};
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::Access;
+
+/// A state of Kafka that varve does not use. Clients can filter by it.
+const PREPARE_EPOCH_FENCE: &str = "PrepareEpochFence";
+/// The maximum length of a pattern.
+const PATTERN_BYTES_MAX: usize = 1 << 10;
+/// The maximum size of a compiled pattern. It also limits the time of a comparison.
+const COMPILED_PATTERN_BYTES_MAX: usize = 256 << 10;
+
+impl Handler for ListTransactionsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        std::iter::empty()
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> ListTransactionsResponse {
+        let coordinator = broker.transactions.clone();
+        // Comparing a pattern with all transactional IDs can take long.
+        let listed = spawn::blocking(move || list(&coordinator, request)).await;
+        listed.unwrap_or_else(|error| {
+            context.note_error(error);
+            ListTransactionsResponse {
+                error_code: error.code(),
+                ..ListTransactionsResponse::default()
+            }
+        })
+    }
+}
+
+fn list(
+    coordinator: &TransactionCoordinator,
+    request: ListTransactionsRequest,
+) -> Result<ListTransactionsResponse, ErrorCode> {
+    let pattern = read_pattern(request.transactional_id_pattern.as_deref())?;
+    let is_match = |id: &str| pattern.as_ref().is_none_or(|pattern| pattern.is_match(id));
+    let listed = coordinator.list()?.into_iter();
+    let now = clock::wall();
+    let listed = listed
+        .filter(|listing| is_wanted(listing, &request, now) && is_match(&listing.transactional_id));
+    let transaction_states = listed.map(|listing| TransactionState {
+        transactional_id: listing.transactional_id.to_string(),
+        producer_id: listing.producer_id.0,
+        transaction_state: listing.state.name().to_owned(),
+    });
+    Ok(ListTransactionsResponse {
+        error_code: ErrorCode::None.code(),
+        transaction_states: transaction_states.collect(),
+        unknown_state_filters: unknown_states(request.state_filters),
+        ..ListTransactionsResponse::default()
+    })
+}
+
+/// Reads the pattern of transactional IDs. It must match the whole ID. `None` accepts all.
+fn read_pattern(pattern: Option<&str>) -> Result<Option<Regex>, ErrorCode> {
+    let Some(pattern) = pattern.filter(|pattern| !pattern.is_empty()) else { return Ok(None) };
+    if pattern.len() > PATTERN_BYTES_MAX {
+        return Err(ErrorCode::InvalidRegularExpression);
+    }
+    let compile =
+        |text: &str| RegexBuilder::new(text).size_limit(COMPILED_PATTERN_BYTES_MAX).build();
+    // Alone first. Otherwise `a)|(b` would be valid, because its parentheses match the added ones.
+    let compiled = compile(pattern).and_then(|_| compile(&format!("^(?:{pattern})$")));
+    compiled.map(Some).map_err(|_| ErrorCode::InvalidRegularExpression)
+}
+
+/// Whether a transaction passes the other filters. An empty filter accepts all.
+fn is_wanted(
+    listing: &TransactionListing,
+    request: &ListTransactionsRequest,
+    now: TimestampMs,
+) -> bool {
+    let (states, producers) = (&request.state_filters, &request.producer_id_filters);
+    let duration_ms =
+        listing.started_at.map_or(i64::MAX, |started_at| now.0.saturating_sub(started_at.0));
+    (states.is_empty() || states.iter().any(|state| state == listing.state.name()))
+        && (producers.is_empty() || producers.contains(&listing.producer_id.0))
+        && (request.duration_filter < 0 || duration_ms > request.duration_filter)
+}
+
+fn unknown_states(mut states: Vec<String>) -> Vec<String> {
+    let is_known = |name: &str| {
+        let mut known = transactions::TransactionState::ALL.into_iter();
+        name == PREPARE_EPOCH_FENCE || known.any(|state| state.name() == name)
+    };
+    states.retain(|name| !is_known(name));
+    states
+}
+
+#[cfg(test)]
+mod tests {
+    use varve_protocol::vocabulary::ProducerId;
+
+    use super::*;
+
+    #[test]
+    fn transactions_are_filtered() {
+        let listing = TransactionListing {
+            transactional_id: "billing-1".into(),
+            state: transactions::TransactionState::Ongoing,
+            producer_id: ProducerId(7),
+            started_at: Some(TimestampMs(1_000)),
+        };
+        let check = |states: &[&str], producers: &[i64], duration_filter, expected| {
+            let request = ListTransactionsRequest {
+                state_filters: states.iter().map(|name| (*name).to_owned()).collect(),
+                producer_id_filters: producers.to_vec(),
+                duration_filter,
+                ..ListTransactionsRequest::default()
+            };
+            assert_eq!(is_wanted(&listing, &request, TimestampMs(3_000)), expected);
+        };
+        check(&[], &[], -1, true);
+        check(&["Ongoing", "Empty"], &[7], 1_999, true);
+        check(&["ongoing"], &[], -1, false);
+        check(&[], &[8], -1, false);
+        check(&[], &[], 2_000, false);
+    }
+
+    #[test]
+    fn patterns_match_the_whole_id() {
+        let is_match = |pattern, id| read_pattern(Some(pattern)).unwrap().unwrap().is_match(id);
+        assert!(is_match("billing-.*", "billing-1"));
+        assert!(is_match("a|ab", "ab"));
+        assert!(is_match("(?i)BILLING-1", "billing-1"));
+        assert!(!is_match("billing", "billing-1"));
+        assert!(read_pattern(None).unwrap().is_none());
+        assert!(read_pattern(Some("")).unwrap().is_none());
+        for invalid in ["(", "a)|(b"] {
+            let error = read_pattern(Some(invalid)).err();
+            assert_eq!(error, Some(ErrorCode::InvalidRegularExpression));
+        }
+    }
+
+    #[test]
+    fn expensive_patterns_are_rejected() {
+        let is_valid = |pattern: &str| match read_pattern(Some(pattern)) {
+            Ok(pattern) => pattern.is_some(),
+            Err(error) => {
+                assert_eq!(error, ErrorCode::InvalidRegularExpression);
+                false
+            }
+        };
+        assert!(is_valid(r"\w+-\d+"));
+        assert!(is_valid("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"));
+        assert!(is_valid(&"a".repeat(PATTERN_BYTES_MAX)));
+        assert!(!is_valid(&"a".repeat(PATTERN_BYTES_MAX + 1)));
+        assert!(!is_valid(r"\w{100}"));
+    }
+
+    #[test]
+    fn unknown_states_are_reported() {
+        let states = ["Ongoing", "ongoing", "PrepareEpochFence", "Odd"].map(str::to_owned);
+        assert_eq!(unknown_states(states.to_vec()), ["ongoing", "Odd"]);
+    }
+}

@@ -1,0 +1,85 @@
+//! WriteTxnMarkers (API 27): writes the markers that end transactions to the partitions that this
+//! broker leads. Transaction coordinators send it, and administrators who abort a transaction that
+//! no coordinator will end (KIP-664).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use varve_coordinator::TransactionMarker;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult,
+    WritableTxnMarkerTopicResult,
+};
+use varve_protocol::messages::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
+use varve_runtime::spawn;
+
+use crate::broker::Broker;
+use crate::coordinator::transactions::marker_writer::{MarkerWriter, PartitionName};
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::security::{Access, Operation, Resource};
+
+/// The markers that are written at the same time.
+const CONCURRENT_MAX: usize = 64;
+
+impl Handler for WriteTxnMarkersRequest {
+    const HANDLED_BY: HandledBy = HandledBy::AnyBroker;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Alter.on([Resource::Cluster])
+    }
+
+    async fn handle(
+        broker: &Arc<Broker>,
+        context: &RequestContext,
+        request: Self,
+    ) -> WriteTxnMarkersResponse {
+        let response = context.remotely(write(&broker.marker_writer, request)).await;
+        let topics = response.markers.iter().flat_map(|marker| &marker.topics);
+        let partitions = topics.flat_map(|topic| &topic.partitions);
+        context.note_codes(partitions.map(|partition| partition.error_code));
+        response
+    }
+}
+
+/// Writes the markers of a request.
+pub(crate) async fn write(
+    writer: &MarkerWriter,
+    request: WriteTxnMarkersRequest,
+) -> WriteTxnMarkersResponse {
+    let mut markers = request.markers.into_iter();
+    let mut results = Vec::with_capacity(markers.len());
+    while markers.len() > 0 {
+        let started = markers.by_ref().take(CONCURRENT_MAX);
+        let started = started.map(|marker| spawn::started(write_marker(writer.clone(), marker)));
+        // Collected first, so that all of them have started before the first one is awaited.
+        for written in started.collect::<Vec<_>>() {
+            // A task that panicked has no result. The sender repeats its marker.
+            results.extend(written.await);
+        }
+    }
+    // As in Kafka, the response has no markers without partitions.
+    results.retain(|marker| !marker.topics.is_empty());
+    WriteTxnMarkersResponse { markers: results }
+}
+
+async fn write_marker(writer: MarkerWriter, marker: WritableTxnMarker) -> WritableTxnMarkerResult {
+    let transaction_marker = TransactionMarker::read(&marker);
+    let mut partitions: Vec<PartitionName> = Vec::new();
+    for topic in marker.topics {
+        let indexes = topic.partition_indexes.into_iter();
+        partitions.extend(indexes.map(|index| (topic.name.clone(), index)));
+    }
+    let results = writer.write(transaction_marker, &marker.transactional_id, partitions).await;
+    WritableTxnMarkerResult { producer_id: marker.producer_id, topics: by_topic(results) }
+}
+
+fn by_topic(results: Vec<(PartitionName, ErrorCode)>) -> Vec<WritableTxnMarkerTopicResult> {
+    let mut topics: BTreeMap<String, Vec<WritableTxnMarkerPartitionResult>> = BTreeMap::new();
+    for ((topic, partition_index), error) in results {
+        let result = WritableTxnMarkerPartitionResult { partition_index, error_code: error.code() };
+        topics.entry(topic).or_default().push(result);
+    }
+    let topics = topics.into_iter();
+    topics.map(|(name, partitions)| WritableTxnMarkerTopicResult { name, partitions }).collect()
+}

@@ -1,0 +1,94 @@
+//! The health of this broker.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use varve_runtime::metrics::Metrics;
+
+/// The conditions for readiness. Each component sets its own.
+#[derive(Debug, Default)]
+pub struct Health {
+    /// The broker is registered in the metadata log.
+    registered: AtomicBool,
+    /// The listeners are open.
+    listening: AtomicBool,
+    /// An orderly shutdown has begun.
+    draining: AtomicBool,
+}
+
+/// One condition of readiness.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Check {
+    /// Its name.
+    pub name: &'static str,
+    /// Whether it holds.
+    pub passed: bool,
+    /// Why the condition holds, or why not.
+    pub reason: String,
+}
+
+impl Health {
+    /// Sets whether the broker is registered in the metadata log.
+    pub fn set_registered(&self, registered: bool) {
+        self.registered.store(registered, Ordering::Release);
+    }
+
+    /// Sets whether the listeners are open.
+    pub fn set_listening(&self, listening: bool) {
+        self.listening.store(listening, Ordering::Release);
+    }
+
+    /// Records that an orderly shutdown has begun. This cannot be undone.
+    pub fn set_draining(&self) {
+        self.draining.store(true, Ordering::Release);
+    }
+
+    /// Evaluates all conditions for readiness. `fenced` is the reason if the broker may be fenced.
+    #[must_use]
+    pub fn checks(&self, metrics: &Metrics, fenced: Option<&str>) -> Vec<Check> {
+        let recovery = &metrics.recovery;
+        let failed = metrics.storage.failed_directories.value();
+        let check = |name, passed: bool, good: &str, bad: String| Check {
+            name,
+            passed,
+            reason: if passed { good.to_owned() } else { bad },
+        };
+        vec![
+            check(
+                "recovery",
+                recovery.is_finished(),
+                "done",
+                format!("{} of {} segments", recovery.done.value(), recovery.total.value()),
+            ),
+            check(
+                "registered",
+                self.registered.load(Ordering::Acquire),
+                "the broker is registered",
+                "the broker is not registered yet".to_owned(),
+            ),
+            check(
+                "fenced",
+                fenced.is_none(),
+                "the broker is not fenced",
+                fenced.unwrap_or_default().to_owned(),
+            ),
+            check(
+                "listening",
+                self.listening.load(Ordering::Acquire),
+                "the listeners are open",
+                "the listeners are not open yet".to_owned(),
+            ),
+            check(
+                "log_directories",
+                failed == 0,
+                "all log directories accept writes",
+                format!("{failed} failed; check the disk and restart the broker"),
+            ),
+            check(
+                "draining",
+                !self.draining.load(Ordering::Acquire),
+                "the broker is not shutting down",
+                "the broker is shutting down".to_owned(),
+            ),
+        ]
+    }
+}

@@ -1,0 +1,165 @@
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc;
+
+use parking_lot::Mutex;
+use varve_runtime::metrics::{Kind, Metrics};
+
+use super::*;
+use crate::overview::{BrokerOverview, ClusterOverview, PartitionOverview};
+
+#[derive(Default)]
+struct Node {
+    metrics: Metrics,
+    health: Health,
+    now_ms: AtomicU64,
+    is_fenced: AtomicBool,
+    /// Makes a scrape signal that it has begun, then wait until the other sender is dropped.
+    slow_scrape: Mutex<Option<(mpsc::Sender<()>, mpsc::Receiver<()>)>>,
+}
+
+impl MonitoredBroker for Node {
+    fn metrics(&self) -> &Metrics {
+        &self.metrics
+    }
+    fn health(&self) -> &Health {
+        &self.health
+    }
+    fn monotonic_ms(&self) -> u64 {
+        self.now_ms.load(Ordering::Relaxed)
+    }
+    fn fenced(&self) -> Option<&'static str> {
+        self.is_fenced.load(Ordering::Relaxed).then_some("fenced for a test")
+    }
+    fn overview(&self) -> Option<ClusterOverview> {
+        let broker = |id| BrokerOverview { id, ..Default::default() };
+        Some(ClusterOverview {
+            controller: Some(1),
+            brokers: vec![broker(1), broker(2)],
+            partitions: vec![PartitionOverview {
+                topic: "t".to_owned(),
+                leader: Some(1),
+                replicas: vec![1, 2],
+                isr: vec![1],
+                min_insync_replicas: 1,
+                ..Default::default()
+            }],
+            ..ClusterOverview::default()
+        })
+    }
+    fn add_warnings(&self, overview: &mut ClusterOverview) {
+        overview.brokers[1].warnings.push("has set aside 1 item".to_owned());
+    }
+    fn gauges(&self, detail: Detail) -> Exposition {
+        if let Some((begun, released)) = self.slow_scrape.lock().take() {
+            begun.send(()).expect("the test waits for it");
+            released.recv().expect_err("nothing is sent");
+        }
+        let mut out = Exposition::default();
+        if detail == Detail::Partitions {
+            out.one("varve_partition_high_watermark", Kind::Gauge, "x", 7.0);
+        }
+        out
+    }
+}
+
+fn ask(address: SocketAddr, path: &str) -> (u16, String) {
+    let mut stream = TcpStream::connect(address).expect("the port is open");
+    stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a time that is not zero");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).expect("sent");
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).expect("answered");
+    let status = answer.split(' ').nth(1).expect("a status").parse().expect("a number");
+    (status, answer.split_once("\r\n\r\n").expect("a body").1.to_owned())
+}
+
+/// Serves `node` while `test` runs.
+fn with_port(node: &Arc<Node>, test: impl FnOnce(SocketAddr)) {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("bound");
+    let address = listener.local_addr().expect("bound");
+    let (stop, stopped) = tokio::sync::oneshot::channel();
+    let observed = Arc::clone(node) as Arc<dyn MonitoredBroker>;
+    std::thread::scope(|scope| {
+        let server = scope.spawn(move || serve(listener, observed, stopped));
+        test(address);
+        stop.send(()).expect("the server waits for it");
+        server.join().expect("no panic").expect("served");
+    });
+}
+
+#[test]
+fn the_endpoints_report_health_and_metrics() {
+    let node = Arc::new(Node::default());
+    with_port(&node, |address| {
+        assert_eq!(ask(address, "/livez"), (200, "ok\n".to_owned()));
+        let (status, body) = ask(address, "/readyz");
+        assert_eq!(status, 503);
+        assert!(body.contains("recovery: 0 of 0 segments"), "{body}");
+        node.metrics.recovery.total.set(4);
+        node.metrics.recovery.done.set(3);
+        let (status, body) = ask(address, "/startupz");
+        assert_eq!(status, 503);
+        assert!(body.contains("\"segments_done\":3"), "{body}");
+        assert!(body.contains("\"total\":4"), "{body}");
+
+        node.metrics.recovery.finish();
+        node.health.set_registered(true);
+        node.health.set_listening(true);
+        assert_eq!(ask(address, "/startupz").0, 200);
+        assert_eq!(ask(address, "/readyz"), (200, "ready\n".to_owned()));
+        assert!(ask(address, "/readyz?verbose").1.contains("\"ready\":true"));
+        node.is_fenced.store(true, Ordering::Relaxed);
+        let (status, body) = ask(address, "/readyz");
+        assert_eq!((status, body.as_str()), (503, "not ready\nfenced: fenced for a test\n"));
+        node.is_fenced.store(false, Ordering::Relaxed);
+        node.health.set_draining();
+        assert_eq!(ask(address, "/readyz?verbose").0, 503);
+
+        assert!(ask(address, "/metrics").1.contains("varve_build_info{"));
+        assert!(ask(address, "/metrics/partitions").1.contains("varve_partition_high_watermark 7"));
+        assert_eq!(ask(address, "/nothing").0, 404);
+
+        let (status, body) = ask(address, "/v1/cluster/health");
+        assert_eq!(status, 503);
+        assert!(body.contains("1 partition is under-replicated"), "{body}");
+        assert!(body.contains(r#""warnings":["broker 2 has set aside 1 item"]"#), "{body}");
+        assert_eq!(ask(address, "/v1/brokers/1/safe-to-stop").0, 409);
+        assert_eq!(ask(address, "/v1/brokers/2/safe-to-stop").0, 200);
+        assert_eq!(ask(address, "/v1/brokers/3/safe-to-stop").0, 404);
+        assert!(ask(address, "/v1/brokers").1.contains("\"state\":\"alive\""));
+        assert!(
+            ask(address, "/v1/partitions?state=under_replicated").1.contains("\"topic\":\"t\"")
+        );
+        assert_eq!(ask(address, "/v1/partitions?state=leaderless").1, "[]\n");
+        assert_eq!(ask(address, "/v1/partitions?state=x").0, 400);
+
+        node.metrics.runtime.runtime_heartbeat_ms.set(1);
+        node.now_ms.store(10_002, Ordering::Relaxed);
+        assert_eq!(ask(address, "/healthz").0, 503);
+    });
+}
+
+/// Regression: a scrape that read from a slow disk delayed every probe by seconds. An orchestrator
+/// could then restart a healthy broker.
+#[test]
+fn a_slow_scrape_delays_no_probe() {
+    let node = Arc::new(Node::default());
+    let (begun, has_begun) = mpsc::channel();
+    let (release, released) = mpsc::channel();
+    *node.slow_scrape.lock() = Some((begun, released));
+    with_port(&node, |address| {
+        std::thread::scope(|scope| {
+            let scrape = scope.spawn(move || ask(address, "/metrics"));
+            has_begun.recv().expect("the scrape begins");
+            for probe in ["/livez", "/readyz", "/startupz"] {
+                ask(address, probe);
+            }
+            // The other endpoints still have a free thread.
+            assert_eq!(ask(address, "/v1/brokers").0, 200);
+            drop(release);
+            assert_eq!(scrape.join().expect("no panic").0, 200);
+        });
+    });
+}

@@ -1,0 +1,111 @@
+//! Limits how long a leader may claim that its data is the latest.
+//!
+//! Committed records stay valid whatever happens. But only while no other broker leads can this
+//! broker claim that there are no later records, or that a committed offset is the last one. A
+//! partitioned leader does not learn that it was replaced. So it makes such claims only under a
+//! lease, while no other leader can have been elected. The controller fences a broker after a
+//! second without heartbeats. It responds to a heartbeat only after a majority of the quorum has
+//! confirmed, since the heartbeat arrived, that it is still the controller. A partitioned or paused
+//! controller therefore grants no lease. A fenced broker is unfenced only once it has applied the
+//! record that fenced it. So a successful heartbeat is valid, from the time at which it was sent,
+//! for as long as no other controller can be elected.
+//!
+//! The controller does not wait if a broker asks it to move its partitions. Such a broker gives up
+//! its lease first.
+//!
+//! Not covered: a broker that loses a partition by a reassignment or a preferred election and
+//! applies that late, although its heartbeats succeed; and a voter that elects another controller at
+//! once because the controller's connections broke, although its process still runs.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use varve_runtime::clock;
+
+/// An election timeout (500 ms), minus a margin for reading clocks. A heartbeat is sent every 200
+/// ms and confirmed with a heartbeat of the quorum (100 ms). That leaves 150 ms for the network.
+const LEASE_DURATION_MS: i64 = 450;
+/// How long a request waits for an expired lease. A new controller or a busy machine interrupts the
+/// lease for a moment, and some clients never read again after an error to an OffsetFetch
+/// (librdkafka issue 5586). A broker that is partitioned for longer returns an error or closes the
+/// connection.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Times are milliseconds of this broker's monotonic clock.
+#[derive(Debug)]
+pub(crate) struct Lease {
+    /// The end of the lease. `None` until a heartbeat has succeeded.
+    until_ms: watch::Sender<Option<i64>>,
+    is_given_up: AtomicBool,
+}
+
+impl Default for Lease {
+    fn default() -> Self {
+        Self { until_ms: watch::Sender::new(None), is_given_up: AtomicBool::new(false) }
+    }
+}
+
+impl Lease {
+    /// A heartbeat that was sent at this time has succeeded: this broker was not fenced.
+    pub(crate) fn on_heartbeat_response(&self, sent_ms: i64) {
+        let until_ms = Some(sent_ms.saturating_add(LEASE_DURATION_MS));
+        self.until_ms.send_if_modified(|known| {
+            let is_later = until_ms > *known;
+            *known = until_ms.max(*known);
+            is_later
+        });
+    }
+
+    /// Ends the lease for the rest of this process.
+    pub(crate) fn give_up(&self) {
+        self.is_given_up.store(true, Ordering::SeqCst);
+    }
+
+    /// Whether data that was read before `now_ms` was the latest at that time. Call it after
+    /// reading.
+    pub(crate) fn holds(&self, now_ms: i64) -> bool {
+        self.until_ms.borrow().is_some_and(|until_ms| now_ms < until_ms)
+            && !self.is_given_up.load(Ordering::SeqCst)
+    }
+
+    /// The time since the last successful heartbeat was sent. `None` if none has succeeded.
+    pub(crate) fn silent_ms(&self, now_ms: i64) -> Option<i64> {
+        let until_ms = (*self.until_ms.borrow())?;
+        Some(now_ms.saturating_sub(until_ms.saturating_sub(LEASE_DURATION_MS)))
+    }
+
+    /// Waits until the lease is valid. Call it before reading.
+    pub(crate) async fn wait_for_renewal(&self) {
+        let mut until_ms = self.until_ms.subscribe();
+        // The sender lives as long as `self`.
+        let _ = until_ms
+            .wait_for(|until_ms| until_ms.is_some_and(|ms| clock::monotonic_ms() < ms))
+            .await;
+    }
+
+    /// Like [`Self::wait_for_renewal`], but gives up after the time that a request may wait.
+    pub(crate) async fn wait_for_renewal_or_timeout(&self) {
+        if !self.is_given_up.load(Ordering::SeqCst) {
+            let _ = tokio::time::timeout(RENEWAL_TIMEOUT, self.wait_for_renewal()).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lease_starts_when_the_answered_heartbeat_was_sent() {
+        let lease = Lease::default();
+        assert!(!lease.holds(0));
+        lease.on_heartbeat_response(1_000);
+        assert!(lease.holds(1_000 + LEASE_DURATION_MS - 1));
+        assert!(!lease.holds(1_000 + LEASE_DURATION_MS));
+        assert_eq!(lease.silent_ms(1_700), Some(700));
+        // A late response to an earlier heartbeat does not shorten the lease.
+        lease.on_heartbeat_response(900);
+        assert!(lease.holds(1_000 + LEASE_DURATION_MS - 1));
+    }
+}

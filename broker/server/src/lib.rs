@@ -1,0 +1,39 @@
+//! The varve broker, as a library. The crate `varve-cli` contains the program that runs it.
+//!
+//! Each module uses only those below it:
+//!
+//! ```text
+//! lifecycle       starts and stops everything
+//! membership      registers the broker, sends heartbeats, and serves other brokers
+//! handlers        the requests of clients
+//! broker          the state that the handlers share
+//! coordinator     runs the state machines of groups and transactions
+//! forward         sends requests to the controller
+//! metadata_log    this broker's member of the quorum, and its copy of the metadata
+//! ```
+#![forbid(unsafe_code)]
+
+pub mod broker;
+pub mod coordinator;
+mod forward;
+mod handlers;
+pub mod http;
+mod lease;
+pub mod lifecycle;
+mod membership;
+pub mod metadata_log;
+pub mod overview;
+mod ports;
+mod response_cache;
+mod security;
+pub mod start_error;
+
+/// Checks and prints the files of a data directory; does not change them.
+pub mod data_dir {
+    pub use varve_storage::{
+        CheckReport, DumpLine, Problem, RealDisk, SET_ASIDE_DIR, SetAsideItem, Severity, check,
+        dump, dump_records, inspect, is_in_use, list_set_aside, mark_restored,
+    };
+
+    pub use crate::metadata_log::METADATA_DIRECTORY;
+}

@@ -1,0 +1,24 @@
+//! The start, the background tasks and the shutdown of a broker.
+//!
+//! docs/internals/tasks.md lists its threads and tasks, and what ends each of them.
+//!
+//! - `start`: the steps before the broker serves. `serving`: normal
+//!   operation and orderly shutdown. `process`: runs them in an operating system.
+//! - `page_cache`: how much data stays in the page cache.
+//! - `space`: watches the free disk space. `signals`: handles SIGTERM and SIGINT. `observer`: the
+//!   data for the HTTP port.
+//! - `set_aside`: watches the data that is set aside. `warnings`: what an operator should see.
+
+mod observer;
+mod page_cache;
+mod process;
+mod scrub;
+mod serving;
+mod set_aside;
+mod signals;
+mod space;
+mod start;
+mod warnings;
+
+pub use process::{RunningBroker, start};
+pub use start::{Launched, ServingEnded, Setup, launch};

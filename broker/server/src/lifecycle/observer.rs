@@ -1,0 +1,174 @@
+//! The data of a broker for the HTTP port: its health, and gauges that are read at each scrape.
+
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use varve_partition::shard::FollowerLag;
+use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+use varve_runtime::metrics::{Exposition, Kind, Metrics};
+use varve_runtime::{clock, spawn};
+
+use crate::broker::Broker;
+use crate::coordinator::groups::RebalanceCause;
+use crate::http::{
+    self, CommittedGauge, Detail, FollowerGauge, Gauges, GroupGauges, Health, MonitoredBroker,
+    PartitionGauges,
+};
+use crate::overview::ClusterOverview;
+
+/// How long a scrape waits until the shards return the lag of the followers.
+const LAG_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// After this time without a successful heartbeat, the broker reports that it may be fenced. The
+/// controller fences a broker after one second. The remaining time allows for the election of
+/// another controller.
+const HEARTBEAT_SILENCE_MS_MAX: i64 = 3_000;
+
+/// The data source of the HTTP port. `broker` is set at the end of the start.
+pub(super) struct BrokerMonitor {
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) health: Arc<Health>,
+    pub(super) broker: OnceLock<Arc<Broker>>,
+}
+
+impl MonitoredBroker for BrokerMonitor {
+    fn metrics(&self) -> &Metrics {
+        &self.metrics
+    }
+
+    fn health(&self) -> &Health {
+        &self.health
+    }
+
+    fn monotonic_ms(&self) -> u64 {
+        u64::try_from(clock::monotonic_ms()).unwrap_or(0)
+    }
+
+    fn fenced(&self) -> Option<&'static str> {
+        let broker = self.broker.get()?;
+        let image = broker.metadata.load();
+        let own = image.broker(broker.metadata.broker_id());
+        if own.is_some_and(|own| own.is_fenced) {
+            return Some("the controller has fenced this broker");
+        }
+        let silent_ms = broker.lease.silent_ms(clock::monotonic_ms());
+        let is_silent =
+            broker.forwarder.is_some() && silent_ms.is_none_or(|ms| ms > HEARTBEAT_SILENCE_MS_MAX);
+        is_silent.then_some("no controller answers this broker's heartbeats, so it may be fenced")
+    }
+
+    fn overview(&self) -> Option<ClusterOverview> {
+        let metadata = &self.broker.get()?.metadata;
+        let status = metadata.quorum_status();
+        let voters = status.membership.voters.iter().map(|voter| voter.0).collect();
+        let controller = metadata.controller().map(|controller| controller.0);
+        Some(ClusterOverview::of(&metadata.image(), metadata.fixed(), controller, voters))
+    }
+
+    fn add_warnings(&self, overview: &mut ClusterOverview) {
+        let Some(broker) = self.broker.get() else { return };
+        let ask = |id| {
+            let broker = Arc::clone(broker);
+            spawn::started(async move {
+                match broker.forwarder.as_ref().filter(|_| id != broker.metadata.broker_id()) {
+                    Some(forwarder) => forwarder.warnings_of(id).await.unwrap_or_default(),
+                    None => broker.warnings(),
+                }
+            })
+        };
+        let own = broker.metadata.broker_id().0;
+        let is_asked =
+            |id, is_fenced: bool| id == own || (!is_fenced && broker.forwarder.is_some());
+        let asked = overview.brokers.iter_mut().filter(|one| is_asked(one.id, one.is_fenced));
+        let asked: Vec<_> = asked.map(|one| (ask(BrokerId(one.id)), one)).collect();
+        for (warnings, one) in asked {
+            one.warnings = tokio::runtime::Handle::current().block_on(warnings).unwrap_or_default();
+        }
+    }
+
+    fn gauges(&self, detail: Detail) -> Exposition {
+        let mut out = Exposition::default();
+        let Some(broker) = self.broker.get() else { return out };
+        let lags = match detail {
+            Detail::Topics => Vec::new(),
+            Detail::Partitions => {
+                // If a shard is busy for too long, the scrape omits the follower lags.
+                let lags = async {
+                    tokio::time::timeout(LAG_QUERY_TIMEOUT, broker.partitions.follower_lags()).await
+                };
+                tokio::runtime::Handle::current().block_on(lags).unwrap_or_default()
+            }
+        };
+        broker.gauges(lags).write(detail, &mut out);
+        if detail == Detail::Topics {
+            broker.memory.write(&mut out);
+            broker.metadata.write_quorum(&mut out);
+            broker.write_clock(&mut out);
+            if let Some(overview) = self.overview() {
+                http::write_cluster(&overview, &mut out);
+            }
+            http::write_disk(&broker.config.data_dir, &self.metrics.storage, &mut out);
+        }
+        out
+    }
+}
+
+impl Broker {
+    fn write_clock(&self, out: &mut Exposition) {
+        let is_wrong = self.metadata.clock().is_wrong(clock::wall(), clock::monotonic_ms());
+        let name = "varve_clock_alert";
+        let help = "1 while the clock does not agree with a majority of the brokers, so nothing \
+                    expires.";
+        out.family(name, Kind::Gauge, help);
+        out.count(name, &[], u64::from(is_wrong));
+    }
+
+    fn gauges(&self, lags: Vec<FollowerLag>) -> Gauges {
+        let image = self.metadata.image();
+        let mut followers: HashMap<TopicIdPartition, Vec<FollowerGauge>> = HashMap::new();
+        for FollowerLag { partition, follower, records } in lags {
+            let gauge = FollowerGauge { broker: follower.0, lag: records };
+            followers.entry(partition).or_default().push(gauge);
+        }
+        let mut partitions = Vec::new();
+        for topic in image.topics() {
+            for (name, partition) in topic.topic_id_partitions().zip(&topic.partitions) {
+                let Some(handle) = self.partitions.get(&name) else { continue };
+                partitions.push(PartitionGauges {
+                    topic: topic.name.to_string(),
+                    partition: name.partition.0,
+                    log_start: handle.log_start().0,
+                    high_watermark: handle.high_watermark().0,
+                    log_end: handle.reader().log_end().0,
+                    size_bytes: handle.reader().size_bytes(),
+                    segments: handle.reader().segment_count() as u64,
+                    leader_epoch: partition.leader_epoch.0,
+                    replicas: partition.replicas.len() as u64,
+                    in_sync: partition.isr.len() as u64,
+                    is_leader: handle.is_leader(),
+                    followers: followers.remove(&name).unwrap_or_default(),
+                });
+            }
+        }
+        let groups = self.groups.snapshot().into_iter().map(|group| GroupGauges {
+            group: group.group_id,
+            state: group.state.as_str().to_owned(),
+            members: group.members as u64,
+            rebalances: RebalanceCause::ALL
+                .iter()
+                .map(|cause| (cause.as_str(), group.rebalances.get(cause).copied().unwrap_or(0)))
+                .collect(),
+            committed: group
+                .offsets
+                .into_iter()
+                .map(|committed| CommittedGauge {
+                    topic: committed.topic,
+                    partition: committed.partition,
+                    offset: committed.offset,
+                    behind_ms: committed.behind_ms,
+                })
+                .collect(),
+        });
+        Gauges { partitions, groups: groups.collect() }
+    }
+}

@@ -1,0 +1,139 @@
+//! The normal operation of a started broker, and its shutdown in the reverse order of the start.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{oneshot, watch};
+use varve_net::listener::{self, DescriptorPlan, ServerLimits, ServerMemory};
+use varve_partition::shard::Shards;
+use varve_runtime::clock;
+use varve_runtime::spawn::Tasks;
+use varve_storage::DataDir;
+
+use super::scrub::scrub;
+use super::space::monitor_disk_space;
+use crate::broker::Broker;
+use crate::handlers::Dispatcher;
+use crate::http::Health;
+use crate::membership::{Membership, until_true};
+
+/// The interval of attempts to create logs that could not be created before.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// The interval at which a task on the network workers records that they are running.
+const RUNTIME_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a shutdown waits for the metadata publisher before it closes the logs.
+const PUBLISHER_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// The serving part of a broker. It runs as one task.
+pub(super) struct Serving {
+    pub(super) descriptors: DescriptorPlan,
+    pub(super) broker: Arc<Broker>,
+    pub(super) shards: Shards,
+    pub(super) tasks: Tasks,
+    /// Closes when the metadata publisher has ended.
+    pub(super) publisher_ended: oneshot::Receiver<()>,
+    /// Closes when the metadata thread has ended.
+    pub(super) writer_ended: oneshot::Receiver<()>,
+    pub(super) health: Arc<Health>,
+    /// `None` in a cluster of one broker.
+    pub(super) membership: Option<Membership>,
+    /// Locks the data directory until the logs are closed.
+    pub(super) data_dir: DataDir,
+}
+
+impl Serving {
+    /// Serves until `stopped` is true, then shuts down in order.
+    pub(super) async fn run(
+        mut self,
+        listener: listener::Listener,
+        stopped: watch::Receiver<bool>,
+    ) {
+        self.tasks.spawn_critical(
+            "runtime heartbeat",
+            record_runtime_heartbeats(Arc::clone(&self.broker), stopped.clone()),
+        );
+        self.tasks
+            .spawn_critical("log retry", retry_logs(Arc::clone(&self.broker), stopped.clone()));
+        let disk = self.data_dir.disk();
+        let watched = monitor_disk_space(Arc::clone(&self.broker), disk, stopped.clone());
+        self.tasks.spawn_critical("space watch", watched);
+        self.tasks.spawn("scrubber", scrub(Arc::clone(&self.broker), stopped.clone()));
+        self.health.set_listening(true);
+        let service = Dispatcher::new(Arc::clone(&self.broker));
+        let config = &self.broker.config;
+        let patience = Duration::from_millis(config.limits.shutdown_ms.0);
+        let connections_max = self.descriptors.connections_max;
+        let limits = ServerLimits { connections_max, ..ServerLimits::for_clients(config) };
+        let limits = (limits, ServerMemory::for_clients(&self.broker.memory));
+        let metrics = Arc::clone(&self.broker.metrics);
+        let (groups, transactions) = (self.broker.groups.clone(), self.broker.transactions.clone());
+        let membership = self.membership.as_ref();
+        let health = Arc::clone(&self.health);
+        let shutdown = async move {
+            until_true(stopped).await;
+            // The broker reports "not ready" first, so that load balancers stop sending clients
+            // during the shutdown.
+            health.set_draining();
+            // Transfer leadership while this broker still serves its partitions.
+            if let Some(membership) = membership {
+                membership.transfer_leadership().await;
+            }
+            // Respond to members that wait for a rebalance, so that their pending requests do not
+            // delay the shutdown.
+            groups.close();
+            transactions.close();
+        };
+        let served = listener::serve(listener, service, limits, metrics, shutdown, patience).await;
+        if let Err(error) = served {
+            tracing::error!(%error, "failed to accept connections");
+        }
+        // Also set it here, in case the listener has failed by itself.
+        self.health.set_draining();
+        if let Some(membership) = &self.membership {
+            membership.stop();
+        }
+        self.broker.metadata.shutdown().await;
+        // The publisher needs the logs for its last changes. After a timeout, these changes fail,
+        // and the next start applies them.
+        let _ = tokio::time::timeout(PUBLISHER_WAIT_MAX, self.publisher_ended).await;
+        self.shards.close().await;
+        // An error is expected: the thread drops the sender.
+        let _ = self.writer_ended.await;
+        drop(self.data_dir);
+    }
+}
+
+/// Retries the creation of logs that failed, for example because the disk was full.
+async fn retry_logs(broker: Arc<Broker>, mut stopped: watch::Receiver<bool>) {
+    loop {
+        tokio::select! {
+        biased;
+                    _ = stopped.wait_for(|stopped| *stopped) => return,
+                    () = tokio::time::sleep(RETRY_PAUSE) => broker.metadata.retry_logs(),
+                }
+    }
+}
+
+/// Records regularly that the network workers are running, and the longest time that they were
+/// blocked.
+async fn record_runtime_heartbeats(broker: Arc<Broker>, mut stopped: watch::Receiver<bool>) {
+    let mut beats = tokio::time::interval(RUNTIME_HEARTBEAT_INTERVAL);
+    beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+    let mut last_ms = clock::monotonic_ms();
+    loop {
+        tokio::select! {
+        biased;
+                    _ = stopped.wait_for(|stopped| *stopped) => return,
+                    _ = beats.tick() => {}
+                }
+        let now_ms = clock::monotonic_ms();
+        let runtime = &broker.metrics.runtime;
+        runtime.runtime_heartbeat_ms.set(u64::try_from(now_ms).unwrap_or(0).max(1));
+        let beat_ms = i64::try_from(RUNTIME_HEARTBEAT_INTERVAL.as_millis()).unwrap_or(i64::MAX);
+        let stall_ms = u64::try_from(now_ms - last_ms - beat_ms).unwrap_or(0);
+        if stall_ms > runtime.stall_ms_max.value() {
+            runtime.stall_ms_max.set(stall_ms);
+        }
+        last_ms = now_ms;
+    }
+}

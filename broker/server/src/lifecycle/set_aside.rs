@@ -1,0 +1,70 @@
+//! Watches the data that is set aside: logs new items, removes expired ones, and updates the
+//! metrics.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use varve_protocol::vocabulary::TimestampMs;
+use varve_runtime::metrics::StorageMetrics;
+use varve_storage::{Disk, expire_set_aside, list_set_aside};
+
+/// An item may have been incomplete when it was measured, so it is measured again after this time.
+const MEASURE_AGAIN_MS: i64 = 10_000;
+
+#[derive(Debug)]
+pub(super) struct SetAsideMonitor {
+    retention_ms: i64,
+    /// The names of the items that were logged.
+    known: BTreeSet<String>,
+    measured: TimestampMs,
+    has_failed: bool,
+}
+
+impl SetAsideMonitor {
+    pub(super) fn new(retention_ms: u64) -> Self {
+        Self {
+            retention_ms: i64::try_from(retention_ms).unwrap_or(i64::MAX),
+            known: BTreeSet::new(),
+            measured: TimestampMs(0),
+            has_failed: false,
+        }
+    }
+
+    /// Blocks on the disk.
+    pub(super) fn check(&mut self, disk: &impl Disk, metrics: &StorageMetrics, now: TimestampMs) {
+        let checked = self.try_check(disk, metrics, now);
+        if let Some(error) = checked.as_ref().err().filter(|_| !self.has_failed) {
+            tracing::warn!(%error, "failed to check the data that is set aside");
+        }
+        self.has_failed = checked.is_err();
+    }
+
+    fn try_check(
+        &mut self,
+        disk: &impl Disk,
+        metrics: &StorageMetrics,
+        now: TimestampMs,
+    ) -> io::Result<()> {
+        let (removed, count) = expire_set_aside(disk, self.retention_ms, now)?;
+        for item in &removed {
+            let age_ms = now.0.saturating_sub(item.time.0);
+            tracing::info!(item = item.name, age_ms, "removed data that was set aside");
+        }
+        let is_recent = (0..MEASURE_AGAIN_MS).contains(&(now.0 - self.measured.0));
+        if removed.is_empty() && count == self.known.len() && is_recent {
+            return Ok(());
+        }
+        let items = list_set_aside(disk)?;
+        for item in items.iter().filter(|item| !self.known.contains(&item.name)) {
+            tracing::warn!(
+                item = item.name, reason = %item.reason, bytes = item.bytes,
+                "data set aside; inspect it with `varve storage set-aside`"
+            );
+        }
+        metrics.set_aside_items.set(items.len() as u64);
+        metrics.set_aside_bytes.set(items.iter().map(|item| item.bytes).sum());
+        self.known = items.into_iter().map(|item| item.name).collect();
+        self.measured = now;
+        Ok(())
+    }
+}

@@ -1,0 +1,115 @@
+//! Watches the free disk space of the data directory. A [`SpaceGuard`](varve_storage::SpaceGuard)
+//! decides whether the broker accepts records. This task logs changes, updates the metrics, and
+//! retries the creation of logs once there is space again. It also logs when the disk waits for file
+//! descriptors, and runs the [`SetAsideMonitor`], which can free space.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use varve_runtime::metrics::StorageMetrics;
+use varve_runtime::{clock, spawn};
+use varve_storage::{AnyDisk, AppendOrigin, Disk, DiskSpace};
+
+use super::set_aside::SetAsideMonitor;
+use crate::broker::Broker;
+
+/// The interval of the measurements. It limits how long producers are rejected after space was
+/// freed.
+const MEASURE_PAUSE: Duration = Duration::from_millis(500);
+
+/// Watches the free space until the broker shuts down.
+pub(super) async fn monitor_disk_space(
+    broker: Arc<Broker>,
+    disk: AnyDisk,
+    mut stopped: watch::Receiver<bool>,
+) {
+    let free_bytes_min = broker.config.storage.free_bytes_min.0;
+    let mut is_low = false;
+    let mut has_failed = false;
+    let mut descriptor_waits = 0;
+    let mut was_waiting = false;
+    let mut set_aside = SetAsideMonitor::new(broker.config.storage.set_aside_retention_ms.0);
+    loop {
+        let count = disk.descriptor_wait_count();
+        let is_waiting = std::mem::replace(&mut descriptor_waits, count) != count;
+        if is_waiting && !was_waiting {
+            tracing::warn!(
+                "ran out of file descriptors, writes wait until some are free; raise the limit \
+                 (ulimit -n, LimitNOFILE=, fs.file-max)"
+            );
+        }
+        was_waiting = is_waiting;
+        let measured;
+        (set_aside, measured) = {
+            let (disk, metrics) = (disk.clone(), Arc::clone(&broker.metrics));
+            spawn::blocking(move || {
+                set_aside.check(&disk, &metrics.storage, clock::wall());
+                (set_aside, disk.space_guard().measure(&disk))
+            })
+            .await
+        };
+        match measured {
+            Ok(space) => {
+                has_failed = false;
+                let refuses = disk.space_guard().refuses(AppendOrigin::Leader);
+                note(&broker.metrics.storage, space, free_bytes_min, refuses);
+                let free_bytes = space.free_bytes;
+                if refuses && !is_low {
+                    tracing::warn!(
+                        free_bytes,
+                        free_bytes_min,
+                        "disk space low, rejecting records; delete topics or records, or lower \
+                         retention"
+                    );
+                } else if is_low && !refuses {
+                    tracing::info!(free_bytes, "disk space available again, accepting records");
+                    broker.metadata.retry_logs();
+                }
+                is_low = refuses;
+            }
+            Err(error) if !has_failed => {
+                has_failed = true;
+                tracing::warn!(%error, "failed to read free disk space");
+            }
+            Err(_) => {}
+        }
+        tokio::select! {
+        biased;
+                    _ = stopped.wait_for(|stopped| *stopped) => return,
+                    () = tokio::time::sleep(MEASURE_PAUSE) => {}
+                }
+    }
+}
+
+fn note(metrics: &StorageMetrics, space: DiskSpace, free_bytes_min: u64, refuses: bool) {
+    metrics.disk_free_bytes.set(space.free_bytes);
+    metrics.disk_total_bytes.set(space.total_bytes);
+    metrics.disk_space_alert.set(space_alert(space, free_bytes_min, refuses));
+}
+
+/// The value of the alert metric: 2 while records are rejected, 1 while less than 5 % of the disk
+/// or less than twice the configured minimum is free, and 0 otherwise.
+fn space_alert(space: DiskSpace, free_bytes_min: u64, refuses: bool) -> u64 {
+    let DiskSpace { free_bytes, total_bytes } = space;
+    let is_low = free_bytes < (total_bytes / 20).max(free_bytes_min.saturating_mul(2));
+    if refuses { 2 } else { u64::from(is_low) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_fills_raises_an_alert() {
+        const GIB: u64 = 1 << 30;
+        let alert = |free_bytes, total_bytes, refuses| {
+            space_alert(DiskSpace { free_bytes, total_bytes }, GIB / 16, refuses)
+        };
+        assert_eq!(alert(100 * GIB, 1_000 * GIB, false), 0);
+        assert_eq!(alert(40 * GIB, 1_000 * GIB, false), 1);
+        assert_eq!(alert(GIB / 8, GIB, false), 0);
+        assert_eq!(alert(GIB / 9, GIB, false), 1);
+        assert_eq!(alert(GIB / 20, GIB, true), 2);
+    }
+}

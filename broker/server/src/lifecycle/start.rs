@@ -1,0 +1,416 @@
+//! Starts a broker in the current environment. Each phase has its own type.
+//!
+//! ```text
+//! Bound ── join ──► Joined ── recover ──► Recovered ── serve ──► Launched
+//! data directory    metadata,             logs,                  heartbeats,
+//! and ports         registration          coordinators           clients
+//! ```
+
+use std::net::SocketAddr;
+use std::sync::{Arc, OnceLock};
+
+use thiserror::Error;
+use tokio::sync::{oneshot, watch};
+use varve_config::BrokerConfig;
+use varve_controller::BrokerRegistration;
+use varve_net::listener::DescriptorPlan;
+use varve_net::peers::{LocalIdentity, internal_address};
+use varve_partition::consumer_fetch::session::SessionCache;
+use varve_partition::shard::{ShardObserver, ShardSettings, Shards};
+use varve_protocol::vocabulary::{BrokerId, TopicId};
+use varve_runtime::memory::Memory;
+use varve_runtime::metrics::Metrics;
+use varve_runtime::spawn::{self, Tasks, Thread};
+use varve_runtime::{Resources, ThreadKind, clock, random, with_environment};
+use varve_storage::config::{CompactionMemory, ShardOptions};
+use varve_storage::{DataDir, Disk, RESERVE_BYTES, RESTORED_FILE, SpaceLimits};
+
+use super::observer::BrokerMonitor;
+use super::page_cache;
+use super::serving::Serving;
+use crate::broker::Broker;
+use crate::coordinator::groups::GroupCoordinator;
+use crate::coordinator::transactions::marker_writer::MarkerWriter;
+use crate::coordinator::transactions::{MarkerSender, TransactionCoordinator};
+use crate::http::MonitoredBroker;
+use crate::lease::Lease;
+use crate::membership::{Membership, PeersTransport};
+use crate::metadata_log::store::SNAPSHOT_ENTRY_BYTES_MIN;
+use crate::metadata_log::{
+    HostReady, METADATA_DIRECTORY, MetadataHandle, MetadataObserver, MetadataOptions, OpenError,
+    OpenedMetadata, Reconciled, StartedMetadata, count_replica_changes, log_epochs,
+};
+use crate::ports::{InternalPort, KafkaPorts};
+use crate::response_cache::ResponseCache;
+use crate::security::AllowAll;
+use crate::start_error::StartError;
+
+/// By default, half of the processors run log shards, but at most this many.
+const DEFAULT_SHARDS_MAX: usize = 32;
+
+/// What the configuration file does not set. A simulator makes the sizes tiny, and observes.
+#[derive(Clone, Debug)]
+pub struct Setup {
+    /// The configuration and the metadata override some of these options.
+    pub storage: ShardOptions,
+    /// The disk space that is allocated in advance for a full disk.
+    pub reserve_bytes: u64,
+    /// A snapshot of the metadata is due after at least this many bytes of entries.
+    pub snapshot_bytes_min: u64,
+    pub metadata_observer: Option<Arc<dyn MetadataObserver>>,
+    pub shard_observer: Option<Arc<dyn ShardObserver>>,
+}
+
+impl Default for Setup {
+    fn default() -> Self {
+        Self {
+            storage: ShardOptions::default(),
+            reserve_bytes: RESERVE_BYTES,
+            snapshot_bytes_min: SNAPSHOT_ENTRY_BYTES_MIN,
+            metadata_observer: None,
+            shard_observer: None,
+        }
+    }
+}
+
+/// Starts a broker without an HTTP port and signals, and returns when it serves.
+///
+/// # Errors
+/// [`StartError`].
+pub async fn launch(config: Arc<BrokerConfig>, setup: Setup) -> Result<Launched, StartError> {
+    Bound::new(config, setup)?.launch(None).await
+}
+
+/// A broker that has its data directory and its port for clients.
+pub(super) struct Bound {
+    config: Arc<BrokerConfig>,
+    setup: Setup,
+    began_ms: i64,
+    resources: Resources,
+    descriptors: DescriptorPlan,
+    data_dir: DataDir,
+    kafka: KafkaPorts,
+    monitor: Arc<BrokerMonitor>,
+}
+
+/// A broker that is registered in its metadata.
+struct Joined {
+    bound: Bound,
+    metadata: MetadataHandle,
+    memory: Memory,
+    cluster: ClusterTasks,
+    is_cleanup_paused: bool,
+    host_ready: oneshot::Sender<HostReady>,
+}
+
+/// What keeps the metadata of a broker current.
+struct ClusterTasks {
+    registration: BrokerRegistration,
+    /// `None` in a cluster of one broker.
+    membership: Option<Membership>,
+    tasks: Tasks,
+    publisher_ended: oneshot::Receiver<()>,
+    writer_ended: oneshot::Receiver<()>,
+}
+
+/// A broker whose logs agree with its metadata.
+struct Recovered {
+    bound: Bound,
+    cluster: ClusterTasks,
+    broker: Arc<Broker>,
+    shards: Shards,
+    reconciled: Reconciled,
+}
+
+/// A broker that serves.
+#[derive(Debug)]
+pub struct Launched {
+    broker: Arc<Broker>,
+    kafka_addr: SocketAddr,
+    stop: watch::Sender<bool>,
+    ended: oneshot::Receiver<()>,
+}
+
+/// The broker stopped serving without a request to shut down: its Kafka listener has failed.
+#[derive(Debug, Error)]
+#[error("the broker stopped unexpectedly; see its log for the reason")]
+pub struct ServingEnded;
+
+impl Bound {
+    pub(super) fn new(config: Arc<BrokerConfig>, setup: Setup) -> Result<Self, StartError> {
+        let began_ms = clock::monotonic_ms();
+        let resources = with_environment(|environment| environment.resources());
+        let shard_count = match config.shards {
+            0 => (resources.processors / 2).clamp(1, DEFAULT_SHARDS_MAX) as u32,
+            configured => u32::from(configured),
+        };
+        let data_dir = with_environment(|it| it.lock_data_dir(&config.data_dir, shard_count))?;
+        // This comes before any write, because a start on a full disk may need the reserved space.
+        // The task that watches the free space finds and logs an error again.
+        let (disk, free_bytes_min) = (data_dir.disk(), config.storage.free_bytes_min.0);
+        let limits = SpaceLimits { free_bytes_min, reserve_bytes: setup.reserve_bytes };
+        let _ = disk.space_guard().open(&disk, limits);
+        data_dir.renew_shared_dirs(clock::wall())?;
+        let descriptors = DescriptorPlan::make(
+            resources.open_files_max,
+            config.limits.connections_max,
+            data_dir.shard_count(),
+        );
+        let kafka = KafkaPorts::bind(&config)?;
+        let (metrics, health) = (Arc::new(Metrics::new()), Arc::default());
+        let monitor = Arc::new(BrokerMonitor { metrics, health, broker: OnceLock::new() });
+        Ok(Self { config, setup, began_ms, resources, descriptors, data_dir, kafka, monitor })
+    }
+
+    /// The data for the HTTP port.
+    pub(super) fn monitor(&self) -> Arc<dyn MonitoredBroker> {
+        Arc::clone(&self.monitor) as _
+    }
+
+    /// `http` is only logged.
+    pub(super) async fn launch(self, http: Option<SocketAddr>) -> Result<Launched, StartError> {
+        self.join().await?.recover().await?.serve(http).await
+    }
+
+    async fn join(self) -> Result<Joined, StartError> {
+        let (config, metrics) = (&self.config, &self.monitor.metrics);
+        let internal = InternalPort::bind(config)?;
+        // No other broker can correct the settings of a backup, and the logs may be newer.
+        let is_cleanup_paused = config.cluster.voters.len() <= 1 && self.is_marked_restored();
+        let opened = self.open_metadata(internal.as_ref())?;
+        let (registration, addresses) = (opened.registration().clone(), opened.addresses().clone());
+        let identity = LocalIdentity {
+            broker: registration.id,
+            incarnation: registration.incarnation,
+            directory_id: registration.directory,
+            cluster_id: opened.cluster_id().map(str::to_owned),
+            address: internal_address(&registration.endpoints).unwrap_or_default(),
+        };
+        let transport = Arc::new(PeersTransport::default());
+        let started = opened.start(Arc::clone(&transport) as _, Box::new(random::id))?;
+        let StartedMetadata { handle: metadata, writer, publisher } = started;
+
+        let (writing, writer_ended) = with_end(writer.run());
+        Thread::start("metadata", ThreadKind::Disk)?.run("metadata", writing);
+        let (host_ready, ready) = oneshot::channel();
+        let (publishing, publisher_ended) =
+            with_end(publisher.run_from_start(metadata.clone(), ready));
+        let mut tasks = Tasks::new();
+        tasks.spawn_critical("metadata publisher", publishing);
+
+        let memory = Memory::new(&config.memory);
+        let membership = internal.map(|port| {
+            let counted = (metrics, &memory);
+            Membership::start(config, port, (identity, addresses), &metadata, &transport, counted)
+        });
+        let membership = membership.transpose()?;
+        if let Some(membership) = &membership {
+            metadata.clock().require_majority();
+            membership.register(&registration).await?;
+        }
+        self.monitor.health.set_registered(true);
+        let cluster_id = metadata.image().cluster_id().to_owned();
+        if let Some(expected) = config.cluster.id.clone().filter(|id| *id != cluster_id) {
+            return Err(OpenError::OtherCluster { found: cluster_id, expected }.into());
+        }
+        tracing::info!(cluster_id, broker = config.node.id, "broker registered");
+        varve_config::warn_about_ignored_keys(&metadata.layers(&metadata.image()));
+        let cluster =
+            ClusterTasks { registration, membership, tasks, publisher_ended, writer_ended };
+        Ok(Joined { bound: self, metadata, memory, cluster, is_cleanup_paused, host_ready })
+    }
+
+    fn is_marked_restored(&self) -> bool {
+        let names = self.data_dir.disk().list(METADATA_DIRECTORY).unwrap_or_default();
+        names.iter().any(|entry| entry.name == RESTORED_FILE)
+    }
+
+    fn open_metadata(&self, internal: Option<&InternalPort>) -> Result<OpenedMetadata, StartError> {
+        let kafka_addr = self.kafka.tcp.local_addr()?;
+        let mut options = MetadataOptions::of_broker(&self.config, kafka_addr, random::id());
+        options.fsync_duration = Arc::clone(&self.monitor.metrics.storage.quorum_fsync_duration);
+        options.snapshot_bytes_min = self.setup.snapshot_bytes_min;
+        options.observer.clone_from(&self.setup.metadata_observer);
+        // The ID for a new data directory. An existing directory keeps its own ID.
+        options.registration.directory = random::id();
+        options.registration.endpoints.extend(internal.map(|port| port.endpoint().clone()));
+        Ok(OpenedMetadata::open(self.data_dir.disk(), options)?)
+    }
+}
+
+impl Joined {
+    /// Opens the logs, starts to replicate them, and waits until the metadata publisher has created
+    /// missing logs and removed those of deleted topics.
+    async fn recover(self) -> Result<Recovered, StartError> {
+        let (shards, partitions) = Shards::start(self.shard_settings()).await?;
+        let Self { bound, metadata, memory, cluster, is_cleanup_paused, host_ready } = self;
+        cluster.membership.iter().for_each(|membership| membership.replicate(&partitions));
+        let (reconciled, outcome) = oneshot::channel();
+        // The publisher runs until the metadata thread ends.
+        let _ = host_ready.send(HostReady { host: Arc::new(partitions.clone()), reconciled });
+        let reconciled = outcome.await.expect("the publisher runs")?;
+
+        let (config, metrics) = (&bound.config, Arc::clone(&bound.monitor.metrics));
+        let forwarder = cluster.membership.as_ref().map(|it| Arc::clone(&it.forwarder));
+        let groups =
+            GroupCoordinator::start(config, metadata.clone(), partitions.clone(), metrics.clone());
+        let marker_writer = MarkerWriter {
+            metadata: metadata.clone(),
+            partitions: partitions.clone(),
+            groups: groups.clone(),
+            verified: Arc::default(),
+        };
+        let peers = forwarder.as_ref().map(|forwarder| forwarder.peers().clone());
+        let transactions = TransactionCoordinator::start(
+            config,
+            metadata.clone(),
+            partitions.clone(),
+            Arc::clone(&metrics),
+            MarkerSender::new(marker_writer.clone(), peers),
+        );
+        let took_ms = clock::monotonic_ms() - bound.began_ms;
+        metrics.recovery.took_ms.set(u64::try_from(took_ms).unwrap_or(0));
+        metrics.recovery.finish();
+        let sessions_max = config.limits.fetch_sessions_max as usize;
+        let broker = Arc::new(Broker {
+            fetch_sessions: SessionCache::new(sessions_max, memory.fetch_sessions.clone()),
+            metadata_responses: ResponseCache::default(),
+            config: Arc::clone(config),
+            disk: bound.data_dir.disk(),
+            is_cleanup_paused,
+            metadata,
+            partitions,
+            groups,
+            transactions,
+            verified_partitions: Arc::clone(&marker_writer.verified),
+            marker_writer,
+            metrics,
+            memory,
+            forwarder,
+            lease: Lease::default(),
+            authorizer: Box::new(AllowAll),
+        });
+        // This is the only place that sets it, so it cannot fail.
+        let _ = bound.monitor.broker.set(Arc::clone(&broker));
+        Ok(Recovered { bound, cluster, broker, shards, reconciled })
+    }
+
+    fn shard_settings(&self) -> ShardSettings {
+        let Bound { config, setup, resources, descriptors, data_dir, monitor, .. } = &self.bound;
+        let image = self.metadata.image();
+        let cluster_id = TopicId::parse(image.cluster_id());
+        let (broker_epoch, broker_epoch_min) = log_epochs(&image, self.metadata.broker_id());
+        let options = ShardOptions {
+            shard_count: data_dir.shard_count(),
+            cluster_id: cluster_id.map_or([0; 16], |id| id.0.to_be_bytes()),
+            broker_epoch,
+            broker_epoch_min,
+            is_cleanup_paused: self.is_cleanup_paused,
+            // The journal consists of two files, which are used in turns.
+            journal_file_bytes: config.storage.journal_bytes.0 / 2,
+            journal_append_bytes_max: config.storage.journal_append_bytes_max.as_usize(),
+            compaction_memory: CompactionMemory::new(config.storage.compaction_bytes_max.0),
+            page_cache_bytes_max: page_cache::bytes_per_shard(
+                config.memory.page_cache_bytes_max.0,
+                resources.memory_bytes_max,
+                data_dir.shard_count(),
+            ),
+            open_files_max: descriptors.shard_files_max.min(setup.storage.open_files_max),
+            slice_files_max: descriptors.response_files_max,
+            ..setup.storage.clone()
+        };
+        ShardSettings {
+            broker: BrokerId(config.node.id),
+            disk: data_dir.disk(),
+            clock: Arc::clone(self.metadata.clock()),
+            options,
+            queue_bytes_max: config.memory.shard_queue_bytes_max.0,
+            lag_ms_max: i64::try_from(config.cluster.replica_lag_max_ms.0).unwrap_or(i64::MAX),
+            metrics: Arc::clone(&monitor.metrics),
+            observer: setup.shard_observer.clone(),
+        }
+    }
+}
+
+impl Recovered {
+    async fn serve(self, http: Option<SocketAddr>) -> Result<Launched, StartError> {
+        let Self { bound, cluster, broker, shards, reconciled } = self;
+        let ClusterTasks { registration, membership, tasks, publisher_ended, writer_ended } =
+            cluster;
+        // This task ends with the process.
+        let counting = count_replica_changes(broker.metadata.clone(), Arc::clone(&broker.metrics));
+        spawn::noncritical("replica metrics", counting);
+        if let Some(membership) = &membership {
+            membership.serve(&broker, &registration);
+            membership.wait_until_unfenced().await;
+        }
+        let serving = Serving {
+            descriptors: bound.descriptors,
+            broker: Arc::clone(&broker),
+            shards,
+            tasks,
+            publisher_ended,
+            writer_ended,
+            health: Arc::clone(&bound.monitor.health),
+            membership,
+            data_dir: bound.data_dir,
+        };
+        let kafka_addr = bound.kafka.tcp.local_addr()?;
+        let (stop, stopped) = watch::channel(false);
+        let (serving, ended) = with_end(serving.run(bound.kafka.listen()?, stopped));
+        spawn::critical("serving", serving);
+        let listener = &broker.config.listeners.kafka;
+        tracing::info!(
+            kafka = %kafka_addr, tls = listener.tls.cert.is_some(), quic = listener.quic, ?http,
+            partitions = broker.partitions.count(), created = reconciled.created,
+            removed = reconciled.removed, set_aside = reconciled.set_aside,
+            duration_ms = broker.metrics.recovery.took_ms.value(),
+            "broker started"
+        );
+        Ok(Launched { broker, kafka_addr, stop, ended })
+    }
+}
+
+impl Launched {
+    /// The state that the request handlers share.
+    #[must_use]
+    pub fn broker(&self) -> &Arc<Broker> {
+        &self.broker
+    }
+
+    pub(super) fn kafka_addr(&self) -> SocketAddr {
+        self.kafka_addr
+    }
+
+    /// Serves until `shutdown` resolves. Then sends all pending responses, makes all records
+    /// durable, and returns.
+    ///
+    /// # Errors
+    /// [`ServingEnded`].
+    pub async fn run_until(
+        mut self,
+        shutdown: impl Future<Output = ()>,
+    ) -> Result<(), ServingEnded> {
+        tokio::select! {
+            biased;
+            () = shutdown => self.stop.send_replace(true),
+            _ = &mut self.ended => {
+                tracing::error!("listener failed, shutting down");
+                return Err(ServingEnded);
+            }
+        };
+        // The task drops the sender when it ends.
+        let _ = self.ended.await;
+        Ok(())
+    }
+}
+
+/// Returns the task, and a channel that closes when it has ended.
+fn with_end<F: Future<Output = ()>>(task: F) -> (impl Future<Output = ()>, oneshot::Receiver<()>) {
+    let (ending, ended) = oneshot::channel();
+    let task = async move {
+        task.await;
+        drop(ending);
+    };
+    (task, ended)
+}

@@ -1,0 +1,84 @@
+//! Conditions of a broker that an operator should see, but that do not make the cluster unhealthy.
+//!
+//! DescribeConfigs returns them as the read-only value [`WARNINGS`](crate::overview::WARNINGS), one
+//! in each line. The command line and the other brokers request them in this way.
+
+use varve_runtime::clock;
+
+use crate::broker::Broker;
+
+impl Broker {
+    /// One sentence for each condition, without its subject.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let storage = &self.metrics.storage;
+        let (items, bytes) = (storage.set_aside_items.value(), storage.set_aside_bytes.value());
+        if items > 0 {
+            let (noun, dir) =
+                (if items == 1 { "item" } else { "items" }, self.config.data_dir.display());
+            warnings.push(format!(
+                "has set aside {items} {noun} of {bytes} bytes; see `varve storage set-aside {dir}`"
+            ));
+        }
+        let count = storage.unreadable_logs.value();
+        if count > 0 {
+            let noun = if count == 1 { "partition" } else { "partitions" };
+            warnings.push(format!(
+                "has unreadable records in {count} {noun}; if other replicas do not repair them, \
+                 see \"Recover from corrupt data\" in docs/operations.md"
+            ));
+        }
+        if self.metadata.clock().is_wrong(clock::wall(), clock::monotonic_ms()) {
+            warnings.push(
+                "has paused compaction and expiry, because its clock does not agree with a \
+                 majority of the brokers; synchronize the clocks"
+                    .to_owned(),
+            );
+        }
+        if self.is_cleanup_paused {
+            warnings.push(
+                "has paused retention and compaction, because its settings are from a backup; \
+                 correct the settings of the cluster and its topics, then restart it"
+                    .to_owned(),
+            );
+        }
+        warnings.extend(self.voter_warning().map(str::to_owned));
+        warnings.extend(self.only_replica_warning());
+        warnings
+    }
+
+    /// Adding voters does not add replicas to the topics of users.
+    fn only_replica_warning(&self) -> Option<String> {
+        if self.metadata.quorum_status().membership.voters.len() < 3 {
+            return None;
+        }
+        let (own, image) = (self.metadata.broker_id(), self.metadata.image());
+        let mut topics = image
+            .topics()
+            .filter(|topic| topic.partitions.iter().any(|partition| *partition.replicas == [own]));
+        let name = &topics.next()?.name;
+        let others = match topics.count() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        Some(format!(
+            "has the only replica of partitions of topic {name}{others}, so the loss of its disk \
+             loses their records; see \"Move partitions\" in docs/operations.md"
+        ))
+    }
+
+    /// A cluster that has grown from one broker can still depend on the disk of that broker.
+    fn voter_warning(&self) -> Option<&'static str> {
+        let own = self.metadata.broker_id();
+        if self.metadata.quorum_status().membership.voters == [own] {
+            return (self.metadata.image().brokers().count() >= 3).then_some(
+                "is the only voter, so the loss of its disk stops the cluster and can lose committed \
+                 offsets; add two voters with `varve cluster quorum add-voter`",
+            );
+        }
+        matches!(&self.config.cluster.voters[..], [voter] if voter.id == own.0).then_some(
+            "would create a new cluster if it started with an empty disk; add the other voters to \
+             cluster.voters in its file, and restart it",
+        )
+    }
+}

@@ -1,0 +1,181 @@
+//! How the controller handles requests from brokers: registrations, heartbeats and ISR changes.
+
+use std::collections::BTreeMap;
+
+use varve_controller::{
+    AlterPartitions, AlteredPartition, BrokerRegistration, Heartbeat, IsrChange, RegisterMember,
+    ReportedLog,
+};
+use varve_metadata::Endpoint;
+use varve_partition::cluster_clock::time_in_message;
+use varve_partition::replica_fetch::isr_proposer::decode_report;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::alter_partition::{
+    AlterPartitionResult, AlterPartitionTopicResponse,
+};
+use varve_protocol::messages::{
+    AlterPartitionRequest, AlterPartitionResponse, BrokerHeartbeatRequest, BrokerHeartbeatResponse,
+    BrokerRegistrationRequest, BrokerRegistrationResponse,
+};
+use varve_protocol::vocabulary::{
+    BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition,
+};
+
+use crate::metadata_log::MetadataHandle;
+
+/// Registers a broker (KIP-631).
+pub(crate) async fn register(
+    metadata: &MetadataHandle,
+    request: BrokerRegistrationRequest,
+) -> BrokerRegistrationResponse {
+    let mut response = BrokerRegistrationResponse::default();
+    let ours = metadata.load().cluster_id().to_owned();
+    if !ours.is_empty() && request.cluster_id != ours {
+        response.error_code = ErrorCode::InconsistentClusterId.code();
+        response.error_message = Some(format!(
+            "broker {} tried to join cluster {}, but this is cluster {ours}",
+            request.broker_id, request.cluster_id
+        ));
+        return response;
+    }
+    let endpoint = |listener: &varve_protocol::messages::broker_registration::Listener| Endpoint {
+        listener: listener.name.clone(),
+        host: listener.host.clone(),
+        port: listener.port,
+    };
+    let registration = BrokerRegistration {
+        id: BrokerId(request.broker_id),
+        incarnation: request.incarnation_id.0,
+        rack: request.rack.filter(|rack| !rack.is_empty()),
+        endpoints: request.listeners.iter().map(endpoint).collect(),
+        directory: request.log_dirs.first().map_or(0, |directory| directory.0),
+    };
+    match metadata.submit(RegisterMember(registration)).await {
+        Ok(Ok(epoch)) => response.broker_epoch = epoch,
+        Ok(Err(refused)) => {
+            response.error_code = ErrorCode::DuplicateBrokerRegistration.code();
+            response.error_message = Some(refused.to_string());
+        }
+        Err(error) => response.error_code = error.code().code(),
+    }
+    response
+}
+
+/// Handles a heartbeat that has arrived at `now_ms` of the monotonic clock.
+pub(crate) async fn heartbeat(
+    metadata: &MetadataHandle,
+    request: &BrokerHeartbeatRequest,
+    now_ms: i64,
+) -> BrokerHeartbeatResponse {
+    let heartbeat = Heartbeat {
+        broker: BrokerId(request.broker_id),
+        epoch: request.broker_epoch,
+        applied: u64::try_from(request.current_metadata_offset).unwrap_or(0),
+        wants_shutdown: request.want_shut_down,
+    };
+    match metadata.heartbeat(heartbeat).await {
+        Ok(answer) => BrokerHeartbeatResponse {
+            error_code: answer.code.code(),
+            is_caught_up: answer.is_caught_up,
+            is_fenced: answer.is_fenced,
+            should_shut_down: answer.may_end,
+            cluster_time_ms: cluster_time_ms(metadata, request, now_ms),
+            ..BrokerHeartbeatResponse::default()
+        },
+        Err(error) => BrokerHeartbeatResponse {
+            error_code: error.code().code(),
+            ..BrokerHeartbeatResponse::default()
+        },
+    }
+}
+
+/// The time on which a majority of the brokers agrees; -1 if there is none.
+fn cluster_time_ms(
+    metadata: &MetadataHandle,
+    request: &BrokerHeartbeatRequest,
+    now_ms: i64,
+) -> i64 {
+    // The voters count even while they are down. Otherwise the first broker that starts would be a
+    // majority.
+    let alive = metadata.load().brokers().filter(|broker| !broker.is_fenced).count();
+    let broker_count = alive.max(metadata.quorum_status().membership.voters.len());
+    let sample = (BrokerId(request.broker_id), time_in_message(request.wall_ms));
+    metadata.clock().on_heartbeat(sample, broker_count, now_ms).map_or(-1, |time| time.0)
+}
+
+/// Decides a leader's proposals for in-sync replicas (KIP-497), and takes the logs that replicas
+/// report.
+pub(crate) async fn alter_partition(
+    metadata: &MetadataHandle,
+    request: AlterPartitionRequest,
+) -> AlterPartitionResponse {
+    let leader = BrokerId(request.broker_id);
+    let (mut changes, mut reports) = (Vec::new(), Vec::new());
+    for topic in request.topics {
+        for proposal in topic.partitions {
+            let partition = PartitionIndex(proposal.partition_index);
+            let partition = TopicIdPartition { topic_id: topic.topic_id, partition };
+            let leader_epoch = LeaderEpoch(proposal.leader_epoch);
+            if let Some(log) = decode_report(&proposal.log) {
+                let (broker, broker_epoch) = (leader, request.broker_epoch);
+                reports.push(ReportedLog { partition, broker, broker_epoch, leader_epoch, log });
+                continue;
+            }
+            let members = proposal.new_isr_with_epochs.iter();
+            let member = |member: &varve_protocol::messages::alter_partition::BrokerState| {
+                let epoch = Some(member.broker_epoch).filter(|epoch| *epoch >= 0);
+                (BrokerId(member.broker_id), epoch)
+            };
+            changes.push(IsrChange {
+                partition,
+                leader_epoch,
+                partition_epoch: proposal.partition_epoch,
+                isr: members.map(member).collect(),
+            });
+        }
+    }
+    let names: Vec<TopicIdPartition> = changes.iter().map(|change| change.partition).collect();
+    // A report proposes no ISR. Its sender learns the result of an election from the metadata.
+    let taken = |report: &ReportedLog| (report.partition, Err(ErrorCode::OperationNotAttempted));
+    let taken: Vec<_> = reports.iter().map(taken).collect();
+    let change = AlterPartitions { leader, epoch: request.broker_epoch, changes, reports };
+    let mut response = AlterPartitionResponse::default();
+    match metadata.submit(change).await {
+        Ok(results) => {
+            let mut topics: BTreeMap<TopicId, Vec<AlterPartitionResult>> = BTreeMap::new();
+            for (name, result) in names.into_iter().zip(results).chain(taken) {
+                topics
+                    .entry(name.topic_id)
+                    .or_default()
+                    .push(partition_result(name.partition, result));
+            }
+            let topic =
+                |(topic_id, partitions)| AlterPartitionTopicResponse { topic_id, partitions };
+            response.topics = topics.into_iter().map(topic).collect();
+        }
+        Err(error) => response.error_code = error.code().code(),
+    }
+    response
+}
+
+fn partition_result(
+    partition: PartitionIndex,
+    result: Result<AlteredPartition, ErrorCode>,
+) -> AlterPartitionResult {
+    let partition_index = partition.0;
+    match result {
+        Ok(altered) => AlterPartitionResult {
+            partition_index,
+            leader_id: altered.leader.map_or(-1, |leader| leader.0),
+            leader_epoch: altered.leader_epoch.0,
+            isr: altered.isr.iter().map(|id| id.0).collect(),
+            partition_epoch: altered.partition_epoch,
+            ..AlterPartitionResult::default()
+        },
+        Err(code) => AlterPartitionResult {
+            partition_index,
+            error_code: code.code(),
+            ..AlterPartitionResult::default()
+        },
+    }
+}

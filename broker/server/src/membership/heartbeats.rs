@@ -1,0 +1,104 @@
+//! Sends heartbeats to the controller.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use varve_net::peers::Peers;
+use varve_partition::cluster_clock::{ClusterClock, time_in_message};
+use varve_protocol::messages::{
+    BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationRequest,
+};
+use varve_runtime::clock;
+
+use super::decide;
+use super::registration::{REQUEST_TIMEOUT, ask_registration};
+use crate::broker::Broker;
+use crate::metadata_log::MetadataHandle;
+
+/// The interval between heartbeats.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
+/// The interval while the broker is fenced. It is unfenced once its heartbeats show that it has
+/// caught up.
+const FENCED_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(40);
+
+/// Sends heartbeats until the broker stops. A delayed registration of an earlier process may
+/// replace the one of this process. In that case this broker registers again.
+pub(super) async fn send_heartbeats(
+    broker: Arc<Broker>,
+    peers: Peers,
+    registration: BrokerRegistrationRequest,
+    mut stopped: watch::Receiver<bool>,
+) {
+    let mut beats = tokio::time::interval(HEARTBEAT_INTERVAL);
+    beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+    let metadata = &broker.metadata;
+    let mut controllers = metadata.watch_controller();
+    let mut is_fenced = false;
+    let mut is_clock_wrong = false;
+    loop {
+        tokio::select! {
+        biased;
+                    _ = stopped.wait_for(|stopped| *stopped) => return,
+                    _ = beats.tick() => {}
+                    () = tokio::time::sleep(FENCED_HEARTBEAT_INTERVAL), if is_fenced => {}
+                    // A new controller receives a heartbeat at once.
+                    Ok(()) = controllers.changed() => {}
+                }
+        // If this fails, the next heartbeat tries again.
+        if peers.epoch() < 0 {
+            let _ = ask_registration(metadata, &peers, &registration).await;
+        }
+        let must_hand_over = broker.must_hand_over();
+        if must_hand_over {
+            broker.lease.give_up();
+        }
+        let sent_ms = clock::monotonic_ms();
+        let answer = send_heartbeat(metadata, &peers, must_hand_over).await;
+        let Some(answer) = answer.filter(|answer| answer.error_code == 0) else { continue };
+        let cluster_time = time_in_message(answer.cluster_time_ms);
+        metadata.clock().on_response(cluster_time, clock::monotonic_ms());
+        is_clock_wrong = log_clock_change(metadata.clock(), is_clock_wrong);
+        is_fenced = answer.is_fenced;
+        if !is_fenced {
+            broker.lease.on_heartbeat_response(sent_ms);
+        }
+    }
+}
+
+/// Returns whether the wall clock is wrong, and logs it if that has changed.
+fn log_clock_change(cluster: &ClusterClock, was_wrong: bool) -> bool {
+    let (wall, now_ms) = (clock::wall(), clock::monotonic_ms());
+    let (is_wrong, skew_ms) = (cluster.is_wrong(wall, now_ms), cluster.skew_ms(wall, now_ms));
+    match (was_wrong, is_wrong) {
+        (false, true) => tracing::error!(
+            skew_ms,
+            "paused compaction and all expiry by time, because the clock does not agree with a \
+             majority of the brokers. Synchronize the clocks of all brokers"
+        ),
+        (true, false) => tracing::info!(skew_ms, "resumed compaction and expiry by time"),
+        _ => {}
+    }
+    is_wrong
+}
+
+/// Sends one heartbeat to the controller. Returns the response if there is one in time.
+pub(super) async fn send_heartbeat(
+    metadata: &MetadataHandle,
+    peers: &Peers,
+    want_shut_down: bool,
+) -> Option<BrokerHeartbeatResponse> {
+    let request = BrokerHeartbeatRequest {
+        broker_id: metadata.broker_id().0,
+        broker_epoch: peers.epoch(),
+        current_metadata_offset: i64::try_from(metadata.applied_index()).unwrap_or(i64::MAX),
+        want_shut_down,
+        wall_ms: clock::wall().0,
+        ..BrokerHeartbeatRequest::default()
+    };
+    if metadata.is_controller() {
+        return Some(decide::heartbeat(metadata, &request, clock::monotonic_ms()).await);
+    }
+    let controller = metadata.controller()?;
+    peers.request(controller, &request, REQUEST_TIMEOUT).await.ok()
+}

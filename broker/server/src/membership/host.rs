@@ -1,0 +1,78 @@
+//! Passes events of the connections between brokers to the metadata.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use bytes::Bytes;
+use varve_metadata::MetadataImage;
+use varve_net::peers::{LogExtent, PeerHost, Peers};
+use varve_protocol::vocabulary::BrokerId;
+
+use crate::metadata_log::{MetadataHandle, QuorumTransport};
+
+/// Sends quorum messages once there are connections.
+#[derive(Debug, Default)]
+pub(crate) struct PeersTransport(pub(super) OnceLock<Arc<Peers>>);
+
+impl QuorumTransport for PeersTransport {
+    fn send(&self, to: BrokerId, messages: Vec<Bytes>) {
+        if let Some(peers) = self.0.get() {
+            peers.send_quorum(to, messages);
+        }
+    }
+}
+
+/// Receives the events of the connections.
+#[derive(Debug)]
+pub(super) struct Host {
+    pub(super) metadata: MetadataHandle,
+    /// Set once they exist. Weak, because they own this host.
+    pub(super) peers: OnceLock<Weak<Peers>>,
+}
+
+impl Host {
+    fn peers(&self) -> Option<Arc<Peers>> {
+        self.peers.get()?.upgrade()
+    }
+}
+
+impl PeerHost for Host {
+    fn image(&self) -> Arc<MetadataImage> {
+        self.metadata.image()
+    }
+
+    fn on_peer_lost(&self, broker: BrokerId) {
+        self.metadata.on_peer_lost(broker);
+    }
+
+    fn on_quorum_messages(&self, from: BrokerId, messages: Vec<Bytes>) {
+        self.metadata.on_quorum_messages(from, messages);
+    }
+
+    fn log(&self) -> LogExtent {
+        self.metadata.log_extent()
+    }
+
+    fn on_peer_log(&self, broker: BrokerId, log: LogExtent) {
+        self.metadata.on_peer_log(broker, log);
+    }
+
+    fn on_peer_address(&self, broker: BrokerId, address: &str) {
+        if let Some(peers) = self.peers() {
+            peers.on_confirmed_address(broker, address);
+        }
+    }
+
+    fn on_reported_address(&self, broker: BrokerId, address: &str) {
+        if let Some(peers) = self.peers() {
+            peers.on_reported_address(broker, address);
+        }
+    }
+
+    fn learned_addresses(&self) -> Vec<(BrokerId, String)> {
+        self.peers().map(|peers| peers.learned_addresses()).unwrap_or_default()
+    }
+
+    fn has_other_incarnation(&self, broker: BrokerId, incarnation: u128) -> bool {
+        self.peers().is_some_and(|peers| peers.has_other_incarnation(broker, incarnation))
+    }
+}

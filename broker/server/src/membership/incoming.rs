@@ -1,0 +1,65 @@
+//! A request from another broker, and the possible replies.
+
+use std::future::Future;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use varve_net::listener::{Reply, Response};
+use varve_net::peers::PeerIdentity;
+use varve_protocol::wire::{
+    ApiKey, DecodeError, EncodedFrame, Message, Reader, Request, encode_response,
+};
+use varve_runtime::spawn;
+
+/// How long a request waits for a broker that is still starting.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A request whose body is still to be read.
+pub(crate) struct IncomingRequest {
+    pub(crate) version: i16,
+    pub(crate) correlation_id: i32,
+    pub(crate) body: Reader,
+}
+
+impl IncomingRequest {
+    pub(crate) fn decode<M: Message>(mut self) -> Result<M, DecodeError> {
+        Message::decode(&mut self.body, self.version)
+    }
+}
+
+/// A response that is prepared from now on, even while earlier ones are pending.
+pub(crate) fn later(answer: impl Future<Output = Option<EncodedFrame>> + Send + 'static) -> Reply {
+    let started = spawn::started(answer);
+    Reply::Later(Box::pin(async move { started.await.flatten().map(Response::from) }))
+}
+
+/// Waits for a part of the broker that is still starting; none after the timeout.
+pub(crate) async fn started<T: Clone>(mut part: watch::Receiver<Option<T>>) -> Option<T> {
+    let started = tokio::time::timeout(START_TIMEOUT, part.wait_for(Option::is_some)).await;
+    started.ok()?.ok()?.clone()
+}
+
+/// Encodes a response. If that fails, it is logged and the result is none.
+pub(crate) fn answer<R: Request>(
+    correlation_id: i32,
+    response: &R::Response,
+) -> Option<EncodedFrame> {
+    let version = R::API.broker_version();
+    match encode_response(R::API, version, correlation_id, response) {
+        Ok(frame) => Some(frame),
+        Err(error) => {
+            tracing::error!(api = R::API.name(), version, %error, "failed to encode response");
+            None
+        }
+    }
+}
+
+/// Closes a connection whose request cannot be decoded.
+pub(crate) fn malformed(api: ApiKey, error: &DecodeError) -> Reply {
+    Reply::Close(format!("{}: {error}", api.name()))
+}
+
+/// Closes a connection that sent a request on behalf of another broker.
+pub(crate) fn close_for_wrong_sender(peer: PeerIdentity, other: i32) -> Reply {
+    Reply::Close(format!("broker {} sent a request in the name of broker {other}", peer.broker))
+}

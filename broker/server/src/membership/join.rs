@@ -1,0 +1,165 @@
+//! Joins the cluster: registers this broker, and waits until its metadata contains the
+//! registration.
+
+use std::time::Duration;
+
+use varve_controller::BrokerRegistration;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::BrokerId;
+use varve_runtime::clock;
+
+use super::member::Membership;
+use super::registration::{REQUEST_TIMEOUT, ask_registration, registration_request};
+use crate::start_error::JoinError;
+
+/// The pause before another attempt to register.
+const REGISTER_PAUSE: Duration = Duration::from_millis(50);
+/// The start fails if other brokers reject this one for this long, and none is connected. A shorter
+/// rejection can come from a broker that is still connected to the previous process.
+const REFUSED_MS_MAX: i64 = 3_000;
+/// The start fails if the controller reports a duplicate for this long. A new controller cannot
+/// distinguish a running process from a dead one before it has missed its heartbeats.
+const DUPLICATE_MS_MAX: i64 = 10_000;
+
+/// How often the log reports what the start waits for.
+const WAITING_LOG_INTERVAL_MS: i64 = 5_000;
+
+impl Membership {
+    /// Registers this broker, and returns once its own metadata contains the registration. A broker
+    /// that does not vote receives the metadata only after that; any voter can answer whether the
+    /// registration is possible.
+    pub(crate) async fn register(
+        &self,
+        registration: &BrokerRegistration,
+    ) -> Result<(), JoinError> {
+        let began_ms = clock::monotonic_ms();
+        let mut logged_ms = 0;
+        let mut duplicate_since_ms = None;
+        let mut rejected_since_ms = None;
+        loop {
+            let waited_ms = clock::monotonic_ms() - began_ms;
+            if waited_ms > logged_ms + WAITING_LOG_INTERVAL_MS {
+                logged_ms = waited_ms;
+                self.log_missing_brokers();
+            }
+            let rejection = self.peers.refusals().into_iter().next();
+            let rejection = rejection.filter(|_| self.peers.connected_count() == 0);
+            rejected_since_ms = rejection.as_ref().map(|_| rejected_since_ms.unwrap_or(waited_ms));
+            if let Some((rejection, since_ms)) = rejection.zip(rejected_since_ms)
+                && waited_ms - since_ms > REFUSED_MS_MAX
+            {
+                return Err(JoinError::Refused(rejection.to_string()));
+            }
+            let Some(cluster_id) = self.cluster_id() else {
+                tokio::time::sleep(REGISTER_PAUSE).await;
+                continue;
+            };
+            let request = registration_request(registration, &cluster_id);
+            let response = ask_registration(&self.metadata, &self.peers, &request).await;
+            let code = response.as_ref().map(|response| ErrorCode::from_code(response.error_code));
+            let is_duplicate = code == Some(ErrorCode::DuplicateBrokerRegistration);
+            duplicate_since_ms = is_duplicate.then(|| duplicate_since_ms.unwrap_or(waited_ms));
+            match (code, response) {
+                _ if duplicate_since_ms
+                    .is_some_and(|since| waited_ms - since < DUPLICATE_MS_MAX) =>
+                {
+                    tokio::time::sleep(REGISTER_PAUSE).await;
+                }
+                (Some(ErrorCode::None), Some(response)) => {
+                    let registered = self.wait_until_registered(response.broker_epoch);
+                    let _ = tokio::time::timeout(REQUEST_TIMEOUT, registered).await;
+                    if self.peers.epoch() >= response.broker_epoch {
+                        return Ok(());
+                    }
+                    // The metadata is late, a delayed registration of an earlier process replaced
+                    // this one, or a broker with old metadata has answered.
+                    tokio::time::sleep(REGISTER_PAUSE).await;
+                }
+                (
+                    Some(ErrorCode::DuplicateBrokerRegistration | ErrorCode::InconsistentClusterId),
+                    Some(response),
+                ) => {
+                    let words = response.error_message.unwrap_or_default();
+                    return Err(JoinError::Refused(words));
+                }
+                _ => tokio::time::sleep(REGISTER_PAUSE).await,
+            }
+        }
+    }
+
+    /// Logs what a start waits for, and which brokers are not connected.
+    fn log_missing_brokers(&self) {
+        let status = self.metadata.quorum_status();
+        let own = self.metadata.broker_id();
+        let connected = self.peers.connected();
+        let is_missing = |id: &&BrokerId| **id != own && !connected.contains(id);
+        let missing_of = |voters: &[BrokerId]| -> Vec<i32> {
+            voters.iter().filter(is_missing).map(|id| id.0).collect()
+        };
+        let (term, last) = (status.role.term, status.last);
+        if status.membership.voters == [own] && status.is_catching_up {
+            tracing::warn!(
+                ?connected,
+                last_index = last,
+                "waiting for the other brokers: this broker's metadata log names it as the only \
+                 voter, but may be old. Start all brokers of cluster.voters. If voters were added \
+                 since, follow the advice in their logs. Otherwise stop all brokers, and copy the \
+                 directory 'metadata' from one that was running when this broker failed, or from \
+                 a backup if there is none. Then run 'varve storage mark-restored'"
+            );
+            return;
+        }
+        if self.cluster_id().is_none() && last == 0 {
+            tracing::warn!(
+                missing = ?missing_of(&status.first_voters),
+                "waiting for the other voters: this broker's data directory is new, and no broker \
+                 of an existing cluster is connected. A new cluster forms once all of \
+                 cluster.voters are connected with new data directories. Start the missing \
+                 voters"
+            );
+            return;
+        }
+        let (voters, leader) = (&status.membership.voters, status.role.leader);
+        let missing = missing_of(voters);
+        if status.doubt.is_some() {
+            tracing::warn!(
+                ?voters,
+                ?missing,
+                ?leader,
+                term,
+                last_index = last,
+                "waiting for the other voters: this broker's metadata log is new, damaged or \
+                 restored, so it does not vote before all other voters have reported their logs. \
+                 Start the missing voters. If none is missing and a majority has lost its log, \
+                 committed metadata may be lost: to continue with the most complete log, stop those \
+                 voters, restore backups if you have any, and run 'varve storage mark-restored' on \
+                 each"
+            );
+            return;
+        }
+        let tried: Vec<_> =
+            missing.iter().map(|id| (*id, self.peers.addresses(BrokerId(*id)))).collect();
+        tracing::warn!(
+            ?voters, ?connected, ?missing, addresses = ?tried, ?leader, term, last_index = last,
+            "waiting to register with the controller: a majority of the voters must be running \
+             and connected to each other. Start the missing voters; if they have other addresses \
+             than those tried, correct cluster.voters"
+        );
+    }
+
+    /// Returns once this broker's metadata contains a registration with this epoch or a later one.
+    async fn wait_until_registered(&self, epoch: i64) {
+        let shown = || {
+            let image = self.metadata.load();
+            image.broker(self.metadata.broker_id()).map_or(-1, |broker| broker.epoch)
+        };
+        loop {
+            // Read first, so that an entry that is applied after the check is waited for.
+            let seen = self.metadata.applied_index();
+            if shown() >= epoch {
+                return;
+            }
+            self.metadata.wait_applied_change(seen).await;
+        }
+    }
+}

@@ -1,0 +1,467 @@
+//! Handles the requests on the internal listener.
+//!
+//! The first request of a connection is a hello, which binds the connection to the broker that
+//! opened it. A later request on behalf of another broker closes the connection. Requests that need
+//! logs or topics wait until the broker has started; quorum messages do not.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+use varve_config::PeerNames;
+use varve_controller::AllocateProducerIds;
+use varve_net::listener::{Peer, PeerCertificate, Reply, Response, ServerLimits, Service};
+use varve_net::peers::{
+    HelloRefused, Lane, LocalIdentity, LogExtent, PeerHost, PeerIdentity, check_certificate,
+};
+use varve_partition::replica_fetch::{FetchLimits, LeaderSession, ReplicationThrottle};
+use varve_partition::shard::{FollowerProgress, Partitions};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::peer_hello::KnownPeer;
+use varve_protocol::messages::{
+    AllocateProducerIdsRequest, AllocateProducerIdsResponse, AlterPartitionRequest,
+    BrokerHeartbeatRequest, BrokerRegistrationRequest, ForwardRequest, PeerHelloRequest,
+    QuorumMessagesRequest, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaProgressRequest,
+};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition};
+use varve_protocol::wire::{ApiKey, Reader, RequestHeader, encode_response};
+use varve_runtime::log_rate_limit::LogRateLimit;
+use varve_runtime::{Executor, clock};
+
+use super::incoming::{IncomingRequest, answer, close_for_wrong_sender, later, malformed, started};
+use super::{decide, transaction_requests};
+use crate::broker::Broker;
+use crate::forward;
+use crate::handlers::Dispatcher;
+use crate::metadata_log::MetadataHandle;
+use crate::security::Principal;
+
+/// How long a connection may be open without a hello.
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Handles requests from other brokers.
+#[derive(Debug)]
+pub(crate) struct InternalService {
+    identity: LocalIdentity,
+    host: Arc<dyn PeerHost>,
+    /// The certificate names of the brokers; none without TLS.
+    names: Option<PeerNames>,
+    /// Used to decide requests while this broker is the controller.
+    metadata: Option<MetadataHandle>,
+    parts: StartedParts,
+    throttle: Arc<ReplicationThrottle>,
+    /// A rejected broker connects again several times per second.
+    rejection_log_limit: LogRateLimit<HelloRefused>,
+}
+
+/// Parts of the broker that exist only once it has started.
+#[derive(Clone, Debug)]
+pub(crate) struct StartedParts {
+    /// Its logs.
+    pub(crate) partitions: watch::Receiver<Option<Partitions>>,
+    /// The whole broker.
+    pub(crate) broker: watch::Receiver<Option<Arc<Broker>>>,
+}
+
+/// The state of a connection.
+#[derive(Debug, Default)]
+pub(crate) struct PeerSession {
+    peer: Option<PeerIdentity>,
+    /// Its hello was rejected.
+    is_refused: bool,
+    shown: PeerCertificate,
+    fetches: Arc<LeaderSession>,
+}
+
+impl InternalService {
+    pub(crate) fn new(
+        identity: LocalIdentity,
+        host: Arc<dyn PeerHost>,
+        parts: StartedParts,
+    ) -> InternalService {
+        let throttle = Arc::new(ReplicationThrottle::default());
+        InternalService {
+            identity,
+            host,
+            names: None,
+            metadata: None,
+            parts,
+            throttle,
+            rejection_log_limit: LogRateLimit::new(10),
+        }
+    }
+
+    /// Accepts only brokers whose certificates have these names.
+    pub(crate) fn with_peer_names(self, names: Option<PeerNames>) -> InternalService {
+        InternalService { names, ..self }
+    }
+
+    /// Also handles requests to the controller.
+    pub(crate) fn with_controller(self, metadata: MetadataHandle) -> InternalService {
+        InternalService { metadata: Some(metadata), ..self }
+    }
+
+    fn on_hello(
+        &self,
+        remote: &Peer,
+        session: &mut PeerSession,
+        incoming: IncomingRequest,
+    ) -> Reply {
+        let (version, correlation_id) = (incoming.version, incoming.correlation_id);
+        let hello: PeerHelloRequest = match incoming.decode() {
+            Ok(hello) => hello,
+            Err(error) => return malformed(ApiKey::PeerHello, &error),
+        };
+        let image = self.host.image();
+        let log = self.host.log();
+        let judged = self
+            .check_certificate(&hello, session)
+            .and_then(|()| self.identity.check_hello(&image, &log, &hello));
+        let judged = judged.and_then(|peer| {
+            // Two processes with the same number would vote twice.
+            match self.host.has_other_incarnation(peer.broker, peer.incarnation) {
+                true => Err(HelloRefused::SameId(peer.broker)),
+                false => Ok(peer),
+            }
+        });
+        let mut answer = self.identity.answer(&image, &log, judged.as_ref().err());
+        match judged {
+            Ok(peer) => {
+                session.peer = Some(peer);
+                if peer.lane == Lane::Control {
+                    let (last, commit) = (hello.log_last, hello.log_commit);
+                    let log = LogExtent::read(last, commit, &hello.first_voters);
+                    self.host.on_peer_log(peer.broker, log);
+                    if !hello.address.is_empty() {
+                        self.host.on_peer_address(peer.broker, &hello.address);
+                    }
+                }
+                // After this address is stored: of two brokers that connect at the same time, at
+                // least one learns the other's address.
+                let known = self.host.learned_addresses().into_iter();
+                let known = known.map(|(id, address)| KnownPeer { broker_id: id.0, address });
+                answer.known = known.collect();
+            }
+            Err(refused) => {
+                session.is_refused = true;
+                // This broker tried an address that used to belong to another one, and reached
+                // itself.
+                if hello.incarnation.0 != self.identity.incarnation {
+                    self.log_rejection(remote, &refused);
+                }
+            }
+        }
+        match encode_response(ApiKey::PeerHello, version, correlation_id, &answer) {
+            Ok(frame) => Reply::Ready(frame),
+            Err(error) => Reply::Close(error.to_string()),
+        }
+    }
+
+    fn log_rejection(&self, remote: &Peer, refused: &HelloRefused) {
+        let suppressed = self.rejection_log_limit.check(refused, clock::monotonic_ms());
+        if let Some(suppressed) = suppressed {
+            tracing::warn!(
+                remote_addr = %remote.remote, reason = %refused, suppressed,
+                "rejected connection from broker"
+            );
+        }
+    }
+
+    fn check_certificate(
+        &self,
+        hello: &PeerHelloRequest,
+        session: &PeerSession,
+    ) -> Result<(), HelloRefused> {
+        match &self.names {
+            Some(names) => {
+                check_certificate(names, BrokerId(hello.broker_id), session.shown.as_ref())
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn on_quorum(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Reply {
+        let request: QuorumMessagesRequest = match incoming.decode() {
+            Ok(request) => request,
+            Err(error) => return malformed(ApiKey::QuorumMessages, &error),
+        };
+        if request.from != peer.broker.0 {
+            return close_for_wrong_sender(peer, request.from);
+        }
+        self.host.on_quorum_messages(peer.broker, request.messages);
+        Reply::NoResponse
+    }
+
+    fn on_fetch(
+        &self,
+        peer: PeerIdentity,
+        session: &PeerSession,
+        incoming: IncomingRequest,
+    ) -> Reply {
+        let correlation_id = incoming.correlation_id;
+        let request: ReplicaFetchRequest = match incoming.decode() {
+            Ok(request) => request,
+            Err(error) => return malformed(ApiKey::ReplicaFetch, &error),
+        };
+        let fetches = Arc::clone(&session.fetches);
+        fetches.on_next_request();
+        let code = self.check_epoch(peer.broker, request.broker_epoch);
+        let partitions = self.parts.partitions.clone();
+        let (own, image) = (self.identity.broker, self.host.image());
+        let limits = FetchLimits::of(&self.throttle, image, own, peer.broker);
+        Reply::Later(Box::pin(async move {
+            let response = match code {
+                ErrorCode::None => {
+                    fetches.fetch(&started(partitions).await?, request, limits).await
+                }
+                code => {
+                    fetches.on_refused();
+                    ReplicaFetchResponse { error_code: code.code(), partitions: Vec::new() }
+                }
+            };
+            answer::<ReplicaFetchRequest>(correlation_id, &response).map(Response::from)
+        }))
+    }
+
+    fn on_progress(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Reply {
+        let request: ReplicaProgressRequest = match incoming.decode() {
+            Ok(request) => request,
+            Err(error) => return malformed(ApiKey::ReplicaProgress, &error),
+        };
+        let partitions = self.parts.partitions.borrow().clone();
+        // Progress of a broker that is not registered, or was registered again, does not count. Nor
+        // does any before this broker leads partitions.
+        if let Some(partitions) = partitions
+            && self.check_epoch(peer.broker, request.broker_epoch) == ErrorCode::None
+        {
+            let progress = request.partitions.into_iter().map(|reported| {
+                let (topic_id, partition) = (reported.topic_id, PartitionIndex(reported.partition));
+                FollowerProgress {
+                    partition: TopicIdPartition { topic_id, partition },
+                    leader_epoch: LeaderEpoch(reported.leader_epoch),
+                    log_end: Offset(reported.log_end),
+                    durable_end: Offset(reported.durable_end),
+                    log_start: Offset(reported.log_start),
+                    compacted_end: Offset(reported.compacted_end),
+                }
+            });
+            partitions.follower_progress(peer.broker, request.broker_epoch, progress.collect());
+        }
+        Reply::NoResponse
+    }
+
+    /// Starts at once, whatever else the connection waits for.
+    fn on_forward(&self, peer: PeerIdentity, remote: &Peer, incoming: IncomingRequest) -> Reply {
+        let correlation_id = incoming.correlation_id;
+        let request: ForwardRequest = match incoming.decode() {
+            Ok(request) => request,
+            Err(error) => return malformed(ApiKey::Forward, &error),
+        };
+        // A broker that is not registered has no clients.
+        if self.host.image().broker(peer.broker).is_none() {
+            return Reply::Close(format!("broker {} is not registered", peer.broker));
+        }
+        let broker = self.parts.broker.clone();
+        // Used only in the log; the connection belongs to the forwarding broker.
+        let ip = request.peer_host.parse().unwrap_or(remote.remote.ip());
+        let client = Peer { remote: SocketAddr::new(ip, 0), ..*remote };
+        let principal = Principal::parse(&request.principal);
+        later(async move {
+            let broker = started(broker).await?;
+            let is_ours = broker.metadata.is_controller() || forward::is_for_any_broker(&request);
+            let response = if is_ours {
+                let metadata = broker.metadata.clone();
+                let reply =
+                    Dispatcher::new(broker).call_forwarded(&client, principal, request.frame);
+                let response = match reply {
+                    Reply::Ready(frame) => Some(Response::from(frame)),
+                    Reply::Later(reply) | Reply::Blocking(reply) => reply.await,
+                    Reply::NoResponse | Reply::Close(_) => None,
+                };
+                // Read after the change, so that the index includes it.
+                forward::answer(metadata.applied_index(), response.as_ref())
+            } else {
+                forward::not_controller()
+            };
+            answer::<ForwardRequest>(correlation_id, &response)
+        })
+    }
+
+    fn on_allocate(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Reply {
+        let correlation_id = incoming.correlation_id;
+        let request: AllocateProducerIdsRequest = match incoming.decode() {
+            Ok(request) => request,
+            Err(error) => return malformed(ApiKey::AllocateProducerIds, &error),
+        };
+        if request.broker_id != peer.broker.0 {
+            return close_for_wrong_sender(peer, request.broker_id);
+        }
+        let code = self.check_epoch(peer.broker, request.broker_epoch);
+        let broker = self.parts.broker.clone();
+        later(async move {
+            let broker = started(broker).await?;
+            let mut response = AllocateProducerIdsResponse::default();
+            let allocated = match code {
+                ErrorCode::None if !broker.metadata.is_controller() => {
+                    Err(ErrorCode::NotController)
+                }
+                ErrorCode::None => broker
+                    .metadata
+                    .submit(AllocateProducerIds(peer.broker))
+                    .await
+                    .map_err(|error| error.code()),
+                code => Err(code),
+            };
+            match allocated {
+                Ok(block) => {
+                    let count = block.end.0 - block.start.0;
+                    response.producer_id_start = block.start.0;
+                    response.producer_id_len = i32::try_from(count).unwrap_or(0);
+                }
+                Err(code) => response.error_code = code.code(),
+            }
+            answer::<AllocateProducerIdsRequest>(correlation_id, &response)
+        })
+    }
+
+    fn on_registration(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Reply {
+        let correlation_id = incoming.correlation_id;
+        let request: BrokerRegistrationRequest = match incoming.decode() {
+            Ok(request) => request,
+            Err(error) => return malformed(ApiKey::BrokerRegistration, &error),
+        };
+        if request.broker_id != peer.broker.0 {
+            return close_for_wrong_sender(peer, request.broker_id);
+        }
+        let Some(metadata) = self.metadata.clone() else {
+            return Reply::Close("this broker has no metadata quorum".to_owned());
+        };
+        later(async move {
+            let response = decide::register(&metadata, request).await;
+            answer::<BrokerRegistrationRequest>(correlation_id, &response)
+        })
+    }
+
+    fn on_heartbeat(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Reply {
+        let correlation_id = incoming.correlation_id;
+        let request: BrokerHeartbeatRequest = match incoming.decode() {
+            Ok(request) => request,
+            Err(error) => return malformed(ApiKey::BrokerHeartbeat, &error),
+        };
+        if request.broker_id != peer.broker.0 {
+            return close_for_wrong_sender(peer, request.broker_id);
+        }
+        let Some(metadata) = self.metadata.clone() else {
+            return Reply::Close("this broker has no metadata quorum".to_owned());
+        };
+        later(async move {
+            let response =
+                decide::heartbeat(&metadata, &request, varve_runtime::clock::monotonic_ms()).await;
+            answer::<BrokerHeartbeatRequest>(correlation_id, &response)
+        })
+    }
+
+    fn on_alter_partition(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Reply {
+        let correlation_id = incoming.correlation_id;
+        let request: AlterPartitionRequest = match incoming.decode() {
+            Ok(request) => request,
+            Err(error) => return malformed(ApiKey::AlterPartition, &error),
+        };
+        if request.broker_id != peer.broker.0 {
+            return close_for_wrong_sender(peer, request.broker_id);
+        }
+        let Some(metadata) = self.metadata.clone() else {
+            return Reply::Close("this broker has no metadata quorum".to_owned());
+        };
+        later(async move {
+            let response = decide::alter_partition(&metadata, request).await;
+            answer::<AlterPartitionRequest>(correlation_id, &response)
+        })
+    }
+
+    /// Checks the epoch that a broker reports for its registration.
+    fn check_epoch(&self, broker: BrokerId, epoch: i64) -> ErrorCode {
+        match self.host.image().broker(broker) {
+            Some(registered) if registered.epoch == epoch => ErrorCode::None,
+            Some(_) => ErrorCode::StaleBrokerEpoch,
+            None => ErrorCode::BrokerIdNotRegistered,
+        }
+    }
+}
+
+impl Service for InternalService {
+    type Session = PeerSession;
+
+    fn open(&self, _: &Peer, shown: PeerCertificate) -> PeerSession {
+        PeerSession { shown, ..PeerSession::default() }
+    }
+
+    /// Identified connections may be idle, as most lanes usually are. The transport detects an
+    /// unreachable host.
+    fn idle_max(&self, session: &PeerSession, _: &ServerLimits) -> Duration {
+        if session.peer.is_some() { Duration::MAX } else { HELLO_TIMEOUT }
+    }
+
+    /// A follower's connection continues on the thread of the shard that has its partitions. That
+    /// thread then sends new records without waking another one.
+    fn next_executor(&self, session: &PeerSession) -> Option<Arc<dyn Executor>> {
+        let shard = session.fetches.shard()?;
+        let partitions = self.parts.partitions.borrow();
+        Some(partitions.as_ref()?.shard_executor(shard).clone())
+    }
+
+    fn call(&self, remote: &Peer, session: &mut PeerSession, frame: Bytes) -> Reply {
+        let mut body = Reader::new(frame);
+        let header = match RequestHeader::decode(&mut body) {
+            Ok(header) => header,
+            Err(error) => return Reply::Close(format!("invalid request header: {error}")),
+        };
+        let RequestHeader { api_key, api_version: version, correlation_id, .. } = header;
+        let is_spoken = |api: &ApiKey| api.is_sent_by_brokers() && version == api.broker_version();
+        let Some(api) = ApiKey::from_code(api_key).filter(is_spoken) else {
+            return Reply::Close(format!(
+                "API key {api_key} v{version} is not supported on the internal listener; clients \
+                 connect to listeners.kafka"
+            ));
+        };
+        let incoming = IncomingRequest { version, correlation_id, body };
+        let Some(peer) = session.peer else {
+            if session.is_refused {
+                return Reply::Close("not a broker of this cluster".to_owned());
+            }
+            if api == ApiKey::PeerHello {
+                return self.on_hello(remote, session, incoming);
+            }
+            return Reply::Close(format!("{} before the broker handshake", api.name()));
+        };
+        match api {
+            ApiKey::PeerHello => Reply::Close("a second broker handshake".to_owned()),
+            _ if peer.lane == Lane::Watch => Reply::Close(format!(
+                "{} on a connection that does not accept requests",
+                api.name()
+            )),
+            ApiKey::QuorumMessages => self.on_quorum(peer, incoming),
+            ApiKey::ReplicaFetch => self.on_fetch(peer, session, incoming),
+            ApiKey::ReplicaProgress => self.on_progress(peer, incoming),
+            ApiKey::Forward => self.on_forward(peer, remote, incoming),
+            ApiKey::AllocateProducerIds => self.on_allocate(peer, incoming),
+            ApiKey::BrokerRegistration => self.on_registration(peer, incoming),
+            ApiKey::BrokerHeartbeat => self.on_heartbeat(peer, incoming),
+            ApiKey::AlterPartition => self.on_alter_partition(peer, incoming),
+            ApiKey::AddPartitionsToTxn | ApiKey::WriteTxnMarkers
+                if self.host.image().broker(peer.broker).is_none() =>
+            {
+                Reply::Close(format!("broker {} is not registered", peer.broker))
+            }
+            ApiKey::AddPartitionsToTxn => {
+                transaction_requests::on_add_partitions(self.parts.broker.clone(), incoming)
+            }
+            ApiKey::WriteTxnMarkers => {
+                transaction_requests::on_write_markers(self.parts.broker.clone(), incoming)
+            }
+            other => Reply::Close(format!("{} is not supported", other.name())),
+        }
+    }
+}

@@ -1,0 +1,357 @@
+//! Two brokers' links and listeners on loopback, without the brokers.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{oneshot, watch};
+use varve_config::{MemoryConfig, Voter};
+use varve_metadata::MetadataImage;
+use varve_metadata::record::{ClusterIdRecord, MetadataRecord, RegisterBrokerRecord};
+use varve_net::listener::{self, FrameReader, Outgoing as _, ServerLimits, ServerMemory};
+use varve_net::peers::*;
+use varve_protocol::messages::{
+    ForwardRequest, PeerHelloRequest, QuorumMessagesRequest, ReplicaFetchRequest,
+};
+use varve_protocol::vocabulary::{BrokerId, TopicId};
+use varve_protocol::wire::Request;
+use varve_runtime::memory::{Memory, MemoryBudget};
+use varve_runtime::metrics::{Counter, Metrics};
+use varve_runtime::spawn;
+
+use crate::membership::service::{InternalService, StartedParts};
+
+const TEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A stub of a broker with real connections.
+#[derive(Debug)]
+struct Host {
+    image: Mutex<Arc<MetadataImage>>,
+    log: Mutex<LogExtent>,
+    seen: watch::Sender<Seen>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Seen {
+    lost: Vec<i32>,
+    messages: Vec<Bytes>,
+}
+
+impl Host {
+    fn new(cluster_id: &str) -> Arc<Host> {
+        let mut image = MetadataImage::default();
+        if !cluster_id.is_empty() {
+            let record = ClusterIdRecord { id: cluster_id.to_owned() }.into();
+            image.apply_all(&[record]).unwrap();
+        }
+        let image = Mutex::new(Arc::new(image));
+        Arc::new(Host { image, log: Mutex::default(), seen: watch::Sender::default() })
+    }
+
+    /// Creates a cluster with this ID.
+    fn found(&self, cluster_id: &str) {
+        let mut image = MetadataImage::default();
+        image.apply_all(&[ClusterIdRecord { id: cluster_id.to_owned() }.into()]).unwrap();
+        *self.image.lock() = Arc::new(image);
+        *self.log.lock() = LogExtent { last: 1, commit: 1, ..LogExtent::default() };
+    }
+
+    async fn until(&self, reached: impl FnMut(&Seen) -> bool) {
+        let mut seen = self.seen.subscribe();
+        tokio::time::timeout(TEST_TIMEOUT, seen.wait_for(reached)).await.unwrap().unwrap();
+    }
+}
+
+impl PeerHost for Host {
+    fn image(&self) -> Arc<MetadataImage> {
+        Arc::clone(&self.image.lock())
+    }
+
+    fn log(&self) -> LogExtent {
+        self.log.lock().clone()
+    }
+
+    fn on_peer_lost(&self, broker: BrokerId) {
+        self.seen.send_modify(|seen| seen.lost.push(broker.0));
+    }
+
+    fn on_quorum_messages(&self, _: BrokerId, messages: Vec<Bytes>) {
+        self.seen.send_modify(|seen| seen.messages.extend(messages));
+    }
+}
+
+fn identity(broker: i32) -> LocalIdentity {
+    LocalIdentity {
+        broker: BrokerId(broker),
+        incarnation: broker as u128 + 100,
+        directory_id: broker as u128 + 200,
+        cluster_id: None,
+        address: String::new(),
+    }
+}
+
+/// An empty metadata log of a new cluster with two voters.
+fn new_log() -> LogExtent {
+    LogExtent { first_voters: vec![BrokerId(1), BrokerId(2)], ..LogExtent::default() }
+}
+
+fn limits() -> ServerLimits {
+    ServerLimits::BETWEEN_BROKERS
+}
+
+/// The internal listener of a broker; it ends when the sender is dropped.
+async fn listen(broker: i32, host: &Arc<Host>) -> (SocketAddr, oneshot::Sender<()>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let parts = StartedParts { partitions: watch::channel(None).1, broker: watch::channel(None).1 };
+    let service = InternalService::new(identity(broker), Arc::clone(host) as _, parts);
+    let (stop, stopped) = oneshot::channel::<()>();
+    let shutdown = async { drop(stopped.await) };
+    let metrics = Arc::new(Metrics::new());
+    spawn::noncritical("test", async move {
+        let patience = Duration::ZERO;
+        let memory = ServerMemory::between_brokers(&Memory::new(&MemoryConfig::default()));
+        let limits = (limits(), memory);
+        listener::serve(
+            listener::Listener::new(Box::new(listener)),
+            service,
+            limits,
+            metrics,
+            shutdown,
+            patience,
+        )
+        .await
+        .unwrap();
+    });
+    (address, stop)
+}
+
+/// The links of broker 1 to broker 2 at `address`.
+fn links(host: &Arc<Host>, address: SocketAddr) -> Peers {
+    let voters = [(1, "127.0.0.1:1".to_owned()), (2, address.to_string())];
+    let voters = voters.map(|(id, address)| Voter { id, address }).into();
+    let options = PeersOptions {
+        identity: identity(1),
+        transport: Default::default(),
+        voters,
+        limits: limits(),
+        memory: MemoryBudget::new(64 << 20),
+        addresses: Default::default(),
+    };
+    Peers::start(options, Arc::clone(host) as _)
+}
+
+async fn until_connected(peers: &Peers) {
+    let connected = async {
+        while !peers.is_connected(BrokerId(2)) {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, connected).await.unwrap();
+}
+
+#[tokio::test]
+async fn quorum_messages_arrive_in_order() {
+    let (ours, theirs) = (Host::new(""), Host::new("cluster"));
+    let (address, _listening) = listen(2, &theirs).await;
+    let peers = links(&ours, address);
+    until_connected(&peers).await;
+    let messages: Vec<Bytes> = (0..100_u8).map(|number| Bytes::from(vec![number; 9])).collect();
+    for chunk in messages.chunks(3) {
+        peers.send_quorum(BrokerId(2), chunk.to_vec());
+    }
+    // There is no such broker, so the messages are dropped.
+    peers.send_quorum(BrokerId(7), messages.clone());
+    theirs.until(|seen| seen.messages == messages).await;
+    peers.stop();
+}
+
+#[tokio::test]
+async fn a_stopped_peer_is_reported_lost_once_and_reconnects() {
+    let (ours, theirs) = (Host::new("cluster"), Host::new("cluster"));
+    let (address, listening) = listen(2, &theirs).await;
+    let peers = links(&ours, address);
+    until_connected(&peers).await;
+    drop(listening);
+    ours.until(|seen| seen.lost == [2]).await;
+    let (request, patience) = (ForwardRequest::default(), Duration::from_millis(50));
+    let failed = peers.request(BrokerId(2), &request, patience).await;
+    assert_eq!(failed.unwrap_err(), PeerError::TimedOut(BrokerId(2), patience));
+    let unknown = peers.request(BrokerId(9), &request, TEST_TIMEOUT).await;
+    assert_eq!(unknown.unwrap_err(), PeerError::Unknown(BrokerId(9)));
+    let listener = TcpListener::bind(address).await.unwrap();
+    drop(listener.accept().await.unwrap());
+    assert_eq!(ours.seen.borrow().lost, [2]);
+}
+
+/// A non-voter can connect before the voters have created the cluster. The hello then contains no
+/// cluster ID, and each connection has only one hello. The non-voter reconnects until a hello
+/// contains the ID.
+#[tokio::test]
+async fn a_non_voter_discovers_a_cluster_created_later() {
+    let (ours, theirs) = (Host::new(""), Host::new(""));
+    let (address, _listening) = listen(2, &theirs).await;
+    let options = PeersOptions {
+        identity: identity(1),
+        transport: Default::default(),
+        voters: vec![Voter { id: 2, address: address.to_string() }],
+        limits: limits(),
+        memory: MemoryBudget::new(64 << 20),
+        addresses: Default::default(),
+    };
+    let peers = Peers::start(options, ours as _);
+    until_connected(&peers).await;
+    assert_eq!(peers.reported_cluster_id(), None);
+    theirs.found("cluster");
+    let reported = async {
+        while peers.reported_cluster_id().is_none() {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, reported).await.unwrap();
+    assert_eq!(peers.reported_cluster_id(), Some("cluster"));
+    peers.stop();
+}
+
+#[tokio::test]
+async fn another_cluster_is_refused_by_both() {
+    let (ours, theirs) = (Host::new("one"), Host::new("two"));
+    let (address, _listening) = listen(2, &theirs).await;
+    let options = PeersOptions {
+        identity: identity(1),
+        transport: Default::default(),
+        voters: Vec::new(),
+        limits: limits(),
+        memory: MemoryBudget::new(64 << 20),
+        addresses: Default::default(),
+    };
+    let peers = Peers::start(options, Arc::clone(&ours) as _);
+    let address = address.to_string();
+    let refused = dial(peers.dialer(), BrokerId(2), &address, Lane::Control).await.unwrap_err();
+    assert!(refused.to_string().contains("broker 1 belongs to cluster one"), "{refused}");
+    assert!(!refused.is_refused());
+}
+
+#[tokio::test]
+async fn an_address_of_another_broker_is_reported() {
+    let host = Host::new("one");
+    let (address, _listening) = listen(3, &host).await;
+    let peers = links(&host, address);
+    let address = address.to_string();
+    let refused = dial(peers.dialer(), BrokerId(2), &address, Lane::Control).await.unwrap_err();
+    let message = refused.to_string();
+    assert!(message.contains("the address of broker 2 leads to broker 3"), "{message}");
+}
+
+#[track_caller]
+fn check_hello(change: impl FnOnce(&mut PeerHelloRequest), expected: &str) {
+    let host = Host::new("one");
+    let mut hello = identity(1).hello(&host.image(), &new_log(), Lane::Fetch);
+    change(&mut hello);
+    let refused = identity(2).check_hello(&host.image(), &new_log(), &hello).unwrap_err();
+    assert!(refused.to_string().contains(expected), "{refused}");
+}
+
+#[test]
+fn a_hello_is_accepted_only_from_other_brokers_of_the_cluster() {
+    let host = Host::new("one");
+    let hello = identity(1).hello(&host.image(), &new_log(), Lane::Fetch);
+    let peer = identity(2).check_hello(&host.image(), &new_log(), &hello).unwrap();
+    assert_eq!((peer.broker, peer.lane, peer.epoch), (BrokerId(1), Lane::Fetch, -1));
+    check_hello(|hello| hello.cluster_id = "two".to_owned(), "belongs to cluster two");
+    check_hello(|hello| hello.broker_id = 2, "two processes have the same node.id 2");
+    check_hello(|hello| hello.directory_id = TopicId(202), "a copy of broker 2's data directory");
+    check_hello(|hello| hello.broker_id = -1, "invalid broker handshake");
+    check_hello(
+        |hello| hello.first_voters = vec![1, 3],
+        "has the voters [1, 3], but this broker has [1, 2]",
+    );
+    check_hello(|hello| hello.lane = 9, "connection type 9");
+}
+
+/// An empty broker adopted the voters of a hello, and panicked on a negative ID.
+#[test]
+fn a_hello_with_a_negative_voter_is_rejected() {
+    check_hello(|hello| (hello.log_commit, hello.first_voters) = (9, vec![-1]), "invalid voter -1");
+}
+
+/// A broker that joins an existing cluster adopts its voters, whatever its own file contains.
+#[test]
+fn a_newcomer_may_name_other_voters() {
+    let host = Host::new("one");
+    let log = LogExtent { last: 9, commit: 9, ..new_log() };
+    let mut hello = identity(1).hello(&host.image(), &new_log(), Lane::Control);
+    hello.first_voters = vec![1, 3];
+    assert!(identity(2).check_hello(&host.image(), &log, &hello).is_ok());
+}
+
+/// If a broker has registered again, the old epoch belongs to an earlier process or a copy.
+#[test]
+fn a_stale_epoch_is_refused() {
+    let mut image = MetadataImage::default();
+    let registered = RegisterBrokerRecord {
+        id: BrokerId(1),
+        incarnation: identity(1).incarnation,
+        epoch: 5,
+        unfenced_epoch: -1,
+        rack: None,
+        endpoints: Vec::new(),
+        directory: 201,
+        is_fenced: false,
+        in_controlled_shutdown: false,
+        is_draining: false,
+    };
+    image.apply_all(&[MetadataRecord::RegisterBroker(registered)]).unwrap();
+    let mut hello = identity(1).hello(&image, &new_log(), Lane::Control);
+    assert!(identity(2).check_hello(&image, &new_log(), &hello).is_ok());
+    hello.epoch = 4;
+    let refused = identity(2).check_hello(&image, &new_log(), &hello).unwrap_err();
+    assert!(refused.to_string().contains("the stale broker epoch 4, the current one is 5"));
+    // Without a leader, the epoch in this broker's metadata may be one that the cluster has lost.
+    let leaderless = LogExtent { is_leaderless: true, ..new_log() };
+    assert!(identity(2).check_hello(&image, &leaderless, &hello).is_ok());
+}
+
+/// Writes raw requests. Returns whether the listener answered the last one.
+async fn is_answered<R: Request>(hello: Option<PeerHelloRequest>, request: &R) -> bool {
+    let host = Host::new("one");
+    let (address, _listening) = listen(2, &host).await;
+    let stream = TcpStream::connect(address).await.unwrap();
+    let (budget, counter) = (MemoryBudget::new(1 << 20), Counter::default());
+    let mut reader = FrameReader::new(&stream, &budget, &limits(), &counter);
+    if let Some(hello) = hello {
+        (&stream).send(&encode(7, &hello).unwrap(), &counter).await.unwrap();
+        let (id, answer) = decode::<PeerHelloRequest>(reader.next().await.unwrap().bytes).unwrap();
+        assert_eq!((id, answer.error_code), (7, 0));
+    }
+    (&stream).send(&encode(8, request).unwrap(), &counter).await.unwrap();
+    reader.next().await.is_ok()
+}
+
+#[tokio::test]
+async fn requests_need_a_hello_and_the_senders_own_id() {
+    let hello = identity(1).hello(&Host::new("one").image(), &new_log(), Lane::Control);
+    assert!(!is_answered(None, &ReplicaFetchRequest::default()).await);
+    assert!(!is_answered(Some(hello.clone()), &hello).await);
+    let forged = QuorumMessagesRequest { from: 3, messages: Vec::new() };
+    assert!(!is_answered(Some(hello.clone()), &forged).await);
+    // The listener reads no requests of a broker that is not registered.
+    assert!(is_answered(Some(hello), &ReplicaFetchRequest::default()).await);
+}
+
+/// The internal listener does not serve client requests, so its port exposes no data to clients.
+#[tokio::test]
+async fn clients_requests_are_refused() {
+    let hello = identity(1).hello(&Host::new("one").image(), &new_log(), Lane::Control);
+    let request = varve_protocol::messages::MetadataRequest::default();
+    assert!(!is_answered(Some(hello), &request).await);
+}
+
+#[test]
+fn lanes_have_numbers() {
+    let lanes: Vec<_> = (-1..7).map(|code| Lane::from_code(code).map(Lane::code)).collect();
+    assert_eq!(lanes, [None, Some(0), Some(1), Some(2), Some(3), Some(4), Some(5), None]);
+}

@@ -1,0 +1,46 @@
+//! Requests of other brokers about transactions.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use varve_net::listener::Reply;
+use varve_protocol::messages::{AddPartitionsToTxnRequest, WriteTxnMarkersRequest};
+use varve_protocol::wire::ApiKey;
+
+use super::incoming::{IncomingRequest, answer, later, malformed, started};
+use crate::broker::Broker;
+use crate::handlers::transactions::{add_partitions_to_txn, write_txn_markers};
+
+/// A leader asks this coordinator whether partitions belong to transactions, or adds them.
+pub(super) fn on_add_partitions(
+    broker: watch::Receiver<Option<Arc<Broker>>>,
+    incoming: IncomingRequest,
+) -> Reply {
+    let correlation_id = incoming.correlation_id;
+    let request: AddPartitionsToTxnRequest = match incoming.decode() {
+        Ok(request) => request,
+        Err(error) => return malformed(ApiKey::AddPartitionsToTxn, &error),
+    };
+    later(async move {
+        let broker = started(broker).await?;
+        let response = add_partitions_to_txn::handle_broker(&broker, request).await;
+        answer::<AddPartitionsToTxnRequest>(correlation_id, &response)
+    })
+}
+
+/// A transaction coordinator ends transactions in partitions that this broker leads.
+pub(super) fn on_write_markers(
+    broker: watch::Receiver<Option<Arc<Broker>>>,
+    incoming: IncomingRequest,
+) -> Reply {
+    let correlation_id = incoming.correlation_id;
+    let request: WriteTxnMarkersRequest = match incoming.decode() {
+        Ok(request) => request,
+        Err(error) => return malformed(ApiKey::WriteTxnMarkers, &error),
+    };
+    later(async move {
+        let broker = started(broker).await?;
+        let response = write_txn_markers::write(&broker.marker_writer, request).await;
+        answer::<WriteTxnMarkersRequest>(correlation_id, &response)
+    })
+}

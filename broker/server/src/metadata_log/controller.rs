@@ -1,0 +1,139 @@
+//! Access to the controller and to the state of the quorum.
+
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use tokio::sync::{oneshot, watch};
+use varve_controller::{ChangeError, Heartbeat, HeartbeatOutcome};
+use varve_net::peers::LogExtent;
+use varve_protocol::vocabulary::BrokerId;
+use varve_replication::quorum::QuorumStatus;
+
+use super::gateway::ControllerGateway;
+use super::handle::{Command, MetadataHandle, PriorityInput};
+
+impl MetadataHandle {
+    /// Sets how this broker sends its own requests to a controller on another broker. Called once,
+    /// before requests are served.
+    pub fn set_gateway(&self, gateway: Weak<dyn ControllerGateway>) {
+        let first = self.shared.gateway.set(gateway).is_ok();
+        assert!(first, "the gateway is set once");
+    }
+
+    /// The gateway to the controller, if another broker is the controller.
+    pub(super) fn gateway(&self) -> Option<Arc<dyn ControllerGateway>> {
+        self.shared.gateway.get().filter(|_| !self.is_controller())?.upgrade()
+    }
+
+    /// The active controller, as far as this broker knows.
+    #[must_use]
+    pub fn controller(&self) -> Option<BrokerId> {
+        *self.shared.controller.borrow()
+    }
+
+    /// Whether this broker is the active controller.
+    #[must_use]
+    pub fn is_controller(&self) -> bool {
+        self.controller() == Some(self.broker_id())
+    }
+
+    /// A receiver that is notified when the controller changes.
+    #[must_use]
+    pub fn watch_controller(&self) -> watch::Receiver<Option<BrokerId>> {
+        self.shared.controller.clone()
+    }
+
+    /// How far the quorum is, as of the last step of this broker's member.
+    #[must_use]
+    pub fn quorum_status(&self) -> Arc<QuorumStatus> {
+        Arc::clone(&self.shared.status.borrow())
+    }
+
+    /// How much of the metadata log the image shows.
+    #[must_use]
+    pub fn applied_index(&self) -> u64 {
+        *self.shared.applied.borrow()
+    }
+
+    /// Returns when the image shows the log up to `index`.
+    pub async fn wait_applied(&self, index: u64) {
+        // An error means that the broker is shutting down.
+        let _ = self.shared.applied.subscribe().wait_for(|applied| *applied >= index).await;
+    }
+
+    /// Returns when the image shows the log up to another entry than `index`. That can be an earlier
+    /// one, if the broker discards its log before it has registered.
+    pub async fn wait_applied_change(&self, index: u64) {
+        // An error means that the broker is shutting down.
+        let _ = self.shared.applied.subscribe().wait_for(|applied| *applied != index).await;
+    }
+
+    /// Returns when the cluster has an id, and gives it.
+    pub async fn wait_cluster_id(&self) -> String {
+        let mut applied = self.shared.applied.subscribe();
+        loop {
+            let id = self.load().cluster_id().to_owned();
+            if !id.is_empty() || applied.changed().await.is_err() {
+                return id;
+            }
+        }
+    }
+
+    /// Messages of another broker's member of the quorum. They are dropped when the thread has too
+    /// much to do: the quorum sends again what matters.
+    pub fn on_quorum_messages(&self, from: BrokerId, messages: Vec<Bytes>) {
+        // An error means that the queue is full or the broker is shutting down.
+        let _ = self.commands.try_send(Command::Messages(from, messages));
+    }
+
+    /// The process of another broker is known to be dead.
+    pub fn on_peer_lost(&self, broker: BrokerId) {
+        // It may be there again, as another process, before this broker is the controller.
+        let epoch = self.load().broker(broker).map_or(-1, |known| known.epoch);
+        self.push_priority_input(|input| {
+            input.lost.insert(broker, epoch);
+        });
+    }
+
+    /// A broker has connected and reported how far its log goes.
+    pub fn on_peer_log(&self, broker: BrokerId, log: LogExtent) {
+        self.push_priority_input(|input| drop(input.logs.insert(broker, log)));
+    }
+
+    /// How far this broker's log goes, as of the last step of its member of the quorum.
+    #[must_use]
+    pub fn log_extent(&self) -> LogExtent {
+        let status = self.shared.status.borrow();
+        let first_voters = status.first_voters.clone();
+        let is_leaderless = status.role.leader.is_none();
+        LogExtent { last: status.last, commit: status.commit, first_voters, is_leaderless }
+    }
+
+    fn push_priority_input(&self, push: impl FnOnce(&mut PriorityInput)) {
+        push(&mut self.shared.priority_input.lock());
+        // The thread is awake if its queue is full, and has ended if the queue is closed.
+        let _ = self.commands.try_send(Command::Wake);
+    }
+
+    /// Passes a broker's heartbeat to the controller, which must be this broker.
+    ///
+    /// # Errors
+    /// [`ChangeError::ShuttingDown`].
+    pub async fn heartbeat(&self, heartbeat: Heartbeat) -> Result<HeartbeatOutcome, ChangeError> {
+        let (answer, answered) = oneshot::channel();
+        let sent = self.commands.send(Command::Heartbeat(heartbeat, answer)).await;
+        sent.map_err(|_| ChangeError::ShuttingDown)?;
+        answered.await.map_err(|_| ChangeError::ShuttingDown)
+    }
+
+    /// Transfers the quorum's leadership to the live voter with the most of the log, if this broker
+    /// is the leader.
+    pub fn resign_leadership(&self) {
+        let _ = self.commands.try_send(Command::ResignLeadership);
+    }
+
+    /// Transfers the quorum's leadership to another voter, if this broker is the leader.
+    pub fn transfer_leadership(&self, to: BrokerId) {
+        let _ = self.commands.try_send(Command::TransferLeadership(to));
+    }
+}

@@ -1,0 +1,69 @@
+//! Which partitions have a replica on this broker.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use varve_metadata::topic_config::StaticConfig;
+use varve_metadata::{MetadataImage, PartitionImage, TopicImage};
+use varve_partition::shard::{HostedLog, PartitionHost};
+use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
+use varve_replication::sabotage::{self, Sabotage};
+use varve_storage::LogConfig;
+
+/// The logs of those partitions of which `broker` has a replica.
+pub(super) fn hosted_logs(
+    image: &MetadataImage,
+    partitions: &BTreeSet<TopicIdPartition>,
+    broker: BrokerId,
+    fixed: &StaticConfig,
+) -> Vec<HostedLog> {
+    let layers = image.config_layers(Some(broker), fixed);
+    let mut configs: BTreeMap<TopicId, LogConfig> = BTreeMap::new();
+    let mut logs = Vec::new();
+    for name in partitions {
+        let topic = image.topic_by_id(name.topic_id);
+        let Some((topic, partition)) =
+            topic.and_then(|topic| Some((topic, topic.partition(name.partition)?)))
+        else {
+            continue;
+        };
+        if partition.replicas.contains(&broker) {
+            let config = configs.entry(topic.id);
+            let config = config.or_insert_with(|| layers.log_config(&topic.configs)).clone();
+            logs.push(HostedLog { partition: *name, config });
+        }
+    }
+    logs
+}
+
+/// The partitions with a replica on `broker` whose logs do not exist.
+pub(super) fn missing_logs(
+    image: &MetadataImage,
+    host: &dyn PartitionHost,
+    broker: BrokerId,
+) -> BTreeSet<TopicIdPartition> {
+    let found: BTreeSet<_> = host.list().into_iter().collect();
+    let wanted = image.topics().flat_map(|topic| hosted_partitions(topic, broker));
+    wanted.map(|(name, _)| name).filter(|name| !found.contains(name)).collect()
+}
+
+/// Whether `broker` has a replica of a partition.
+pub(super) fn is_hosted(image: &MetadataImage, name: &TopicIdPartition, broker: BrokerId) -> bool {
+    image.partition(name).is_some_and(|partition| partition.replicas.contains(&broker))
+}
+
+/// The partitions of a topic of which `broker` has a replica.
+pub(super) fn hosted_partitions(
+    topic: &TopicImage,
+    broker: BrokerId,
+) -> impl Iterator<Item = (TopicIdPartition, &PartitionImage)> {
+    let partitions = topic.topic_id_partitions().zip(&topic.partitions);
+    partitions.filter(move |(_, partition)| partition.replicas.contains(&broker))
+}
+
+/// The epoch of a registered broker, and the lowest epoch that its logs can have stored unless they
+/// are new or an old copy.
+pub(crate) fn log_epochs(image: &MetadataImage, broker: BrokerId) -> (i64, i64) {
+    let Some(broker) = image.broker(broker) else { return (-1, -1) };
+    let is_trusted = sabotage::is_on(Sabotage::TrustAnyDirectory);
+    (broker.epoch, if is_trusted { -1 } else { broker.unfenced_epoch })
+}

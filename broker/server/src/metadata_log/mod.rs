@@ -1,0 +1,53 @@
+//! The cluster's metadata: a log of records, and the image that results from them.
+//!
+//! The records and the image are values, which the crate [`varve_metadata`] defines.
+//!
+//! - [`store`]: the log on disk. `node`: this broker's member of the quorum. `planner`: plans
+//!   changes on the controller. `writer`: the thread that runs them.
+//! - `publisher`: creates logs, publishes the image and answers requests once changes are
+//!   committed. `reconcile`: makes logs and image agree when the broker starts.
+//! - [`handle`]: access for the rest of the broker. [`start`]: opens the metadata and starts it.
+//!
+//! Every broker has the log and applies it. The quorum's leader is the controller and decides
+//! changes; see [`varve_controller`]. Source: Kafka's KRaft (KIP-500, KIP-631).
+
+mod controller;
+mod exposition;
+mod gateway;
+pub mod handle;
+
+mod hosted;
+mod node;
+mod observer;
+mod pending_heartbeats;
+mod planner;
+mod producer_ids;
+mod publisher;
+mod queued_change;
+mod quorum_metrics;
+mod reconcile;
+mod replica_changes;
+mod roles;
+pub mod start;
+pub mod store;
+mod writer;
+
+#[cfg(test)]
+pub(crate) mod tests;
+
+pub use gateway::ControllerGateway;
+pub use handle::{EnsureTopicError, InternalTopic, MetadataHandle, MetadataUpdate};
+
+pub(crate) use hosted::log_epochs;
+pub use node::QuorumTransport;
+pub use observer::MetadataObserver;
+pub(crate) use producer_ids::ProducerIds;
+pub use publisher::{HostReady, MetadataPublisher};
+pub use reconcile::{ReconcileError, Reconciled, reconcile};
+pub(crate) use replica_changes::count_replica_changes;
+pub use start::{KAFKA_LISTENER, MetadataOptions, NoTransport, OpenedMetadata, StartedMetadata};
+pub use store::{
+    AppendError, LogOwner, METADATA_DIRECTORY, MetadataStore, OpenError, StoreOptions,
+};
+
+pub use writer::{MetadataWriter, QUORUM_TICK};

@@ -1,0 +1,299 @@
+//! Completes committed changes: creates and deletes logs, publishes the image, and answers
+//! requests.
+//!
+//! New logs are created before the image is published, so that clients never see a partition that
+//! is not ready. Logs are deleted after the image is published, so that clients never see a log
+//! that is partly deleted. Batches are completed one after the other.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tokio::sync::{mpsc, oneshot};
+use varve_controller::FailedLogs;
+use varve_metadata::{Delta, MetadataImage, TopicImage};
+use varve_partition::shard::PartitionHost;
+use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+use varve_runtime::clock;
+use varve_storage::LogConfig;
+
+use super::handle::{MetadataHandle, MetadataUpdate, Shared};
+use super::hosted::{hosted_logs, hosted_partitions, is_hosted, missing_logs};
+use super::node::Batch;
+use super::reconcile::{ReconcileError, Reconciled, reconcile};
+use super::roles::changed_roles;
+
+/// How many logs are created or deleted at once. Other work of their shards, such as appends, waits
+/// in the meantime.
+const LOGS_AT_ONCE_MAX: usize = 256;
+
+/// The publisher; its owner calls [`Self::run`] on a task of its own.
+pub struct MetadataPublisher {
+    pub(super) batches: mpsc::Receiver<Batch>,
+    pub(super) shared: Arc<Shared>,
+}
+
+/// Logs can be created from now on.
+pub struct HostReady {
+    /// Creates the logs.
+    pub host: Arc<dyn PartitionHost>,
+    /// Receives the result of [`reconcile`].
+    pub reconciled: oneshot::Sender<Result<Reconciled, ReconcileError>>,
+}
+
+impl MetadataPublisher {
+    /// Only publishes images until logs can be created. Then reconciles the logs with the image,
+    /// and completes batches until the writer has ended.
+    pub async fn run_from_start(
+        mut self,
+        handle: MetadataHandle,
+        mut ready: oneshot::Receiver<HostReady>,
+    ) {
+        let mut removed = BTreeSet::new();
+        loop {
+            tokio::select! {
+                biased;
+                ready = &mut ready => {
+                    // An error means that the broker failed to start.
+                    let Ok(HostReady { host, reconciled }) = ready else { return };
+                    let outcome = reconcile(&handle, &*host, &removed).await;
+                    drop(removed);
+                    let unmade = missing_logs(&handle.image(), &*host, handle.broker_id());
+                    drop(handle);
+                    // As above.
+                    let _ = reconciled.send(outcome);
+                    return self.run_with(host, unmade).await;
+                }
+                batch = self.batches.recv() => {
+                    let Some(batch) = batch else { return };
+                    let (previous, broker) = (self.shared.image.load_full(), self.shared.broker_id);
+                    removed.extend(removed_logs(&previous, &batch.image, &batch.delta, broker));
+                    publish(batch, &self.shared, &FailedLogs::new());
+                }
+            }
+        }
+    }
+
+    /// Completes batches until the writer has ended.
+    pub async fn run(self, host: Arc<dyn PartitionHost>) {
+        self.run_with(host, BTreeSet::new()).await;
+    }
+
+    async fn run_with(
+        mut self,
+        host: Arc<dyn PartitionHost>,
+        mut unmade: BTreeSet<TopicIdPartition>,
+    ) {
+        let mut is_complete = false;
+        loop {
+            if !is_complete && unmade.is_empty() {
+                is_complete = true;
+                host.report_complete().await;
+            }
+            tokio::select! {
+                biased;
+                batch = self.batches.recv() => {
+                    let Some(batch) = batch else { return };
+                    finish(batch, &self.shared, &*host, &mut unmade).await;
+                }
+                () = self.shared.retry_due.notified() => {
+                    retry(&self.shared, &*host, &mut unmade).await;
+                }
+            }
+        }
+    }
+}
+
+/// Completes a batch. `unmade` are logs that could not be created because the disk was full. The
+/// publisher tries again with every change of the metadata, and from time to time.
+async fn finish(
+    batch: Batch,
+    shared: &Shared,
+    host: &dyn PartitionHost,
+    unmade: &mut BTreeSet<TopicIdPartition>,
+) {
+    let previous = shared.image.load_full();
+    let (image, mut delta) = (Arc::clone(&batch.image), batch.delta.clone());
+    // Their roles were not taken either.
+    delta.partitions_changed.extend(unmade.iter().copied());
+    let failed = create_logs((&previous, &image), &delta, shared, host, unmade).await;
+    set_roles(&image, &delta, shared, host).await;
+    show(shared, &image, &delta);
+    delete_logs(&removed_logs(&previous, &image, &delta, shared.broker_id), host).await;
+    change_configs(&previous, &image, &delta, shared, host).await;
+    publish(batch, shared, &failed);
+}
+
+/// Tries again to create the logs in `unmade`.
+async fn retry(shared: &Shared, host: &dyn PartitionHost, unmade: &mut BTreeSet<TopicIdPartition>) {
+    let image = shared.image.load_full();
+    let partitions_changed = unmade.clone();
+    let mut delta = Delta { partitions_changed, ..Delta::default() };
+    create_logs((&image, &image), &delta, shared, host, unmade).await;
+    delta.partitions_changed.retain(|name| !unmade.contains(name));
+    if !delta.partitions_changed.is_empty() {
+        let count = delta.partitions_changed.len();
+        tracing::info!(logs = count, "created logs on retry");
+        set_roles(&image, &delta, shared, host).await;
+    }
+}
+
+/// Replaces the image that the rest of the broker reads.
+fn show(shared: &Shared, image: &Arc<MetadataImage>, delta: &Delta) {
+    if !delta.brokers.is_empty() {
+        shared.fenced_since.lock().on_image(image, clock::monotonic_ms());
+    }
+    shared.image.store(Arc::clone(image));
+}
+
+/// Notifies subscribers, and answers the requests.
+fn publish(batch: Batch, shared: &Shared, failed: &FailedLogs) {
+    let Batch { image, delta, index, complete } = batch;
+    show(shared, &image, &delta);
+    if !delta.is_empty() {
+        // An error means that there are no subscribers.
+        let _ = shared.updates.send(Arc::new(MetadataUpdate { image, delta }));
+    }
+    shared.applied.send_replace(index);
+    for change in complete {
+        change.complete(failed);
+    }
+}
+
+async fn create_logs(
+    (previous, image): (&MetadataImage, &MetadataImage),
+    delta: &Delta,
+    shared: &Shared,
+    host: &dyn PartitionHost,
+    unmade: &mut BTreeSet<TopicIdPartition>,
+) -> FailedLogs {
+    let tried = std::mem::take(unmade);
+    let is_new = |name: &&TopicIdPartition| {
+        !is_hosted(previous, name, shared.broker_id) || tried.contains(*name)
+    };
+    let moved_here = delta.partitions_changed.iter().filter(is_new);
+    let names = delta.partitions_created.iter().chain(moved_here).copied().collect();
+    let logs = hosted_logs(image, &names, shared.broker_id, &shared.fixed);
+    if logs.is_empty() {
+        return FailedLogs::new();
+    }
+    let names: Vec<_> = logs.iter().map(|log| log.partition).collect();
+    let mut results = Vec::with_capacity(names.len());
+    let mut rest = logs.into_iter();
+    loop {
+        let next: Vec<_> = rest.by_ref().take(LOGS_AT_ONCE_MAX).collect();
+        if next.is_empty() {
+            break;
+        }
+        results.extend(host.create(next).await);
+    }
+    let mut failed = FailedLogs::new();
+    for (partition, result) in names.iter().zip(results) {
+        if let Err(error) = result {
+            if !tried.contains(partition) {
+                tracing::error!(%partition, %error, "failed to create log, retrying");
+            }
+            unmade.insert(*partition);
+            failed.entry(partition.topic_id).or_insert_with(|| error.to_string());
+        }
+    }
+    failed
+}
+
+/// Sets roles before the image is published, so that this broker is ready when the image names it
+/// as the leader.
+async fn set_roles(
+    image: &MetadataImage,
+    delta: &Delta,
+    shared: &Shared,
+    host: &dyn PartitionHost,
+) {
+    let roles = changed_roles(image, delta, shared.broker_id, &shared.fixed);
+    if roles.is_empty() {
+        return;
+    }
+    let names: Vec<_> = roles.iter().map(|role| role.partition).collect();
+    for (partition, result) in names.iter().zip(host.set_roles(roles).await) {
+        if let Err(error) = result {
+            tracing::error!(%partition, %error, "failed to change replica role");
+        }
+    }
+}
+
+/// The logs of deleted topics, and of replicas that were moved away.
+fn removed_logs(
+    previous: &MetadataImage,
+    image: &MetadataImage,
+    delta: &Delta,
+    broker: BrokerId,
+) -> Vec<TopicIdPartition> {
+    let of_topic = |topic: &Arc<TopicImage>| {
+        hosted_partitions(topic, broker).map(|(name, _)| name).collect::<Vec<_>>()
+    };
+    let mut gone: Vec<_> = delta.topics_removed.iter().flat_map(of_topic).collect();
+    let moved_away = delta
+        .partitions_changed
+        .iter()
+        .filter(|name| is_hosted(previous, name, broker) && !is_hosted(image, name, broker));
+    gone.extend(moved_away.copied());
+    gone
+}
+
+async fn delete_logs(gone: &[TopicIdPartition], host: &dyn PartitionHost) {
+    for next in gone.chunks(LOGS_AT_ONCE_MAX) {
+        for (partition, result) in next.iter().zip(host.delete(next.to_vec()).await) {
+            if let Err(error) = result {
+                tracing::warn!(
+                    %partition, %error,
+                    "failed to delete log, retrying no later than at the next start"
+                );
+            }
+        }
+    }
+}
+
+async fn change_configs(
+    previous: &MetadataImage,
+    image: &MetadataImage,
+    delta: &Delta,
+    shared: &Shared,
+    host: &dyn PartitionHost,
+) {
+    let changed = changed_configs(previous, image, delta, shared);
+    if changed.is_empty() {
+        return;
+    }
+    let names: Vec<_> = changed.iter().map(|(partition, _)| *partition).collect();
+    for (partition, result) in names.iter().zip(host.set_config(changed).await) {
+        if let Err(error) = result {
+            tracing::warn!(
+                %partition, %error,
+                "failed to change log configuration, retrying at the next start"
+            );
+        }
+    }
+}
+
+fn changed_configs(
+    previous: &MetadataImage,
+    image: &MetadataImage,
+    delta: &Delta,
+    shared: &Shared,
+) -> Vec<(TopicIdPartition, LogConfig)> {
+    let topics: Vec<_> = if delta.broker_configs_changed {
+        image.topics().collect()
+    } else {
+        delta.topic_configs_changed.iter().filter_map(|id| image.topic_by_id(*id)).collect()
+    };
+    let before = previous.config_layers(Some(shared.broker_id), &shared.fixed);
+    let after = image.config_layers(Some(shared.broker_id), &shared.fixed);
+    let mut changed = Vec::new();
+    for topic in topics {
+        let Some(old) = previous.topic_by_id(topic.id) else { continue };
+        let config = after.log_config(&topic.configs);
+        if config != before.log_config(&old.configs) {
+            let here = hosted_partitions(topic, shared.broker_id);
+            changed.extend(here.map(|(name, _)| (name, config.clone())));
+        }
+    }
+    changed
+}

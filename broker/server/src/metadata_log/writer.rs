@@ -1,0 +1,251 @@
+//! The metadata thread: runs this broker's member of the quorum.
+//!
+//! It has its own thread because it waits for the disk. It takes all queued commands at once, so
+//! that many changes share one sync, and passes committed batches to the publisher (see
+//! [`super::publisher`]).
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{MissedTickBehavior, interval_at};
+use varve_controller::plan::plan_internal_replicas;
+use varve_controller::{
+    EnsureClusterId, GrowInternalTopics, Heartbeat, HeartbeatOutcome, Liveness, LivenessChange,
+};
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::BrokerId;
+use varve_replication::quorum::QuorumStatus;
+use varve_runtime::{clock, with_environment};
+
+use super::handle::{Command, Shared};
+use super::node::{Batch, Node, QuorumTransport};
+use super::pending_heartbeats::PendingHeartbeats;
+use super::queued_change::{QueuedChange, queued_by_controller};
+
+/// Between two ticks of the quorum's clock.
+pub const QUORUM_TICK: Duration = Duration::from_millis(50);
+/// Commands processed together.
+const BATCH_COMMANDS_MAX: usize = 256;
+/// A longer gap between two ticks means that the disk or the machine held the thread up.
+const STALL_MS_MAX: i64 = 500;
+/// Committed batches that may wait for the publisher before the quorum has to wait too.
+const BACKLOG_MAX: usize = 4_096;
+
+/// The state of the metadata thread. The owner calls [`Self::run`] on its own thread.
+pub struct MetadataWriter {
+    pub(super) commands: mpsc::Receiver<Command>,
+    /// This broker is the only member of the quorum, and needs no ticks.
+    pub(super) is_alone: bool,
+    pub(super) batches: mpsc::Sender<Batch>,
+    /// Batches that the publisher had no room for.
+    pub(super) backlog: VecDeque<Batch>,
+    pub(super) node: Node,
+    pub(super) transport: Arc<dyn QuorumTransport>,
+    /// The controller.
+    pub(super) controller: watch::Sender<Option<BrokerId>>,
+    pub(super) status: watch::Sender<Arc<QuorumStatus>>,
+    pub(super) liveness: Liveness,
+    /// The ID of this process.
+    pub(super) incarnation: u128,
+    pub(super) is_controller: bool,
+    /// Heartbeats whose responses are pending.
+    pub(super) pending_heartbeats: PendingHeartbeats,
+    /// Brokers whose processes have died and that are not fenced yet, as far as this broker knows.
+    pub(super) lost: BTreeMap<BrokerId, i64>,
+    /// When the last tick was seen.
+    pub(super) ticked_ms: i64,
+    pub(super) shared: Arc<Shared>,
+}
+
+impl MetadataWriter {
+    /// Runs until [`super::MetadataHandle::shutdown`] or until every handle is dropped. It blocks on
+    /// the disk, so it needs its own thread.
+    pub async fn run(mut self) {
+        let mut commands = Vec::with_capacity(BATCH_COMMANDS_MAX);
+        let mut ticks = interval_at((clock::now() + QUORUM_TICK).into(), QUORUM_TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while self.step(clock::monotonic_ms()).await {
+            if self.node.must_restart() {
+                tracing::error!("exiting to discard the metadata; start the broker again");
+                return with_environment(|environment| environment.exit());
+            }
+            let has_ticked = tokio::select! {
+                biased;
+                _ = ticks.tick(), if !self.is_alone => true,
+                count = self.commands.recv_many(&mut commands, BATCH_COMMANDS_MAX) => match count {
+                    0 => return,
+                    _ => false,
+                },
+            };
+            if has_ticked {
+                let queued = std::iter::from_fn(|| self.commands.try_recv().ok());
+                commands.extend(queued.take(BATCH_COMMANDS_MAX));
+            }
+            if !self.on_commands(&mut commands, has_ticked, clock::monotonic_ms()) {
+                return;
+            }
+        }
+    }
+
+    /// Does all pending work, first what the start has left. Returns false once the publisher has
+    /// ended.
+    async fn step(&mut self, now_ms: i64) -> bool {
+        if let Some(batch) = self.node.step(&*self.transport) {
+            self.shared.committed.store(Arc::clone(&batch.image));
+            self.backlog.push_back(batch);
+        }
+        if !self.forward_batches().await {
+            return false;
+        }
+        self.publish();
+        self.follow_role(now_ms);
+        self.pending_heartbeats.answer(self.node.confirmed());
+        true
+    }
+
+    /// Processes commands. Returns false on a stop command. Ticks that were missed because of a
+    /// slow disk count as one: a broker must not be fenced while its heartbeats wait in this queue.
+    fn on_commands(&mut self, commands: &mut Vec<Command>, has_ticked: bool, now_ms: i64) -> bool {
+        let input = std::mem::take(&mut *self.shared.priority_input.lock());
+        // These come before messages of the same brokers, and before anything that the quorum has
+        // to make durable first.
+        for (broker, log) in input.logs {
+            self.node.on_member_log(broker, &log);
+        }
+        for (broker, epoch) in input.lost {
+            self.node.on_peer_lost(broker);
+            self.lost.insert(broker, epoch);
+        }
+        self.lost.extend(self.node.take_restarted());
+        let mut changes = Vec::new();
+        let mut own_changes = Vec::new();
+        for command in commands.drain(..) {
+            match command {
+                Command::Change(change) => changes.push(change),
+                Command::Wake => {}
+                Command::Messages(from, messages) => self.node.on_messages(from, messages),
+                Command::Heartbeat(heartbeat, answer) => {
+                    self.lost.remove(&heartbeat.broker);
+                    let wants_shutdown = heartbeat.wants_shutdown;
+                    let (answered, change) = self.on_heartbeat(heartbeat, now_ms);
+                    own_changes.extend(change.map(queued_by_controller));
+                    self.pending_heartbeats.push(answered, wants_shutdown, answer);
+                }
+                Command::TransferLeadership(to) => self.node.transfer_leadership(to),
+                Command::ResignLeadership => self.node.resign_leadership(),
+                Command::Stop => return false,
+            }
+        }
+        if has_ticked {
+            // After the queued heartbeats, so that only brokers that sent none count as silent.
+            own_changes.extend(self.on_tick(now_ms));
+        }
+        if let Some(round) = self.pending_heartbeats.next_round() {
+            self.node.confirm(round.number, round.is_urgent);
+        }
+        own_changes.extend(self.fence_lost(now_ms).map(queued_by_controller));
+        changes.extend(own_changes);
+        self.node.on_changes(changes);
+        true
+    }
+
+    fn on_tick(&mut self, now_ms: i64) -> Vec<Box<dyn QueuedChange>> {
+        self.node.on_tick();
+        self.node.admit_registered();
+        let has_stalled = now_ms - self.ticked_ms > STALL_MS_MAX;
+        self.ticked_ms = now_ms;
+        let Some(image) = self.node.planned_image() else { return Vec::new() };
+        if has_stalled {
+            // Brokers are not fenced because this broker was slow.
+            self.liveness.on_elected(now_ms, image);
+        }
+        let changes = self.liveness.on_tick(now_ms, image).into_iter().map(queued_by_controller);
+        let is_new = image.cluster_id().is_empty();
+        let voter_count = self.status.borrow().membership.voters.len();
+        let may_grow = !plan_internal_replicas(image, &self.shared.fixed, voter_count).is_empty();
+        changes
+            .chain(is_new.then(|| queued_by_controller(EnsureClusterId)))
+            .chain(may_grow.then(|| queued_by_controller(GrowInternalTopics)))
+            .collect()
+    }
+
+    fn follow_role(&mut self, now_ms: i64) {
+        let leads = self.node.is_controller();
+        if leads && !self.is_controller {
+            if let Some(image) = self.node.planned_image() {
+                self.liveness.on_elected(now_ms, image);
+                if !image.brokers().any(|broker| broker.incarnation == self.incarnation) {
+                    self.liveness.on_elected_after_start(image);
+                }
+            }
+        } else if !leads && self.is_controller {
+            self.liveness.on_resigned();
+        }
+        if !leads {
+            self.pending_heartbeats.refuse();
+        }
+        self.is_controller = leads;
+    }
+
+    /// Fences brokers whose processes have died, if this broker is the controller. It may have
+    /// become the controller because of such a death.
+    fn fence_lost(&mut self, now_ms: i64) -> Option<LivenessChange> {
+        self.liveness.on_peers_lost(&mut self.lost, now_ms, self.node.planned_image()?)
+    }
+
+    fn on_heartbeat(
+        &mut self,
+        heartbeat: Heartbeat,
+        now_ms: i64,
+    ) -> (HeartbeatOutcome, Option<LivenessChange>) {
+        if let Some(image) = self.node.planned_image() {
+            let last = self.node.last_index();
+            return self.liveness.on_heartbeat(heartbeat, last, now_ms, image);
+        }
+        (HeartbeatOutcome::rejected(ErrorCode::NotController), None)
+    }
+
+    /// Passes batches to the publisher. Returns whether the publisher still runs. With several
+    /// voters this does not wait: a broker that creates many logs must keep sending heartbeats.
+    async fn forward_batches(&mut self) -> bool {
+        while let Some(batch) = self.backlog.pop_front() {
+            let status = Arc::clone(&self.status.borrow());
+            let members = &status.membership;
+            let is_alone = members.voters.len() + members.learners.len() <= 1;
+            if is_alone || self.backlog.len() >= BACKLOG_MAX {
+                if self.batches.send(batch).await.is_err() {
+                    return false;
+                }
+                continue;
+            }
+            match self.batches.try_send(batch) {
+                Ok(()) => {}
+                // The next tick tries again.
+                Err(TrySendError::Full(batch)) => {
+                    self.backlog.push_front(batch);
+                    return true;
+                }
+                Err(TrySendError::Closed(_)) => return false,
+            }
+        }
+        true
+    }
+
+    fn publish(&self) {
+        let controller = self.node.controller();
+        self.controller
+            .send_if_modified(|known| std::mem::replace(known, controller) != controller);
+        if self.node.is_unchanged(&self.status.borrow()) {
+            return;
+        }
+        let status = self.node.status();
+        let leader = status.role.leader;
+        if leader.is_some() && leader != self.status.borrow().role.leader {
+            self.shared.metrics.leader_changes.increment();
+        }
+        self.status.send_replace(Arc::new(status));
+    }
+}

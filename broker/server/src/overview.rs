@@ -1,0 +1,469 @@
+//! A summary of the cluster: the state of the brokers, under-replicated partitions, and whether a
+//! broker can be stopped safely. A broker creates it from its metadata, and the command line from
+//! responses. Both use the rules in this file.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+use varve_metadata::MetadataImage;
+use varve_metadata::topic_config::StaticConfig;
+
+/// The read-only configuration key of a broker that has its warnings, one in each line. It is
+/// missing if there are none.
+pub const WARNINGS: &str = "varve.warnings";
+
+/// The state of a cluster, as far as it is known.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClusterOverview {
+    /// The controller, if there is one.
+    pub controller: Option<i32>,
+    /// All registered brokers, sorted by ID.
+    pub brokers: Vec<BrokerOverview>,
+    /// The voters of the metadata quorum. Empty if they are not known.
+    pub voters: Vec<i32>,
+    /// All partitions, sorted by topic and partition number.
+    pub partitions: Vec<PartitionOverview>,
+}
+
+/// The state of one broker.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct BrokerOverview {
+    /// The broker ID.
+    pub id: i32,
+    /// The rack, which is the failure domain of the broker.
+    pub rack: Option<String>,
+    /// Whether the controller has fenced the broker.
+    pub is_fenced: bool,
+    /// Whether the broker is in maintenance.
+    pub is_draining: bool,
+    /// The warnings that the broker has reported; see [`WARNINGS`].
+    pub warnings: Vec<String>,
+}
+
+impl BrokerOverview {
+    /// The state as a single word.
+    #[must_use]
+    pub fn state(&self) -> &'static str {
+        match (self.is_fenced, self.is_draining) {
+            (true, _) => "down",
+            (false, true) => "maintenance",
+            (false, false) => "alive",
+        }
+    }
+
+    fn named_warnings(&self) -> impl Iterator<Item = String> {
+        self.warnings.iter().map(|warning| format!("broker {} {warning}", self.id))
+    }
+}
+
+/// The state of one partition.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PartitionOverview {
+    /// The name of the topic.
+    pub topic: String,
+    /// The partition number.
+    pub partition: i32,
+    /// The leader, if there is one.
+    pub leader: Option<i32>,
+    /// All replicas, with the preferred leader first.
+    pub replicas: Vec<i32>,
+    /// The in-sync replicas.
+    pub isr: Vec<i32>,
+    /// The eligible leader replicas (ELR): out of sync, but allowed to become leader (KIP-966).
+    pub eligible: Vec<i32>,
+    /// The replicas that a reassignment adds.
+    pub adding: Vec<i32>,
+    /// The replicas that a reassignment removes.
+    pub removing: Vec<i32>,
+    /// The `min.insync.replicas` of the topic.
+    pub min_insync_replicas: usize,
+    /// The `min.insync.domains` of the topic.
+    pub min_insync_domains: usize,
+}
+
+/// A state of a partition that operators monitor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PartitionState {
+    /// The partition has no leader, so clients can neither write nor read it.
+    Leaderless,
+    /// Some replicas are not in sync.
+    UnderReplicated,
+    /// Fewer replicas are in sync than `min.insync.replicas`. The partition rejects records with
+    /// `acks=all`.
+    UnderMinIsr,
+    /// Exactly `min.insync.replicas` replicas are in sync. If one more fails, the partition rejects
+    /// records with `acks=all`.
+    AtMinIsr,
+    /// The replicas are being reassigned.
+    Reassigning,
+    /// The leader is not the preferred replica.
+    NotPreferred,
+}
+
+impl PartitionState {
+    /// All states, with their names in metrics.
+    pub const ALL: [(Self, &'static str); 6] = [
+        (Self::Leaderless, "leaderless"),
+        (Self::UnderReplicated, "under_replicated"),
+        (Self::UnderMinIsr, "under_min_isr"),
+        (Self::AtMinIsr, "at_min_isr"),
+        (Self::Reassigning, "reassigning"),
+        (Self::NotPreferred, "not_preferred"),
+    ];
+}
+
+impl PartitionOverview {
+    /// Whether the partition is in this state. It may be in several states at once.
+    #[must_use]
+    pub fn is(&self, state: PartitionState) -> bool {
+        // A partition with a single replica is always at its minimum, so it is not reported.
+        let has_spare = self.replicas.len() > 1;
+        match state {
+            PartitionState::Leaderless => self.leader.is_none(),
+            PartitionState::UnderReplicated => {
+                let is_wanted = |id: &&i32| !self.adding.contains(id);
+                let mut wanted = self.replicas.iter().filter(is_wanted);
+                wanted.any(|id| !self.isr.contains(id))
+            }
+            PartitionState::UnderMinIsr => {
+                self.isr.len() < self.min_insync_replicas || self.leader.is_none()
+            }
+            PartitionState::AtMinIsr => has_spare && self.isr.len() == self.least(),
+            PartitionState::Reassigning => !self.adding.is_empty() || !self.removing.is_empty(),
+            PartitionState::NotPreferred => {
+                self.leader.is_some() && self.leader.as_ref() != self.replicas.first()
+            }
+        }
+    }
+
+    /// The number of replicas that must be in sync.
+    fn least(&self) -> usize {
+        self.min_insync_replicas.min(self.replicas.len()).max(1)
+    }
+
+    /// The partition's name, such as `orders/3`.
+    #[must_use]
+    pub fn name(&self) -> String {
+        format!("{}/{}", self.topic, self.partition)
+    }
+}
+
+/// The health of the cluster, with the reasons for each problem.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ClusterHealth {
+    /// The controller, if there is one.
+    pub controller: Option<i32>,
+    /// One sentence for each problem. Empty if the cluster is healthy.
+    pub reasons: Vec<String>,
+    /// One sentence for each condition that needs attention, but is not a problem.
+    pub warnings: Vec<String>,
+    /// Fenced brokers.
+    pub nodes_down: Vec<i32>,
+    /// Brokers in maintenance. This is not a problem.
+    pub in_maintenance: Vec<i32>,
+    /// Partitions without a leader.
+    pub leaderless: Vec<String>,
+    /// Partitions with replicas that are not in sync.
+    pub under_replicated: Vec<String>,
+    /// Partitions that reject records with `acks=all`.
+    pub under_min_isr: Vec<String>,
+}
+
+impl ClusterHealth {
+    /// Whether there is no problem.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        self.reasons.is_empty()
+    }
+
+    /// The JSON representation.
+    #[must_use]
+    pub fn json(&self) -> Value {
+        json!({
+            "healthy": self.is_healthy(),
+            "reasons": self.reasons,
+            "warnings": self.warnings,
+            "controller": self.controller,
+            "nodes_down": self.nodes_down,
+            "in_maintenance": self.in_maintenance,
+            "leaderless": self.leaderless,
+            "under_replicated": self.under_replicated,
+            "under_min_isr": self.under_min_isr,
+        })
+    }
+}
+
+/// Whether a broker can be stopped safely.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SafeToStopResult {
+    /// The broker ID.
+    pub broker: i32,
+    /// One sentence for each consequence of stopping the broker. Empty if there is none.
+    pub reasons: Vec<String>,
+    /// Partitions that would reject records with `acks=all`, or would have no leader.
+    pub partitions: Vec<String>,
+}
+
+impl SafeToStopResult {
+    /// Whether the broker can be stopped without consequences.
+    #[must_use]
+    pub fn is_safe(&self) -> bool {
+        self.reasons.is_empty()
+    }
+
+    /// The JSON representation.
+    #[must_use]
+    pub fn json(&self) -> Value {
+        json!({
+            "broker": self.broker,
+            "safe_to_stop": self.is_safe(),
+            "reasons": self.reasons,
+            "partitions": self.partitions,
+        })
+    }
+}
+
+impl ClusterOverview {
+    /// Creates the summary from a broker's metadata.
+    #[must_use]
+    pub fn of(
+        image: &MetadataImage,
+        fixed: &StaticConfig,
+        controller: Option<i32>,
+        voters: Vec<i32>,
+    ) -> Self {
+        let layers = image.config_layers(None, fixed);
+        let brokers = image.brokers().map(|broker| BrokerOverview {
+            id: broker.id.0,
+            rack: broker.rack.clone(),
+            is_fenced: broker.is_fenced,
+            is_draining: broker.is_draining,
+            warnings: Vec::new(),
+        });
+        let brokers = brokers.collect();
+        let mut partitions = Vec::with_capacity(image.partition_count());
+        for topic in image.topics_by_name() {
+            let least = layers.topic_values(&topic.configs).min_in_sync();
+            partitions.extend((0..).zip(&topic.partitions).map(|(index, partition)| {
+                let numbers = |ids: &[varve_protocol::vocabulary::BrokerId]| {
+                    ids.iter().map(|id| id.0).collect::<Vec<_>>()
+                };
+                PartitionOverview {
+                    topic: topic.name.to_string(),
+                    partition: index,
+                    leader: partition.leader.map(|leader| leader.0),
+                    replicas: numbers(&partition.replicas),
+                    isr: numbers(&partition.isr),
+                    eligible: numbers(&partition.elr),
+                    adding: numbers(&partition.adding),
+                    removing: numbers(&partition.removing),
+                    min_insync_replicas: least.replicas(partition.replication_factor()),
+                    min_insync_domains: least.domains(),
+                }
+            }));
+        }
+        Self { controller, brokers, voters, partitions }
+    }
+
+    /// Returns the partitions in this state.
+    pub fn in_state(&self, state: PartitionState) -> impl Iterator<Item = &PartitionOverview> {
+        self.partitions.iter().filter(move |partition| partition.is(state))
+    }
+
+    /// Checks the health of the cluster.
+    #[must_use]
+    pub fn health(&self) -> ClusterHealth {
+        let names = |state| self.in_state(state).map(PartitionOverview::name).collect::<Vec<_>>();
+        let brokers = |is_wanted: fn(&BrokerOverview) -> bool| {
+            let wanted = self.brokers.iter().filter(|broker| is_wanted(broker));
+            wanted.map(|broker| broker.id).collect::<Vec<_>>()
+        };
+        let mut health = ClusterHealth {
+            controller: self.controller,
+            reasons: Vec::new(),
+            warnings: self.brokers.iter().flat_map(BrokerOverview::named_warnings).collect(),
+            nodes_down: brokers(|broker| broker.is_fenced),
+            in_maintenance: brokers(|broker| !broker.is_fenced && broker.is_draining),
+            leaderless: names(PartitionState::Leaderless),
+            under_replicated: names(PartitionState::UnderReplicated),
+            under_min_isr: names(PartitionState::UnderMinIsr),
+        };
+        if health.controller.is_none() {
+            health.reasons.push("no active controller".to_owned());
+        }
+        let counts = [
+            (health.nodes_down.len(), "broker is down", "brokers are down"),
+            (health.leaderless.len(), "partition has no leader", "partitions have no leader"),
+            (
+                health.under_min_isr.len(),
+                "partition has too few in-sync replicas for acks=all",
+                "partitions have too few in-sync replicas for acks=all",
+            ),
+            (
+                health.under_replicated.len(),
+                "partition is under-replicated",
+                "partitions are under-replicated",
+            ),
+        ];
+        for (count, one, several) in counts.into_iter().filter(|(count, ..)| *count > 0) {
+            health.reasons.push(format!("{count} {}", if count == 1 { one } else { several }));
+        }
+        health
+    }
+
+    /// Checks whether a broker can be stopped. That is safe if each of its partitions keeps enough
+    /// in-sync replicas, in enough racks, for `acks=all`, and if the metadata quorum keeps its
+    /// majority. Returns `None` if the broker is not registered.
+    #[must_use]
+    pub fn safe_to_stop(&self, id: i32) -> Option<SafeToStopResult> {
+        self.brokers.iter().find(|broker| broker.id == id)?;
+        let mut verdict =
+            SafeToStopResult { broker: id, reasons: Vec::new(), partitions: Vec::new() };
+        let racks: BTreeMap<i32, Option<&str>> =
+            self.brokers.iter().map(|broker| (broker.id, broker.rack.as_deref())).collect();
+        for partition in self.partitions.iter().filter(|one| one.replicas.contains(&id)) {
+            let rest = partition.isr.iter().filter(|member| **member != id);
+            let domains: BTreeSet<_> =
+                rest.clone().map(|member| racks.get(member).copied().flatten()).collect();
+            let is_enough = rest.count() >= partition.least()
+                && domains.len() >= partition.min_insync_domains.max(1);
+            if !is_enough {
+                verdict.partitions.push(partition.name());
+            }
+        }
+        match verdict.partitions.len() {
+            0 => {}
+            1 => verdict.reasons.push(format!(
+                "partition {} would have too few in-sync replicas",
+                verdict.partitions[0]
+            )),
+            count => verdict
+                .reasons
+                .push(format!("{count} partitions would have too few in-sync replicas")),
+        }
+        if self.voters.contains(&id) && self.voters.len() > 1 {
+            let is_alive =
+                |voter: &&i32| self.brokers.iter().any(|one| one.id == **voter && !one.is_fenced);
+            let alive = self.voters.iter().filter(is_alive).filter(|voter| **voter != id).count();
+            let majority = self.voters.len() / 2 + 1;
+            if alive < majority {
+                verdict.reasons.push(format!(
+                    "only {alive} of {} voters of the metadata quorum would be alive; {majority} \
+                     are needed",
+                    self.voters.len()
+                ));
+            }
+        }
+        Some(verdict)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A test partition: replicas, in-sync replicas, leader, and `min.insync.replicas`.
+    type Described<'a> = (&'a [i32], &'a [i32], Option<i32>, usize);
+
+    fn overview(partitions: &[Described<'_>]) -> ClusterOverview {
+        let broker = |id: i32| BrokerOverview {
+            id,
+            rack: Some(format!("r{id}")),
+            ..BrokerOverview::default()
+        };
+        let partition = |(index, one): (i32, &Described<'_>)| {
+            let (replicas, isr, leader, least) = *one;
+            PartitionOverview {
+                topic: "t".to_owned(),
+                partition: index,
+                leader,
+                replicas: replicas.to_vec(),
+                isr: isr.to_vec(),
+                min_insync_replicas: least,
+                min_insync_domains: 1,
+                ..PartitionOverview::default()
+            }
+        };
+        ClusterOverview {
+            controller: Some(1),
+            brokers: (1..=3).map(broker).collect(),
+            voters: vec![1, 2, 3],
+            partitions: (0..).zip(partitions).map(partition).collect(),
+        }
+    }
+
+    #[test]
+    fn a_minimum_above_the_number_of_replicas_is_not_healthy() {
+        assert_eq!(overview(&[(&[2], &[2], Some(2), 2)]).health().under_min_isr.len(), 1);
+    }
+
+    #[test]
+    fn a_whole_cluster_is_healthy() {
+        let overview = overview(&[(&[1, 2, 3], &[3, 2, 1], Some(1), 2), (&[2], &[2], Some(2), 1)]);
+        assert_eq!(overview.health().reasons, [""; 0]);
+        assert_eq!(overview.in_state(PartitionState::AtMinIsr).count(), 0);
+    }
+
+    #[test]
+    fn health_reports_all_problems() {
+        let mut overview = overview(&[
+            (&[1, 2, 3], &[1, 2], Some(2), 2),
+            (&[1, 2, 3], &[1], Some(1), 2),
+            (&[3], &[3], None, 1),
+        ]);
+        overview.brokers[2].is_fenced = true;
+        overview.brokers[1].is_draining = true;
+        let health = overview.health();
+        assert_eq!(
+            health.reasons,
+            [
+                "1 broker is down",
+                "1 partition has no leader",
+                "2 partitions have too few in-sync replicas for acks=all",
+                "2 partitions are under-replicated"
+            ]
+        );
+        assert_eq!((health.nodes_down, health.in_maintenance), (vec![3], vec![2]));
+        assert_eq!(health.under_replicated, ["t/0", "t/1"]);
+        assert_eq!(health.leaderless, ["t/2"]);
+        let names = |state| overview.in_state(state).map(|one| one.partition).collect::<Vec<_>>();
+        assert_eq!(names(PartitionState::AtMinIsr), [0]);
+        assert_eq!(names(PartitionState::NotPreferred), [0]);
+    }
+
+    #[test]
+    fn a_replica_that_is_being_added_is_not_missed() {
+        let mut overview = overview(&[(&[3, 1, 2], &[1, 2], Some(1), 2)]);
+        overview.partitions[0].adding = vec![3];
+        overview.partitions[0].removing = vec![1];
+        assert!(overview.health().is_healthy());
+        assert_eq!(overview.in_state(PartitionState::Reassigning).count(), 1);
+    }
+
+    #[test]
+    fn a_broker_may_stop_while_enough_others_are_in_sync() {
+        let mut overview =
+            overview(&[(&[1, 2, 3], &[1, 2, 3], Some(1), 2), (&[2, 3], &[2, 3], Some(2), 1)]);
+        assert!(overview.safe_to_stop(1).unwrap().is_safe());
+        assert_eq!(overview.safe_to_stop(9), None);
+        overview.partitions[0].isr = vec![1, 2];
+        assert_eq!(overview.safe_to_stop(1).unwrap().partitions, ["t/0"]);
+        assert_eq!(overview.safe_to_stop(2).unwrap().partitions, ["t/0"]);
+        // The two remaining replicas are in the same rack.
+        overview.partitions[0].isr = vec![1, 2, 3];
+        overview.partitions[0].min_insync_domains = 2;
+        overview.brokers[1].rack = Some("r3".to_owned());
+        assert_eq!(overview.safe_to_stop(1).unwrap().partitions, ["t/0"]);
+        assert!(overview.safe_to_stop(2).unwrap().is_safe());
+    }
+
+    #[test]
+    fn the_quorum_keeps_its_majority() {
+        let mut overview = overview(&[]);
+        assert!(overview.safe_to_stop(1).unwrap().is_safe());
+        overview.brokers[2].is_fenced = true;
+        let verdict = overview.safe_to_stop(1).unwrap();
+        assert!(verdict.reasons[0].starts_with("only 1 of 3 voters"), "{verdict:?}");
+        assert!(overview.safe_to_stop(3).unwrap().is_safe());
+    }
+}

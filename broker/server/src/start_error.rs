@@ -1,0 +1,70 @@
+//! Why a broker cannot start.
+
+use std::net::SocketAddr;
+
+use thiserror::Error;
+use varve_controller::ChangeError;
+use varve_net::listener;
+use varve_net::peers::TrustError;
+use varve_partition::shard::ShardError;
+use varve_storage::DataDirError;
+
+use crate::metadata_log::{OpenError, ReconcileError};
+
+/// Why a broker cannot start.
+#[derive(Debug, Error)]
+pub enum StartError {
+    /// The data directory cannot be used.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// The broker cannot listen on an address.
+    #[error("failed to listen on {address} ({key}): {source}")]
+    Bind {
+        /// The configuration key of the address.
+        key: &'static str,
+        /// The address.
+        address: SocketAddr,
+        /// The error.
+        source: std::io::Error,
+    },
+    /// The TLS certificate of the Kafka listener cannot be used.
+    #[error("listeners.kafka.tls: {0}")]
+    Tls(#[from] listener::TlsError),
+    /// The QUIC port of a listener cannot be opened.
+    #[error("{listener}.quic: {source}")]
+    Quic {
+        /// The configuration section of the listener.
+        listener: &'static str,
+        /// The error.
+        source: Box<listener::QuicError>,
+    },
+    /// The certificates for connections between brokers cannot be used.
+    #[error(transparent)]
+    Trust(#[from] TrustError),
+    /// The metadata log cannot be opened.
+    #[error(transparent)]
+    Metadata(#[from] OpenError),
+    /// The broker cannot be registered in the metadata.
+    #[error(transparent)]
+    Register(#[from] ChangeError),
+    /// The broker cannot join the cluster.
+    #[error(transparent)]
+    Join(#[from] JoinError),
+    /// The logs cannot be opened.
+    #[error(transparent)]
+    Shards(#[from] ShardError),
+    /// The metadata and the logs on disk contradict each other.
+    #[error(transparent)]
+    Reconcile(#[from] ReconcileError),
+    /// The system cannot start another thread or runtime.
+    #[error("failed to start a thread: {0}")]
+    Thread(#[from] std::io::Error),
+}
+
+/// Why a broker could not join its cluster.
+#[derive(Debug, Error)]
+pub enum JoinError {
+    /// The controller rejected it.
+    #[error("the cluster rejected this broker: {0}")]
+    Refused(String),
+}
