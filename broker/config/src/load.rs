@@ -217,17 +217,29 @@ impl Sources {
                 key,
                 &Raw::Word(value.clone()),
                 Origin::Flag(flag.clone()),
-                (place.clone(), place),
+                Locations::both(place),
             );
         }
         loader.finish()
     }
 }
 
+/// Where a key and its value are written.
+struct Locations {
+    key: Place,
+    value: Place,
+}
+
+impl Locations {
+    fn both(place: Place) -> Self {
+        Self { key: place.clone(), value: place }
+    }
+}
+
 struct Loader {
     config: BrokerConfig,
     origins: BTreeMap<String, Origin>,
-    places: BTreeMap<String, Place>,
+    locations: BTreeMap<String, Place>,
     problems: Vec<Problem>,
     names: Vec<String>,
 }
@@ -237,7 +249,7 @@ impl Loader {
         Self {
             config: BrokerConfig::default(),
             origins: BTreeMap::new(),
-            places: BTreeMap::new(),
+            locations: BTreeMap::new(),
             problems,
             names: BrokerConfig::keys().into_iter().map(|key| key.name).collect(),
         }
@@ -266,7 +278,7 @@ impl Loader {
                 Place::Named(_) => 0,
             };
             let origin = Origin::File { file: file.to_owned(), line };
-            self.assign(&key, &raw, origin, (key_place, value_place));
+            self.assign(&key, &raw, origin, Locations { key: key_place, value: value_place });
         }
     }
 
@@ -294,7 +306,7 @@ impl Loader {
             None => (key(stem), value.to_owned()),
         };
         let origin = Origin::Env(name.to_owned());
-        self.assign(&key, &Raw::Word(value), origin, (place.clone(), place));
+        self.assign(&key, &Raw::Word(value), origin, Locations::both(place));
     }
 
     fn set_argument(&mut self, set: &str) {
@@ -302,7 +314,7 @@ impl Loader {
         match set.split_once('=') {
             Some((key, value)) => {
                 let value = value.trim().trim_matches('"').to_owned();
-                self.assign(key.trim(), &Raw::Word(value), Origin::Set, (place.clone(), place));
+                self.assign(key.trim(), &Raw::Word(value), Origin::Set, Locations::both(place));
             }
             None => self.problems.push(Problem {
                 code: "VV0101",
@@ -313,33 +325,27 @@ impl Loader {
         }
     }
 
-    fn assign(
-        &mut self,
-        key: &str,
-        raw: &Raw,
-        origin: Origin,
-        (key_place, value_place): (Place, Place),
-    ) {
+    fn assign(&mut self, key: &str, raw: &Raw, origin: Origin, locations: Locations) {
         let path: Vec<&str> = key.split('.').collect();
         match self.config.set(&path, raw) {
             Ok(()) => {
                 self.origins.insert(key.to_owned(), origin);
-                self.places.insert(key.to_owned(), value_place);
+                self.locations.insert(key.to_owned(), locations.value);
             }
             Err(SetError::Unknown) => {
-                let problem = self.unknown(key, raw, key_place);
+                let problem = self.unknown(key, raw, locations.key);
                 self.problems.push(problem);
             }
             Err(SetError::IsSection) => self.problems.push(Problem {
                 code: "VV0103",
                 message: format!("`{key}` is a section, not a key"),
-                place: key_place,
+                place: locations.key,
                 help: Some(format!("use one of its keys: {}", self.keys_below(key).join(", "))),
             }),
             Err(SetError::Expected(expected)) => self.problems.push(Problem {
                 code: "VV0103",
                 message: format!("invalid value {raw} for `{key}`: expected {expected}"),
-                place: value_place,
+                place: locations.value,
                 help: None,
             }),
         }
@@ -376,7 +382,7 @@ impl Loader {
     fn finish(mut self) -> Result<Loaded, ConfigError> {
         for (key, message) in self.config.invalid_values() {
             let place = self
-                .places
+                .locations
                 .get(key)
                 .cloned()
                 .unwrap_or_else(|| Place::Named(format!("the default of {key}")));

@@ -58,7 +58,8 @@ impl ClusterClock {
     /// than half of `broker_count` brokers agree on one.
     pub fn on_heartbeat(
         &self,
-        (broker, wall): (BrokerId, Option<TimestampMs>),
+        broker: BrokerId,
+        wall: Option<TimestampMs>,
         broker_count: usize,
         now_ms: i64,
     ) -> Option<TimestampMs> {
@@ -138,7 +139,7 @@ mod tests {
         let clock = ClusterClock::default();
         let mut time = None;
         for (id, wall) in (1..).zip(walls) {
-            time = clock.on_heartbeat((BrokerId(id), Some(TimestampMs(*wall))), broker_count, 7);
+            time = clock.on_heartbeat(BrokerId(id), Some(TimestampMs(*wall)), broker_count, 7);
         }
         assert_eq!(time, expected.map(TimestampMs));
     }
@@ -159,7 +160,7 @@ mod tests {
     fn a_silent_broker_does_not_count() {
         let clock = ClusterClock::default();
         let beat = |id, now_ms| {
-            clock.on_heartbeat((BrokerId(id), Some(TimestampMs(RIGHT + now_ms))), 3, now_ms)
+            clock.on_heartbeat(BrokerId(id), Some(TimestampMs(RIGHT + now_ms)), 3, now_ms)
         };
         assert_eq!(beat(1, 0), None);
         assert_eq!(beat(2, 1_000), Some(TimestampMs(RIGHT + 1_000)));

@@ -12,11 +12,13 @@ use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio_rustls::TlsAcceptor;
 use varve_runtime::log_rate_limit::LogRateLimit;
+use varve_runtime::memory::Memory;
 use varve_runtime::memory::MemoryBudget;
 use varve_runtime::metrics::{Metrics, RejectReason, TransportKind};
 use varve_runtime::spawn::{self, Tasks};
 use varve_runtime::{Acceptor, Socket, set_keepalive};
 
+use super::connection::Client;
 use super::connection::{self, Shared};
 use super::open_connection::OpenConnection;
 use super::quic::{IncomingConnection, QuicError, QuicPort};
@@ -93,20 +95,38 @@ impl Listener {
     }
 }
 
-/// Serves connections until `shutdown` resolves. Then sends the pending responses, for at most
-/// `shutdown_max`, and returns.
+/// The resources of a listener.
+#[derive(Debug)]
+pub struct ServeOptions {
+    pub limits: ServerLimits,
+    pub memory: ServerMemory,
+    pub metrics: Arc<Metrics>,
+    /// How long a shutdown waits for pending responses.
+    pub shutdown_max: Duration,
+}
+
+impl ServeOptions {
+    /// The options of the listener for other brokers.
+    #[must_use]
+    pub fn between_brokers(memory: &Memory, metrics: Arc<Metrics>) -> Self {
+        let (limits, memory) =
+            (ServerLimits::BETWEEN_BROKERS, ServerMemory::between_brokers(memory));
+        Self { limits, memory, metrics, shutdown_max: Duration::ZERO }
+    }
+}
+
+/// Serves connections until `shutdown` resolves. Then sends the pending responses, and returns.
 ///
 /// # Errors
 /// [`ListenerStopped`].
 pub async fn serve<S: Service>(
     listener: Listener,
     service: S,
-    (limits, memory): (ServerLimits, ServerMemory),
-    metrics: Arc<Metrics>,
+    options: ServeOptions,
     shutdown: impl Future<Output = ()>,
-    shutdown_max: Duration,
 ) -> Result<(), ListenerStopped> {
     let Listener { mut tcp, tls, quic, uses_keepalive } = listener;
+    let ServeOptions { limits, memory, metrics, shutdown_max } = options;
     let bound = tcp.local_addr().map_err(ListenerStopped)?;
     let tls = tls.map(Arc::new);
     let rejection_log_limit = LogRateLimit::new(LOGGED_REJECTIONS_MAX);
@@ -121,35 +141,35 @@ pub async fn serve<S: Service>(
     let mut shutdown = std::pin::pin!(shutdown);
     loop {
         tokio::select! {
-        biased;
-                    () = &mut shutdown => break,
-                    accepted = poll_fn(|context| tcp.poll_accept(context)) => match accepted {
-                        Ok((socket, remote)) => {
-                            let Some(slot) = take_slot(&slots, &shared, remote) else { continue };
-                            let Ok(local) = prepare(&socket, uses_keepalive) else { continue };
-                            let tls = tls.clone();
-                            let stop = stopped.clone();
-                            let peer = Peer { remote, local: local.unwrap_or(bound), transport: TransportKind::Tcp };
-                            let served = serve_tcp(Arc::clone(&shared), socket, peer, tls, slot, stop);
-                            connections.spawn("connection", served);
-                        }
-                        Err(error) if is_transient(&error) => tokio::time::sleep(ACCEPT_PAUSE).await,
-                        Err(error) => return Err(ListenerStopped(error)),
-                    },
-                    incoming = accept_quic(quic.as_ref()) => {
-                        let (Some(incoming), Some(quic)) = (incoming, &quic) else {
-                            return Err(ListenerStopped(io::Error::other("the QUIC port's socket failed")));
-                        };
-                        let Some(slot) = take_slot(&slots, &shared, incoming.remote()) else {
-                            incoming.refuse();
-                            continue;
-                        };
-                        let local = quic.local_addr().map_err(ListenerStopped)?;
-                        let served =
-                            incoming.serve(Arc::clone(&shared), Arc::clone(&slots), local, stopped.clone());
-                        connections.spawn("QUIC connection", async move { let _slot = slot; served.await });
-                    }
+            biased;
+            () = &mut shutdown => break,
+            accepted = poll_fn(|context| tcp.poll_accept(context)) => match accepted {
+                Ok((socket, remote)) => {
+                    let Some(slot) = take_slot(&slots, &shared, remote) else { continue };
+                    let Ok(local) = prepare(&socket, uses_keepalive) else { continue };
+                    let tls = tls.clone();
+                    let stop = stopped.clone();
+                    let peer = Peer { remote, local: local.unwrap_or(bound), transport: TransportKind::Tcp };
+                    let served = serve_tcp(Arc::clone(&shared), socket, peer, tls, slot, stop);
+                    connections.spawn("connection", served);
                 }
+                Err(error) if is_transient(&error) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                Err(error) => return Err(ListenerStopped(error)),
+            },
+            incoming = accept_quic(quic.as_ref()) => {
+                let (Some(incoming), Some(quic)) = (incoming, &quic) else {
+                    return Err(ListenerStopped(io::Error::other("the QUIC port's socket failed")));
+                };
+                let Some(slot) = take_slot(&slots, &shared, incoming.remote()) else {
+                    incoming.refuse();
+                    continue;
+                };
+                let local = quic.local_addr().map_err(ListenerStopped)?;
+                let served =
+                    incoming.serve(Arc::clone(&shared), Arc::clone(&slots), local, stopped.clone());
+                connections.spawn("QUIC connection", async move { let _slot = slot; served.await });
+            }
+        }
     }
     drop(tcp);
     stop.send_replace(true);
@@ -229,10 +249,10 @@ async fn serve_tcp<S: Service>(
 ) {
     let secured = match (tls, socket) {
         (Some(port), Socket::Tcp(stream)) => tokio::select! {
-        biased;
-                    _ = stop.wait_for(|stop| *stop) => return,
-                    secured = port.secure(stream, shared.limits.idle) => secured,
-                },
+            biased;
+            _ = stop.wait_for(|stop| *stop) => return,
+            secured = port.secure(stream, shared.limits.idle) => secured,
+        },
         (_, socket) => Ok(Secured::Plain(socket)),
     };
     match secured {
@@ -244,9 +264,9 @@ async fn serve_tcp<S: Service>(
             let _open = OpenConnection::new(&shared.metrics, TransportKind::Tls, slot);
             let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             let peer = Peer { transport: TransportKind::Tls, ..peer };
-            let peer = (peer, shown.map(|shown| shown.clone().into_owned()));
+            let session = shared.service.open(&peer, shown.map(|shown| shown.clone().into_owned()));
             let (incoming, outgoing) = tokio::io::split(stream);
-            connection::run(shared, incoming, outgoing, peer, stop).await;
+            connection::run(shared, incoming, outgoing, Client::pinned(peer, session), stop).await;
         }
         Err(reason) => {
             if let Some(suppressed) = shared.on_rejected(RejectReason::Handshake) {

@@ -17,6 +17,7 @@ use varve_runtime::spawn::Tasks;
 use varve_runtime::{Executor, Socket, clock};
 
 use super::frame_reader::{Frame, FrameError, FrameReader};
+use super::transfer_progress::Transferred;
 use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress};
 use super::transport::{Incoming, Outgoing};
 use super::{
@@ -113,16 +114,30 @@ const SMALL_RESPONSE_BYTES: u64 = 2 << 10;
 /// How long closing the write side of a connection may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The other end of a connection. It outlives a move to another executor.
+pub(super) struct Client<S: Service> {
+    peer: Peer,
+    session: S::Session,
+    /// Whether the connection can continue on another executor.
+    can_move: bool,
+}
+
+impl<S: Service> Client<S> {
+    /// A client whose connection stays on its executor.
+    pub(super) fn pinned(peer: Peer, session: S::Session) -> Self {
+        Self { peer, session, can_move: false }
+    }
+}
+
 /// Serves one connection until it closes, then logs the reason once.
 pub(super) async fn run<S: Service>(
     shared: Arc<Shared<S>>,
     incoming: impl Incoming,
     outgoing: impl Outgoing,
-    (peer, shown): (Peer, PeerCertificate),
+    mut client: Client<S>,
     stop: tokio::sync::watch::Receiver<bool>,
 ) {
-    let mut session = shared.service.open(&peer, shown);
-    run_session(&shared, incoming, outgoing, (peer, &mut session, false), stop).await;
+    run_session(&shared, incoming, outgoing, &mut client, stop).await;
 }
 
 /// Like [`run`], without TLS and QUIC. The service can move the connection to another executor.
@@ -132,26 +147,26 @@ pub(super) async fn run_plain<S: Service>(
     peer: Peer,
     stop: tokio::sync::watch::Receiver<bool>,
 ) {
-    let mut session = shared.service.open(&peer, None);
-    let connection = (peer, &mut session, true);
+    let mut client = Client { peer, session: shared.service.open(&peer, None), can_move: true };
     let mut moved = Tasks::new();
     match socket {
         Socket::Tcp(stream) => {
-            let next = run_session(&shared, &stream, &stream, connection, stop.clone()).await;
+            let next = run_session(&shared, &stream, &stream, &mut client, stop.clone()).await;
             let (Some(executor), Ok(stream)) = (next, stream.into_std()) else { return };
             moved.spawn_on(&*executor, "connection", async move {
                 // This registers the socket with the other thread. If it fails, the peer connects
                 // again.
                 let Ok(stream) = TcpStream::from_std(stream) else { return };
-                run_session(&shared, &stream, &stream, (peer, &mut session, false), stop).await;
+                run_session(&shared, &stream, &stream, &mut client, stop).await;
             });
         }
         Socket::Memory(stream) => {
             let (mut incoming, mut outgoing) = tokio::io::split(stream);
-            let next = run_session(&shared, &mut incoming, &mut outgoing, connection, stop.clone());
+            let next =
+                run_session(&shared, &mut incoming, &mut outgoing, &mut client, stop.clone());
             let Some(executor) = next.await else { return };
             moved.spawn_on(&*executor, "connection", async move {
-                run_session(&shared, incoming, outgoing, (peer, &mut session, false), stop).await;
+                run_session(&shared, incoming, outgoing, &mut client, stop).await;
             });
         }
     }
@@ -163,11 +178,11 @@ async fn run_session<S: Service>(
     shared: &Shared<S>,
     incoming: impl Incoming,
     mut outgoing: impl Outgoing,
-    (peer, session, can_move): (Peer, &mut S::Session, bool),
+    client: &mut Client<S>,
     stop: tokio::sync::watch::Receiver<bool>,
 ) -> Option<Arc<dyn Executor>> {
-    let mut connection = Connection::new(shared, incoming, &mut outgoing, (peer, session));
-    connection.can_move = can_move;
+    let peer = client.peer;
+    let mut connection = Connection::new(shared, incoming, &mut outgoing, client);
     let span = tracing::debug_span!("connection", remote_addr = %peer.remote);
     let ended = match connection.serve(stop).instrument(span).await {
         Ok(executor) => return Some(executor),
@@ -218,8 +233,10 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         shared: &'a Shared<S>,
         incoming: R,
         outgoing: &'a mut W,
-        (peer, session): (Peer, &'a mut S::Session),
+        client: &'a mut Client<S>,
     ) -> Self {
+        // A connection moves at most once.
+        let (peer, can_move) = (client.peer, std::mem::take(&mut client.can_move));
         let reader = FrameReader::new(
             incoming,
             &shared.memory.requests,
@@ -229,8 +246,8 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         Self {
             shared,
             peer,
-            session,
-            can_move: false,
+            session: &mut client.session,
+            can_move,
             reader,
             outgoing,
             waiting: VecDeque::new(),
@@ -404,7 +421,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                 let is_short = memory.responses.is_short() || self.reader.holds_contended_memory();
                 match transfer_progress.check_progress(
                     now_ms,
-                    (moved, answer.len as u64),
+                    Transferred { done: moved, whole: answer.len as u64 },
                     limits.transfer,
                     is_short,
                 ) {

@@ -22,6 +22,7 @@ use varve_runtime::memory::{MemoryBudget, MemoryPermit, RequestReservation, buff
 use varve_runtime::metrics::Counter;
 
 use super::ServerLimits;
+use super::transfer_progress::Transferred;
 use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress};
 use super::transport::Incoming;
 use super::wake_threshold::{self, EVERY_BYTE};
@@ -270,7 +271,7 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
             }
             check_timer.as_mut().reset(Instant::from(clock::now()) + CHECK_INTERVAL);
             let (now_ms, arrived) = (clock::monotonic_ms(), self.buffer.len());
-            let moved = (arrived as u64, wanted as u64);
+            let moved = Transferred { done: arrived as u64, whole: wanted as u64 };
             let transfer = self.limits.transfer;
             let is_short =
                 self.limits.closes_slow_peers && self.arrival.is_some() && self.budget.is_short();

@@ -46,7 +46,7 @@ use bytes::Bytes;
 use varve_protocol::wire::EncodedFrame;
 use varve_runtime::Executor;
 
-pub use accept::{Listener, ListenerStopped, serve};
+pub use accept::{Listener, ListenerStopped, ServeOptions, serve};
 pub use certificate::Certificate;
 pub use certificate::TlsError;
 pub(crate) use certificate::authorities;

@@ -23,6 +23,7 @@ use varve_runtime::metrics::{RejectReason, TransportKind};
 use varve_runtime::spawn::Tasks;
 
 use super::certificate::TlsError;
+use super::connection::Client;
 use super::connection::{self, Shared};
 use super::open_connection::OpenConnection;
 use super::tls::{HANDSHAKE_TIMEOUT, Tls};
@@ -216,11 +217,11 @@ impl IncomingConnection {
             // The client's address may have changed since the handshake.
             let remote = connection.remote_address();
             let peer = Peer { remote, local, transport: TransportKind::Quic };
-            let peer = (peer, shown.clone());
+            let client = Client::pinned(peer, shared.service.open(&peer, shown.clone()));
             let (shared, stop) = (Arc::clone(&shared), stop.clone());
             streams.spawn("connection", async move {
                 let _open = open;
-                connection::run(shared, incoming, outgoing, peer, stop).await;
+                connection::run(shared, incoming, outgoing, client, stop).await;
             });
         };
         streams.join_all().await;

@@ -99,12 +99,13 @@ fn with_memory(
     memory: ServerMemory,
     client: impl FnOnce(SocketAddr) + Send + 'static,
 ) -> Arc<Metrics> {
-    with_service(Echo, (limits, memory), client)
+    with_service(Echo, limits, memory, client)
 }
 
 fn with_service(
     service: impl Service,
-    limits: (ServerLimits, ServerMemory),
+    limits: ServerLimits,
+    memory: ServerMemory,
     client: impl FnOnce(SocketAddr) + Send + 'static,
 ) -> Arc<Metrics> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -122,10 +123,8 @@ fn with_service(
         serve(
             Listener::new(Box::new(listener)),
             service,
-            limits,
-            served,
+            ServeOptions { limits, memory, metrics: served, shutdown_max: Duration::from_secs(5) },
             shutdown,
-            Duration::from_secs(5),
         )
         .await
         .unwrap();
@@ -358,9 +357,10 @@ fn connections_are_accepted_while_the_disk_hangs() {
             responses: MemoryBudget::new(1 << 20),
         };
         let listener = Listener::new(Box::new(tcp)).with_tls(tls, true);
-        let (limits, metrics) = ((limits(), memory), Arc::new(Metrics::new()));
+        let (metrics, shutdown_max) = (Arc::new(Metrics::new()), Duration::from_secs(5));
+        let options = ServeOptions { limits: limits(), memory, metrics, shutdown_max };
         let shutdown = async { drop(is_done.await) };
-        serve(listener, Echo, limits, metrics, shutdown, Duration::from_secs(5)).await.unwrap();
+        serve(listener, Echo, options, shutdown).await.unwrap();
         client.unwrap().join().unwrap();
     });
 }
@@ -372,7 +372,7 @@ fn a_connection_continues_on_the_runtime_that_the_service_chooses() {
     let memory = || MemoryBudget::new(1 << 20);
     let memory = ServerMemory { requests: memory(), responses: memory() };
     let service = Moving(other.handle().clone());
-    with_service(service, (limits(), memory), |address| {
+    with_service(service, limits(), memory, |address| {
         let mut stream = connect(address);
         for is_moved in [0, 1, 1] {
             // The second frame is larger than the first buffer of a connection.

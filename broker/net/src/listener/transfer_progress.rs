@@ -29,6 +29,13 @@ pub(super) enum TransferError {
     TooSlow,
 }
 
+/// `done` of `whole` bytes are complete.
+#[derive(Clone, Copy)]
+pub(super) struct Transferred {
+    pub(super) done: u64,
+    pub(super) whole: u64,
+}
+
 impl TransferProgress {
     pub(super) fn begin(now_ms: i64) -> TransferProgress {
         TransferProgress { began_ms: now_ms, moved_ms: now_ms, done: 0 }
@@ -50,15 +57,14 @@ impl TransferProgress {
         now_ms - self.moved_ms >= CHECK_INTERVAL.as_millis().try_into().unwrap_or(i64::MAX)
     }
 
-    /// Checks a transfer of which `done` of `whole` bytes are complete. `is_short` means that other
-    /// requests wait for memory.
+    /// Checks a transfer. `is_short` means that other requests wait for memory.
     ///
     /// # Errors
     /// [`TransferError`].
     pub(super) fn check_progress(
         &mut self,
         now_ms: i64,
-        (done, whole): (u64, u64),
+        Transferred { done, whole }: Transferred,
         transfer: Duration,
         is_short: bool,
     ) -> Result<(), TransferError> {
@@ -93,7 +99,7 @@ mod tests {
         let mut transfer_progress = TransferProgress::begin(0);
         let mut given_up = None;
         for second in 1_i64..=300 {
-            let moved = (step * second.unsigned_abs(), 3_000_000);
+            let moved = Transferred { done: step * second.unsigned_abs(), whole: 3_000_000 };
             if let Err(why) =
                 transfer_progress.check_progress(second * 1_000, moved, TRANSFER, is_short)
             {
@@ -118,7 +124,15 @@ mod tests {
     fn waiting_for_this_broker_does_not_count() {
         let mut transfer_progress = TransferProgress::begin(0);
         transfer_progress.exclude_own_delay(60_000);
-        assert_eq!(transfer_progress.check_progress(60_900, (0, 100), TRANSFER, true), Ok(()));
+        assert_eq!(
+            transfer_progress.check_progress(
+                60_900,
+                Transferred { done: 0, whole: 100 },
+                TRANSFER,
+                true
+            ),
+            Ok(())
+        );
         assert!(!transfer_progress.is_silent(60_050) && transfer_progress.is_silent(60_100));
     }
 }

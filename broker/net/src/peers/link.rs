@@ -302,13 +302,13 @@ impl Link {
         self.state.send_replace(LinkState::Connected);
         let Shared { sent, received, budget, limits, .. } = &self.dialer.shared;
         let why = tokio::select! {
-        biased;
-                    _ = self.stop.wait_for(|stop| *stop) => "shutting down".to_owned(),
-                    why = read_answers(incoming, &pending, (budget, limits), received) => why,
-                    why = write_queued(&mut self.queue, outgoing, &pending, sent) => why,
-                    () = redial_requested(&self.redial) => "another process has the same broker id".to_owned(),
-                    () = wait_until_hello_due(&self.dialer.shared, self.lane) => "the broker has not joined a cluster".to_owned(),
-                };
+            biased;
+            _ = self.stop.wait_for(|stop| *stop) => "shutting down".to_owned(),
+            why = read_answers(FrameReader::new(incoming, budget, limits, received), &pending) => why,
+            why = write_queued(&mut self.queue, outgoing, &pending, sent) => why,
+            () = redial_requested(&self.redial) => "another process has the same broker id".to_owned(),
+            () = wait_until_hello_due(&self.dialer.shared, self.lane) => "the broker has not joined a cluster".to_owned(),
+        };
         self.state.send_replace(LinkState::Lost);
         tracing::debug!(
             broker = %self.peer, lane = ?self.lane, reason = why,
@@ -371,13 +371,7 @@ async fn write_queued(
     "no longer used".to_owned()
 }
 
-async fn read_answers(
-    incoming: PeerIncoming,
-    pending: &Pending,
-    (budget, limits): (&MemoryBudget, &ServerLimits),
-    received: &varve_runtime::metrics::Counter,
-) -> String {
-    let mut reader = FrameReader::new(incoming, budget, limits, received);
+async fn read_answers(mut reader: FrameReader<'_, PeerIncoming>, pending: &Pending) -> String {
     loop {
         let frame = match reader.next().await {
             Ok(frame) => frame.bytes,

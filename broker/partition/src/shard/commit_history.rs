@@ -57,7 +57,8 @@ mod tests {
         history: &mut CommitHistory,
         began: &mut Instant,
         count: u32,
-        (interval_us, duration_us): (u64, u64),
+        interval_us: u64,
+        duration_us: u64,
     ) -> bool {
         for _ in 0..count {
             let duration = Duration::from_micros(duration_us);
@@ -71,18 +72,18 @@ mod tests {
     fn the_shard_thread_commits_while_the_load_is_low_and_the_disk_is_fast() {
         let (mut history, mut now) = (CommitHistory::default(), clock::now());
         assert!(!history.allows_blocking(now), "the speed of the disk is unknown");
-        assert!(!add(&mut history, &mut now, 7, (1_000, 150)));
-        assert!(add(&mut history, &mut now, 1, (1_000, 150)));
-        assert!(!add(&mut history, &mut now, 1, (200, 150)), "the load is high");
-        assert!(add(&mut history, &mut now, 1, (1_000, 150)));
+        assert!(!add(&mut history, &mut now, 7, 1_000, 150));
+        assert!(add(&mut history, &mut now, 1, 1_000, 150));
+        assert!(!add(&mut history, &mut now, 1, 200, 150), "the load is high");
+        assert!(add(&mut history, &mut now, 1, 1_000, 150));
     }
 
     #[test]
     fn after_a_slow_commit_the_disk_must_be_fast_again_several_times() {
         let (mut history, mut now) = (CommitHistory::default(), clock::now());
-        assert!(add(&mut history, &mut now, 8, (1_000, 150)));
-        assert!(!add(&mut history, &mut now, 1, (60_000_000, 2_001)));
-        assert!(!add(&mut history, &mut now, 7, (1_000, 150)));
-        assert!(add(&mut history, &mut now, 1, (1_000, 150)));
+        assert!(add(&mut history, &mut now, 8, 1_000, 150));
+        assert!(!add(&mut history, &mut now, 1, 60_000_000, 2_001));
+        assert!(!add(&mut history, &mut now, 7, 1_000, 150));
+        assert!(add(&mut history, &mut now, 1, 1_000, 150));
     }
 }

@@ -49,13 +49,20 @@ struct PartitionShared {
     metrics: OnceLock<Arc<TopicMetrics>>,
 }
 
+/// The way to the shard that owns a partition.
+pub(super) struct ShardQueue {
+    pub(super) queue: mpsc::Sender<Message>,
+    pub(super) queue_capacity: Arc<QueueCapacity>,
+    pub(super) shard: usize,
+}
+
 impl PartitionHandle {
     pub(super) fn new(
         reader: varve_storage::LogReader<AnyDisk>,
-        (role, positions): (RoleView, &Positions),
+        role: RoleView,
+        positions: &Positions,
         config: Option<Arc<LogConfig>>,
-        (queue, queue_capacity): (mpsc::Sender<Message>, Arc<QueueCapacity>),
-        shard: usize,
+        ShardQueue { queue, queue_capacity, shard }: ShardQueue,
     ) -> Self {
         let shared = PartitionShared {
             partition: reader.partition(),

@@ -33,6 +33,7 @@ use varve_storage::{
 use super::command::{Command, Effect, Outcome};
 use super::commit_history::{CommitHistory, CommitTime};
 use super::core::{Now, ShardCore};
+use super::handle::ShardQueue;
 use super::handle::{PartitionHandle, Partitions};
 use super::message::{AnswerTo, Message};
 use super::observer::{Replicas, ShardObserver};
@@ -367,10 +368,13 @@ impl ShardThread {
             // The partition was deleted in the same step.
             return;
         };
-        let queue = (self.own_queue.clone(), Arc::clone(&self.queue_capacity));
+        let queue = ShardQueue {
+            queue: self.own_queue.clone(),
+            queue_capacity: Arc::clone(&self.queue_capacity),
+            shard: self.number,
+        };
         let config = core.config(&partition);
-        let handle =
-            PartitionHandle::new(reader, (role, opened.positions()), config, queue, self.number);
+        let handle = PartitionHandle::new(reader, role, opened.positions(), config, queue);
         self.handles.insert(partition, handle.clone());
         self.partitions.insert(handle);
     }

@@ -53,7 +53,7 @@ impl Histogram {
     pub fn write(&self, out: &mut Exposition, name: &str, labels: &[(&str, &str)]) {
         let bounds = BOUNDS_US.map(|bound| float(bound) / 1e6);
         let sum = float(self.sum_ns.load(Ordering::Relaxed)) / 1e9;
-        write_buckets(out, (name, labels), &bounds, &self.buckets, sum);
+        write_buckets(out, name, labels, &bounds, &self.buckets, sum);
     }
 }
 
@@ -75,13 +75,14 @@ impl SizeHistogram {
     /// Writes the buckets, the sum and the count under `name`.
     pub fn write(&self, out: &mut Exposition, name: &str, labels: &[(&str, &str)]) {
         let sum = float(self.sum.load(Ordering::Relaxed));
-        write_buckets(out, (name, labels), &BOUNDS_BYTES.map(float), &self.buckets, sum);
+        write_buckets(out, name, labels, &BOUNDS_BYTES.map(float), &self.buckets, sum);
     }
 }
 
 fn write_buckets(
     out: &mut Exposition,
-    (name, labels): (&str, &[(&str, &str)]),
+    name: &str,
+    labels: &[(&str, &str)],
     bounds: &[f64],
     buckets: &[AtomicU64],
     sum: f64,

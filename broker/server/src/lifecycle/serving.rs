@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
+use varve_net::listener::ServeOptions;
 use varve_net::listener::{self, DescriptorPlan, ServerLimits, ServerMemory};
 use varve_partition::shard::Shards;
 use varve_runtime::clock;
@@ -61,10 +62,10 @@ impl Serving {
         self.health.set_listening(true);
         let service = Dispatcher::new(Arc::clone(&self.broker));
         let config = &self.broker.config;
-        let patience = Duration::from_millis(config.limits.shutdown_ms.0);
+        let shutdown_max = Duration::from_millis(config.limits.shutdown_ms.0);
         let connections_max = self.descriptors.connections_max;
         let limits = ServerLimits { connections_max, ..ServerLimits::for_clients(config) };
-        let limits = (limits, ServerMemory::for_clients(&self.broker.memory));
+        let memory = ServerMemory::for_clients(&self.broker.memory);
         let metrics = Arc::clone(&self.broker.metrics);
         let (groups, transactions) = (self.broker.groups.clone(), self.broker.transactions.clone());
         let membership = self.membership.as_ref();
@@ -83,7 +84,8 @@ impl Serving {
             groups.close();
             transactions.close();
         };
-        let served = listener::serve(listener, service, limits, metrics, shutdown, patience).await;
+        let options = ServeOptions { limits, memory, metrics, shutdown_max };
+        let served = listener::serve(listener, service, options, shutdown).await;
         if let Err(error) = served {
             tracing::error!(%error, "failed to accept connections");
         }
@@ -107,10 +109,10 @@ impl Serving {
 async fn retry_logs(broker: Arc<Broker>, mut stopped: watch::Receiver<bool>) {
     loop {
         tokio::select! {
-        biased;
-                    _ = stopped.wait_for(|stopped| *stopped) => return,
-                    () = tokio::time::sleep(RETRY_PAUSE) => broker.metadata.retry_logs(),
-                }
+            biased;
+            _ = stopped.wait_for(|stopped| *stopped) => return,
+            () = tokio::time::sleep(RETRY_PAUSE) => broker.metadata.retry_logs(),
+        }
     }
 }
 
@@ -122,10 +124,10 @@ async fn record_runtime_heartbeats(broker: Arc<Broker>, mut stopped: watch::Rece
     let mut last_ms = clock::monotonic_ms();
     loop {
         tokio::select! {
-        biased;
-                    _ = stopped.wait_for(|stopped| *stopped) => return,
-                    _ = beats.tick() => {}
-                }
+            biased;
+            _ = stopped.wait_for(|stopped| *stopped) => return,
+            _ = beats.tick() => {}
+        }
         let now_ms = clock::monotonic_ms();
         let runtime = &broker.metrics.runtime;
         runtime.runtime_heartbeat_ms.set(u64::try_from(now_ms).unwrap_or(0).max(1));

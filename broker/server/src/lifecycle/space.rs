@@ -75,10 +75,10 @@ pub(super) async fn monitor_disk_space(
             Err(_) => {}
         }
         tokio::select! {
-        biased;
-                    _ = stopped.wait_for(|stopped| *stopped) => return,
-                    () = tokio::time::sleep(MEASURE_PAUSE) => {}
-                }
+            biased;
+            _ = stopped.wait_for(|stopped| *stopped) => return,
+            () = tokio::time::sleep(MEASURE_PAUSE) => {}
+        }
     }
 }
 

@@ -14,6 +14,8 @@ use tokio::sync::{oneshot, watch};
 use varve_config::BrokerConfig;
 use varve_controller::BrokerRegistration;
 use varve_net::listener::DescriptorPlan;
+use varve_net::listener::ServerLimits;
+use varve_net::peers::PeersOptions;
 use varve_net::peers::{LocalIdentity, internal_address};
 use varve_partition::consumer_fetch::session::SessionCache;
 use varve_partition::shard::{ShardObserver, ShardSettings, Shards};
@@ -200,8 +202,15 @@ impl Bound {
 
         let memory = Memory::new(&config.memory);
         let membership = internal.map(|port| {
-            let counted = (metrics, &memory);
-            Membership::start(config, port, (identity, addresses), &metadata, &transport, counted)
+            let options = PeersOptions {
+                identity,
+                transport: port.transport().clone(),
+                voters: config.cluster.voters.clone(),
+                limits: ServerLimits::BETWEEN_BROKERS,
+                memory: memory.replication.clone(),
+                addresses,
+            };
+            Membership::start(port, options, &metadata, &transport, &memory, metrics)
         });
         let membership = membership.transpose()?;
         if let Some(membership) = &membership {

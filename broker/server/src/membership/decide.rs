@@ -99,8 +99,8 @@ fn cluster_time_ms(
     // majority.
     let alive = metadata.load().brokers().filter(|broker| !broker.is_fenced).count();
     let broker_count = alive.max(metadata.quorum_status().membership.voters.len());
-    let sample = (BrokerId(request.broker_id), time_in_message(request.wall_ms));
-    metadata.clock().on_heartbeat(sample, broker_count, now_ms).map_or(-1, |time| time.0)
+    let (broker, wall) = (BrokerId(request.broker_id), time_in_message(request.wall_ms));
+    metadata.clock().on_heartbeat(broker, wall, broker_count, now_ms).map_or(-1, |time| time.0)
 }
 
 /// Decides a leader's proposals for in-sync replicas (KIP-497), and takes the logs that replicas

@@ -38,13 +38,13 @@ pub(super) async fn send_heartbeats(
     let mut is_clock_wrong = false;
     loop {
         tokio::select! {
-        biased;
-                    _ = stopped.wait_for(|stopped| *stopped) => return,
-                    _ = beats.tick() => {}
-                    () = tokio::time::sleep(FENCED_HEARTBEAT_INTERVAL), if is_fenced => {}
-                    // A new controller receives a heartbeat at once.
-                    Ok(()) = controllers.changed() => {}
-                }
+            biased;
+            _ = stopped.wait_for(|stopped| *stopped) => return,
+            _ = beats.tick() => {}
+            () = tokio::time::sleep(FENCED_HEARTBEAT_INTERVAL), if is_fenced => {}
+            // A new controller receives a heartbeat at once.
+            Ok(()) = controllers.changed() => {}
+        }
         // If this fails, the next heartbeat tries again.
         if peers.epoch() < 0 {
             let _ = ask_registration(metadata, &peers, &registration).await;

@@ -149,14 +149,14 @@ impl Membership {
 
     /// Returns once this broker's metadata contains a registration with this epoch or a later one.
     async fn wait_until_registered(&self, epoch: i64) {
-        let shown = || {
+        let published_epoch = || {
             let image = self.metadata.load();
             image.broker(self.metadata.broker_id()).map_or(-1, |broker| broker.epoch)
         };
         loop {
             // Read first, so that an entry that is applied after the check is waited for.
             let seen = self.metadata.applied_index();
-            if shown() >= epoch {
+            if published_epoch() >= epoch {
                 return;
             }
             self.metadata.wait_applied_change(seen).await;

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use varve_config::BrokerConfig;
 use varve_controller::BrokerRegistration;
 use varve_metadata::{Endpoint, MetadataImage};
+use varve_net::listener::ServeOptions;
 use varve_net::listener::{self, ServerLimits, ServerMemory};
 use varve_net::peers::{LocalIdentity, PeerHost, Peers, PeersOptions};
 use varve_partition::replica_fetch::{PendingProposals, ReplicaFetcherManager, propose};
@@ -52,26 +53,17 @@ pub(crate) struct Membership {
 impl Membership {
     /// Starts to communicate with other brokers. Must be called on the runtime.
     pub(crate) fn start(
-        config: &BrokerConfig,
         port: InternalPort,
-        (identity, addresses): (LocalIdentity, BTreeMap<BrokerId, String>),
+        options: PeersOptions,
         metadata: &MetadataHandle,
         transport: &PeersTransport,
-        (metrics, memory): (&Arc<Metrics>, &Memory),
+        memory: &Memory,
+        metrics: &Arc<Metrics>,
     ) -> Result<Membership, StartError> {
         let peer_host = Arc::new(Host { metadata: metadata.clone(), peers: OnceLock::new() });
         let host: Arc<dyn PeerHost> = Arc::clone(&peer_host) as _;
-        let limits = ServerLimits::BETWEEN_BROKERS;
-        let voters = config.cluster.voters.clone();
+        let identity = options.identity.clone();
         let names = port.transport().trust().map(|trust| trust.names.clone());
-        let options = PeersOptions {
-            identity: identity.clone(),
-            transport: port.transport().clone(),
-            voters,
-            limits,
-            memory: memory.replication.clone(),
-            addresses,
-        };
         let peers = Peers::start(options, Arc::clone(&host));
         let shared = Arc::new(peers.clone());
         let first =
@@ -89,15 +81,8 @@ impl Membership {
         tracing::info!(host, port = number, transport, "internal listener started");
         let listener = port.listen()?;
         let shutdown = until_true(stopped);
-        let limits = (limits, ServerMemory::between_brokers(memory));
-        let served = listener::serve(
-            listener,
-            service,
-            limits,
-            Arc::clone(metrics),
-            shutdown,
-            Duration::ZERO,
-        );
+        let options = ServeOptions::between_brokers(memory, Arc::clone(metrics));
+        let served = listener::serve(listener, service, options, shutdown);
         // A broker that others cannot reach must not keep sending heartbeats.
         spawn::critical("internal port", async move {
             served.await.expect("other brokers can connect until the broker ends");

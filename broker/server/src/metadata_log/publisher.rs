@@ -115,7 +115,7 @@ async fn finish(
     let (image, mut delta) = (Arc::clone(&batch.image), batch.delta.clone());
     // Their roles were not taken either.
     delta.partitions_changed.extend(unmade.iter().copied());
-    let failed = create_logs((&previous, &image), &delta, shared, host, unmade).await;
+    let failed = create_logs(&previous, &image, &delta, shared, host, unmade).await;
     set_roles(&image, &delta, shared, host).await;
     show(shared, &image, &delta);
     delete_logs(&removed_logs(&previous, &image, &delta, shared.broker_id), host).await;
@@ -128,7 +128,7 @@ async fn retry(shared: &Shared, host: &dyn PartitionHost, unmade: &mut BTreeSet<
     let image = shared.image.load_full();
     let partitions_changed = unmade.clone();
     let mut delta = Delta { partitions_changed, ..Delta::default() };
-    create_logs((&image, &image), &delta, shared, host, unmade).await;
+    create_logs(&image, &image, &delta, shared, host, unmade).await;
     delta.partitions_changed.retain(|name| !unmade.contains(name));
     if !delta.partitions_changed.is_empty() {
         let count = delta.partitions_changed.len();
@@ -160,7 +160,8 @@ fn publish(batch: Batch, shared: &Shared, failed: &FailedLogs) {
 }
 
 async fn create_logs(
-    (previous, image): (&MetadataImage, &MetadataImage),
+    previous: &MetadataImage,
+    image: &MetadataImage,
     delta: &Delta,
     shared: &Shared,
     host: &dyn PartitionHost,

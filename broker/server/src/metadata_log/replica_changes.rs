@@ -24,13 +24,7 @@ pub(crate) async fn count_replica_changes(metadata: MetadataHandle, metrics: Arc
                 }
                 let is_controller = metadata.is_controller();
                 let own = metadata.broker_id();
-                count(
-                    &known,
-                    &update.image,
-                    &update.delta,
-                    (own, is_controller),
-                    &metrics.replicas,
-                );
+                count(&known, &update.image, &update.delta, own, is_controller, &metrics.replicas);
                 known = Arc::clone(&update.image);
             }
             // What was missed is not counted.
@@ -47,7 +41,8 @@ fn count(
     before: &MetadataImage,
     after: &MetadataImage,
     delta: &Delta,
-    (own, is_controller): (BrokerId, bool),
+    own: BrokerId,
+    is_controller: bool,
     metrics: &ReplicaMetrics,
 ) {
     for name in &delta.partitions_changed {
@@ -100,8 +95,8 @@ mod tests {
         let step = |image: &mut MetadataImage, records: &[MetadataRecord]| {
             let before = image.clone();
             let delta = apply(image, records);
-            count(&before, image, &delta, (BrokerId(1), true), &metrics[0]);
-            count(&before, image, &delta, (BrokerId(2), false), &metrics[1]);
+            count(&before, image, &delta, BrokerId(1), true, &metrics[0]);
+            count(&before, image, &delta, BrokerId(2), false, &metrics[1]);
         };
         let epoch = |image: &MetadataImage, id| image.broker(BrokerId(id)).unwrap().epoch;
         // Broker 1 dies, then 2; broker 1 comes back and is elected by order.

@@ -50,7 +50,7 @@ fn replicate(world: &mut World, followers: &[i32]) {
 }
 
 /// Writes a record and replicates it to these followers.
-fn put(world: &mut World, (key, value): (&str, Option<&str>), followers: &[i32]) {
+fn put(world: &mut World, key: &str, value: Option<&str>, followers: &[i32]) {
     let mut builder = BatchBuilder::new(Compression::None);
     let (key, value) = (Some(key.as_bytes()), value.map(str::as_bytes));
     let timestamp = TimestampMs(1_000 + world.now_ms);
@@ -66,7 +66,7 @@ fn put(world: &mut World, (key, value): (&str, Option<&str>), followers: &[i32])
 /// Writes another key for a long time. The followers copy the log, and these brokers compact it.
 fn run(world: &mut World, followers: &[i32], compacting: &[i32]) {
     for _ in 0..6 {
-        put(world, ("other", Some("value")), followers);
+        put(world, "other", Some("value"), followers);
         for id in compacting {
             maintain(world, *id, 0, true);
         }
@@ -87,9 +87,9 @@ fn person(world: &mut World, id: i32) -> Vec<&'static str> {
 fn deleted_without_broker_3() -> World {
     let mut world = World::new();
     configure(&mut world, &compacted());
-    put(&mut world, ("person", Some("secret")), &[2, 3]);
+    put(&mut world, "person", Some("secret"), &[2, 3]);
     world.elect(1, &[1, 2]);
-    put(&mut world, ("person", None), &[2]);
+    put(&mut world, "person", None, &[2]);
     world
 }
 
@@ -137,12 +137,12 @@ fn an_old_segment_is_replaced_whatever_else_is_damaged() {
         // Large values keep compaction from merging the first segment with the next one.
         configure(&mut world, &LogConfig { segment_bytes: 1 << 20, ..compacted() });
         let large = ".".repeat(600_000);
-        put(&mut world, ("person", Some("secret")), &[2, 3]);
-        put(&mut world, ("first", Some(&large)), &[2, 3]);
-        put(&mut world, ("second", Some(&large)), &[2, 3]);
+        put(&mut world, "person", Some("secret"), &[2, 3]);
+        put(&mut world, "first", Some(&large), &[2, 3]);
+        put(&mut world, "second", Some(&large), &[2, 3]);
         run(&mut world, &[2, 3], &[1, 2, 3]);
         let backup = world.node(3).disk.after_kill();
-        put(&mut world, ("person", None), &[2, 3]);
+        put(&mut world, "person", None, &[2, 3]);
         (0..2).for_each(|_| run(&mut world, &[2, 3], &[1, 2, 3]));
         let disk = world.node(3).disk.after_kill();
         let dir = format!("p/{}", disk.list("p").unwrap()[0].name);
@@ -198,7 +198,7 @@ fn a_repair_does_not_drop_a_tombstone_of_an_old_copy() {
 fn a_new_replica_copies_the_cleaned_part_once() {
     let mut world = deleted_without_broker_3();
     for key in ["a", "b", "c"] {
-        put(&mut world, (key, Some("value")), &[2]);
+        put(&mut world, key, Some("value"), &[2]);
     }
     run(&mut world, &[2, 3], &[1, 2, 3]);
     world.nodes.insert(3, Node::new(3, SimDisk::new(9)));
@@ -227,8 +227,8 @@ fn new_records_are_never_below_the_cleaned_end() {
     world.elect(1, &[1, 2]);
     world.fetch(3);
     world.elect(3, &[3]);
-    put(&mut world, ("person", Some("secret")), &[]);
-    put(&mut world, ("person", None), &[]);
+    put(&mut world, "person", Some("secret"), &[]);
+    put(&mut world, "person", None, &[]);
     run(&mut world, &[], &[3]);
     assert_eq!(person(&mut world, 3), ["tombstone"]);
 }
@@ -242,7 +242,7 @@ fn log_starts(world: &mut World) -> [i64; 3] {
 #[test]
 fn only_the_leader_applies_retention() {
     let mut world = World::new();
-    put(&mut world, ("key", Some("value")), &[2, 3]);
+    put(&mut world, "key", Some("value"), &[2, 3]);
     maintain(&mut world, 3, 30 * DAY_MS, true);
     assert_eq!(log_starts(&mut world), [0, 0, 0]);
     maintain(&mut world, 1, 30 * DAY_MS, true);
@@ -255,13 +255,13 @@ fn only_the_leader_applies_retention() {
 #[test]
 fn a_leader_with_a_wrong_clock_deletes_only_by_size() {
     let mut world = World::new();
-    put(&mut world, ("key", Some("value")), &[2, 3]);
+    put(&mut world, "key", Some("value"), &[2, 3]);
     maintain(&mut world, 1, 30 * DAY_MS, false);
     assert_eq!(log_starts(&mut world), [0, 0, 0]);
     // The idle log is checked again once the clock is trusted.
     maintain(&mut world, 1, 30 * DAY_MS, true);
     assert_eq!(log_starts(&mut world), [1, 0, 0]);
-    put(&mut world, ("key", Some("value")), &[2, 3]);
+    put(&mut world, "key", Some("value"), &[2, 3]);
     configure(&mut world, &LogConfig { retention_bytes: 0, ..LogConfig::default() });
     maintain(&mut world, 1, 30 * DAY_MS, false);
     assert_eq!(log_starts(&mut world), [2, 1, 1]);

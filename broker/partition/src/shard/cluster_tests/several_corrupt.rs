@@ -96,7 +96,7 @@ impl Cluster {
                 let hides_all =
                     base == RECORDS - 4 && fault != Fault::RecordBit && !lost.is_empty();
                 if !(if hides_all { 0..4 } else { lost }).any(is_kept) {
-                    self.inject(disk, base, (fault, number));
+                    self.inject(disk, base, fault, number);
                 }
             }
         }
@@ -108,7 +108,7 @@ impl Cluster {
         self.world.fetch_bytes_max = 1 + self.below(20_000);
     }
 
-    fn inject(&self, disk: &SimDisk, base: i64, (fault, number): (Fault, usize)) {
+    fn inject(&self, disk: &SimDisk, base: i64, fault: Fault, number: usize) {
         let path = segment_path(disk, base);
         let file = disk.open(&path, OpenMode::Read).unwrap();
         let mut bytes =

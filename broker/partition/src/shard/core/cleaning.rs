@@ -106,7 +106,8 @@ impl<D: Disk, A> ShardCore<D, A> {
 /// [`ShardCore::follow_cleaned_end`] has checked the log. A replica that has passed this check, or
 /// that is in sync, has compacted what the other one has cleaned.
 pub(super) fn accepts_copies<D: Disk>(
-    (partition, log): (&Partition, &Log<D>),
+    partition: &Partition,
+    log: &Log<D>,
     broker: BrokerId,
     source_end: Offset,
 ) -> bool {

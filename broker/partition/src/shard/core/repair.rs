@@ -87,8 +87,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         now: Now,
     ) {
         let replica = self.partitions.get(tp).zip(self.logs.log(tp));
-        let is_accepted = matches!((&it, replica), (Fetched::Records { cleaned_end, .. }, Some(replica))
-            if accepts_copies(replica, self.settings.broker, *cleaned_end));
+        let is_accepted = matches!((&it, replica), (Fetched::Records { cleaned_end, .. }, Some((partition, log)))
+            if accepts_copies(partition, log, self.settings.broker, *cleaned_end));
         let repair = self.partitions.get_mut(tp).and_then(|partition| partition.repair.as_mut());
         let (Some(repair), Some(log)) = (repair, self.logs.log_mut(tp)) else { return };
         // Without records, the response has only the replica's positions, and another one follows.

@@ -144,11 +144,11 @@ async fn leader_of(broker: &Broker, topic: &str, key: &str) -> BrokerId {
             }
         }
         tokio::select! {
-        biased;
-                    // Check the metadata again, whatever the update contains.
-                    _ = updates.recv() => {}
-                    () = tokio::time::sleep(RETRY_INTERVAL) => {}
-                }
+            biased;
+            // Check the metadata again, whatever the update contains.
+            _ = updates.recv() => {}
+            () = tokio::time::sleep(RETRY_INTERVAL) => {}
+        }
     }
 }
 

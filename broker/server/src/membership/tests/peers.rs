@@ -112,16 +112,12 @@ async fn listen(broker: i32, host: &Arc<Host>) -> (SocketAddr, oneshot::Sender<(
     let shutdown = async { drop(stopped.await) };
     let metrics = Arc::new(Metrics::new());
     spawn::noncritical("test", async move {
-        let patience = Duration::ZERO;
-        let memory = ServerMemory::between_brokers(&Memory::new(&MemoryConfig::default()));
-        let limits = (limits(), memory);
+        let memory = Memory::new(&MemoryConfig::default());
         listener::serve(
             listener::Listener::new(Box::new(listener)),
             service,
-            limits,
-            metrics,
+            listener::ServeOptions::between_brokers(&memory, metrics),
             shutdown,
-            patience,
         )
         .await
         .unwrap();

@@ -262,14 +262,12 @@ impl Node {
         let (ending, ended) = oneshot::channel();
         spawn::noncritical("test", async move {
             let shutdown = async { drop(stop.await) };
-            let limits = (limits, ServerMemory::between_brokers(&serving));
+
             let served = listener::serve(
                 listener::Listener::new(Box::new(listener)),
                 service,
-                limits,
-                metrics,
+                listener::ServeOptions::between_brokers(&serving, metrics),
                 shutdown,
-                Duration::ZERO,
             );
             served.await.unwrap();
             let _ = ending.send(());
