@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use toml::de::{DeTable, DeValue};
 
-use crate::problem::{ConfigError, Place, Problem};
+use crate::problem::{ConfigError, Location, Problem};
 use crate::schema::{BrokerConfig, Section, SetError};
 use crate::value::Raw;
 use crate::{foreign, nearest};
@@ -70,7 +70,6 @@ impl fmt::Display for Origin {
 /// A configuration, with the source of each value.
 #[derive(Clone, Debug)]
 pub struct Loaded {
-    /// The configuration.
     pub config: BrokerConfig,
     /// The source of every key that was set explicitly.
     pub origins: BTreeMap<String, Origin>,
@@ -144,7 +143,7 @@ impl SourcesBuilder {
             Err(error) => self.sources.problems.push(Problem {
                 code: "VV0106",
                 message: format!("failed to read the configuration file: {error}"),
-                place: Place::Named(name),
+                location: Location::Named(name),
                 help: Some("pass the path of a readable file with -c".to_owned()),
             }),
         }
@@ -212,12 +211,12 @@ impl Sources {
             loader.set_argument(set);
         }
         for (flag, key, value) in &self.flags {
-            let place = Place::Named(flag.clone());
+            let location = Location::Named(flag.clone());
             loader.assign(
                 key,
                 &Raw::Word(value.clone()),
                 Origin::Flag(flag.clone()),
-                Locations::both(place),
+                Locations::both(location),
             );
         }
         loader.finish()
@@ -226,20 +225,20 @@ impl Sources {
 
 /// Where a key and its value are written.
 struct Locations {
-    key: Place,
-    value: Place,
+    key: Location,
+    value: Location,
 }
 
 impl Locations {
-    fn both(place: Place) -> Self {
-        Self { key: place.clone(), value: place }
+    fn both(location: Location) -> Self {
+        Self { key: location.clone(), value: location }
     }
 }
 
 struct Loader {
     config: BrokerConfig,
     origins: BTreeMap<String, Origin>,
-    locations: BTreeMap<String, Place>,
+    locations: BTreeMap<String, Location>,
     problems: Vec<Problem>,
     names: Vec<String>,
 }
@@ -262,7 +261,7 @@ impl Loader {
             self.problems.push(Problem {
                 code: "VV0101",
                 message: format!("invalid TOML: {}", error.message()),
-                place: Place::in_source(file, text, &span),
+                location: Location::in_source(file, text, &span),
                 help: None,
             });
         }
@@ -271,14 +270,14 @@ impl Loader {
         // The table is sorted by name. Report problems in the order of the file.
         found.sort_by_key(|assignment| assignment.key_span.start);
         for Found { key, raw, key_span, value_span } in found {
-            let key_place = Place::in_source(file, text, &key_span);
-            let value_place = Place::in_source(file, text, &value_span);
-            let line = match &key_place {
-                Place::Line { line, .. } => *line,
-                Place::Named(_) => 0,
+            let key_location = Location::in_source(file, text, &key_span);
+            let value_location = Location::in_source(file, text, &value_span);
+            let line = match &key_location {
+                Location::Line { line, .. } => *line,
+                Location::Named(_) => 0,
             };
             let origin = Origin::File { file: file.to_owned(), line };
-            self.assign(&key, &raw, origin, Locations { key: key_place, value: value_place });
+            self.assign(&key, &raw, origin, Locations { key: key_location, value: value_location });
         }
     }
 
@@ -286,7 +285,7 @@ impl Loader {
         if ENV_ALLOWED.contains(&name) || name.starts_with(ENV_OF_TESTS) {
             return;
         }
-        let place = Place::Named(format!("environment variable {name}"));
+        let location = Location::Named(format!("environment variable {name}"));
         let stem = name.trim_start_matches("VARVE_");
         let key = |stem: &str| stem.to_ascii_lowercase().replace("__", ".");
         let by_file = stem.strip_suffix("_FILE").filter(|_| !self.names.contains(&key(stem)));
@@ -297,7 +296,7 @@ impl Loader {
                     self.problems.push(Problem {
                         code: "VV0106",
                         message: format!("failed to read the file {value:?}: {error}"),
-                        place,
+                        location,
                         help: None,
                     });
                     return;
@@ -306,20 +305,20 @@ impl Loader {
             None => (key(stem), value.to_owned()),
         };
         let origin = Origin::Env(name.to_owned());
-        self.assign(&key, &Raw::Word(value), origin, Locations::both(place));
+        self.assign(&key, &Raw::Word(value), origin, Locations::both(location));
     }
 
     fn set_argument(&mut self, set: &str) {
-        let place = Place::Named(format!("--set {set}"));
+        let location = Location::Named(format!("--set {set}"));
         match set.split_once('=') {
             Some((key, value)) => {
                 let value = value.trim().trim_matches('"').to_owned();
-                self.assign(key.trim(), &Raw::Word(value), Origin::Set, Locations::both(place));
+                self.assign(key.trim(), &Raw::Word(value), Origin::Set, Locations::both(location));
             }
             None => self.problems.push(Problem {
                 code: "VV0101",
                 message: "invalid argument, expected key=value".to_owned(),
-                place,
+                location,
                 help: Some("for example --set listeners.kafka.bind=127.0.0.1:9093".to_owned()),
             }),
         }
@@ -339,26 +338,26 @@ impl Loader {
             Err(SetError::IsSection) => self.problems.push(Problem {
                 code: "VV0103",
                 message: format!("`{key}` is a section, not a key"),
-                place: locations.key,
+                location: locations.key,
                 help: Some(format!("use one of its keys: {}", self.keys_below(key).join(", "))),
             }),
             Err(SetError::Expected(expected)) => self.problems.push(Problem {
                 code: "VV0103",
                 message: format!("invalid value {raw} for `{key}`: expected {expected}"),
-                place: locations.value,
+                location: locations.value,
                 help: None,
             }),
         }
     }
 
-    fn unknown(&self, key: &str, raw: &Raw, place: Place) -> Problem {
+    fn unknown(&self, key: &str, raw: &Raw, location: Location) -> Problem {
         let value = match raw {
             Raw::Text(text) | Raw::Word(text) => text.clone(),
             other => other.to_string(),
         };
         if let Some(advice) = foreign::advice(key, &value) {
             let message = format!("`{key}` is not a key of the broker's configuration");
-            return Problem { code: "VV0104", message, place, help: Some(advice) };
+            return Problem { code: "VV0104", message, location, help: Some(advice) };
         }
         let candidates = self.names.iter().map(String::as_str).chain(foreign::topic_keys());
         let help = match nearest(key, candidates) {
@@ -371,7 +370,12 @@ impl Loader {
             ),
             None => "varve broker --dump-config prints every key".to_owned(),
         };
-        Problem { code: "VV0102", message: format!("unknown key `{key}`"), place, help: Some(help) }
+        Problem {
+            code: "VV0102",
+            message: format!("unknown key `{key}`"),
+            location,
+            help: Some(help),
+        }
     }
 
     fn keys_below(&self, section: &str) -> Vec<&str> {
@@ -381,15 +385,15 @@ impl Loader {
 
     fn finish(mut self) -> Result<Loaded, ConfigError> {
         for (key, message) in self.config.invalid_values() {
-            let place = self
+            let location = self
                 .locations
                 .get(key)
                 .cloned()
-                .unwrap_or_else(|| Place::Named(format!("the default of {key}")));
+                .unwrap_or_else(|| Location::Named(format!("the default of {key}")));
             self.problems.push(Problem {
                 code: "VV0105",
                 message: format!("`{key}` {message}"),
-                place,
+                location,
                 help: None,
             });
         }

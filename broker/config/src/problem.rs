@@ -10,14 +10,14 @@ pub struct Problem {
     /// The description of the problem.
     pub message: String,
     /// The location of the value.
-    pub place: Place,
+    pub location: Location,
     /// How to fix the problem.
     pub help: Option<String>,
 }
 
 /// The location of a value, as an error message shows it.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Place {
+pub enum Location {
     /// A line of a file.
     Line {
         /// The file's path.
@@ -35,7 +35,7 @@ pub enum Place {
     Named(String),
 }
 
-impl Place {
+impl Location {
     /// Returns the location of the bytes `span` in `source`.
     pub(super) fn in_source(file: &str, source: &str, span: &std::ops::Range<usize>) -> Self {
         let start = span.start.min(source.len());
@@ -56,8 +56,8 @@ impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "error[{}]: {}", self.code, self.message)?;
         let mut margin = 2;
-        match &self.place {
-            Place::Line { file, line, column, width, text } => {
+        match &self.location {
+            Location::Line { file, line, column, width, text } => {
                 let number = line.to_string();
                 margin = number.len();
                 writeln!(f, "{:margin$}--> {file}:{line}:{column}", "")?;
@@ -65,7 +65,7 @@ impl fmt::Display for Problem {
                 let indent = column - 1;
                 write!(f, "{:margin$} | {:indent$}{}", "", "", "^".repeat(*width))?;
             }
-            Place::Named(name) => write!(f, "{:margin$}--> {name}", "")?,
+            Location::Named(name) => write!(f, "{:margin$}--> {name}", "")?,
         }
         if let Some(help) = &self.help {
             write!(f, "\n{:margin$} = {help}", "")?;

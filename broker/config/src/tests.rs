@@ -3,9 +3,9 @@ use varve_metadata::topic_config::{BROKER_CONFIGS, ConfigScope};
 use super::*;
 
 #[track_caller]
-fn refused(text: &str) -> String {
+fn rejected(text: &str) -> String {
     let sources = Sources::builder().text("varve.toml", text).build();
-    sources.load().expect_err("must be refused").to_string()
+    sources.load().expect_err("must be rejected").to_string()
 }
 
 #[track_caller]
@@ -45,7 +45,7 @@ fn sizes_and_durations_take_units_and_plain_numbers() {
 
 #[test]
 fn all_problems_are_reported_with_their_lines() {
-    let message = refused(
+    let message = rejected(
         "data_dir = 7\n\
          retentoin_ms = \"7d\"\n\
          [listeners.kafka]\n\
@@ -81,14 +81,14 @@ The configuration has 4 problems; the broker was not started."#;
 
 #[test]
 fn topic_and_kafka_keys_name_the_command_or_the_right_key() {
-    let message = refused("\"retention.ms\" = 5\n\"log.dirs\" = \"/x\"\n");
+    let message = rejected("\"retention.ms\" = 5\n\"log.dirs\" = \"/x\"\n");
     assert!(message.contains("varve topic alter-config TOPIC --set retention.ms=5"), "{message}");
     assert!(message.contains("use `data_dir` instead of Kafka's `log.dirs`"), "{message}");
 }
 
 #[test]
 fn syntax_errors_are_reported_with_other_errors() {
-    let message = refused("data_dir = = 3\nrack = 4\n");
+    let message = rejected("data_dir = = 3\nrack = 4\n");
     assert!(message.contains("error[VV0101]"), "{message}");
     assert!(message.contains("varve.toml:2:8"), "{message}");
 }
@@ -108,11 +108,11 @@ fn listening_beyond_loopback_must_be_allowed_for_each_listener() {
         keys.iter().fold(text.to_owned(), |text, key| format!("{text}{key} = true\n"))
     };
     for (_, allowed) in listeners {
-        let message = refused(&allow(&[allowed]));
+        let message = rejected(&allow(&[allowed]));
         for (bind, key) in listeners {
-            let is_refused =
+            let is_rejected =
                 message.contains(&format!("`{bind}` accepts connections from other machines"));
-            assert_eq!(is_refused, key != allowed, "{message}");
+            assert_eq!(is_rejected, key != allowed, "{message}");
             assert_eq!(
                 message.contains(&format!("security.{key} = true")),
                 key != allowed,
@@ -150,13 +150,13 @@ fn a_cluster_has_one_three_or_five_voters() {
         (r#"["-1@a:1"]"#, r#"expected a list such as"#),
         (r#"["1@a:0"]"#, r#"expected a list such as"#),
     ] {
-        let message = refused(&format!("[cluster]\nvoters = {voters}\n"));
+        let message = rejected(&format!("[cluster]\nvoters = {voters}\n"));
         assert!(
             message.contains("`cluster.voters`") && message.contains(sentence),
             "{voters}: {message}"
         );
     }
-    let message = refused("[cluster]\nid = \"prod\"\n");
+    let message = rejected("[cluster]\nid = \"prod\"\n");
     assert!(message.contains("`cluster.id` is not a cluster id"), "{message}");
 }
 
@@ -175,7 +175,7 @@ fn voters_can_be_one_word() {
 fn the_internal_listener_of_a_cluster_must_be_reachable() {
     let text = "[listeners.internal]\nbind = \"0.0.0.0:9192\"\n";
     accepted(text);
-    let message = refused(&format!("{text}[cluster]\nvoters = [\"1@a:9192\"]\n"));
+    let message = rejected(&format!("{text}[cluster]\nvoters = [\"1@a:9192\"]\n"));
     assert!(message.contains("`listeners.internal.advertised` must be set"), "{message}");
     assert!(
         message.contains("`listeners.internal.bind` accepts connections from other machines"),
@@ -188,13 +188,13 @@ fn the_internal_listener_of_a_cluster_must_be_reachable() {
 fn brokers_show_each_other_certificates_or_none() {
     let cluster = "[cluster]\nvoters = [\"1@a:9192\"]\n";
     let internal = "[listeners.internal]\nbind = \"10.0.0.1:9192\"\n";
-    let message = refused(&format!("{cluster}{internal}quic = true\n"));
+    let message = rejected(&format!("{cluster}{internal}quic = true\n"));
     assert!(message.contains("`listeners.internal.quic` needs certificates"), "{message}");
     assert!(
         message.contains("`listeners.internal.bind` accepts connections from other machines"),
         "{message}"
     );
-    let message = refused(&format!(
+    let message = rejected(&format!(
         "{cluster}{internal}[listeners.internal.tls]\ncert = \"c.pem\"\npeer_name = \"broker\"\n"
     ));
     assert!(message.contains("`listeners.internal.tls.key` is not set"), "{message}");
@@ -234,7 +234,7 @@ fn later_layers_win() {
 }
 
 #[test]
-fn unknown_variables_are_refused() {
+fn unknown_variables_are_rejected() {
     // The broker ignores the variables of tests and of the command line.
     let others = [
         "VARVE_TEST_BROKER",

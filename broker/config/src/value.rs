@@ -10,13 +10,11 @@ use std::time::Duration;
 pub enum Raw {
     /// A quoted string.
     Text(String),
-    /// An integer.
     Integer(i64),
     /// A floating point number.
     Float(f64),
     /// `true` or `false`.
     Boolean(bool),
-    /// An array.
     Array(Vec<Raw>),
     /// An unquoted text from an environment variable or `--set`. The key determines its type.
     Word(String),

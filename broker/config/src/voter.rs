@@ -22,8 +22,8 @@ impl Voter {
 
     /// Returns the problem of a list of voters, or `None` if it is valid. An empty list is valid.
     pub(super) fn problem(voters: &[Voter]) -> Option<String> {
-        for (place, voter) in voters.iter().enumerate() {
-            for earlier in &voters[..place] {
+        for (location, voter) in voters.iter().enumerate() {
+            for earlier in &voters[..location] {
                 if earlier.id == voter.id {
                     return Some(format!("has voter {} twice", voter.id));
                 }

@@ -139,7 +139,6 @@ pub trait Acceptor: Debug + Send {
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
-/// A connection.
 #[derive(Debug)]
 pub enum Socket {
     /// Supports `sendfile`, TLS and socket options.

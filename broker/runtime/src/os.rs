@@ -38,7 +38,7 @@ const LOCK_BACKOFF: Duration = Duration::from_millis(20);
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval of keepalive probes on an idle connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// The connection is closed after this number of unanswered keepalive probes.
+/// The connection is closed after this number of unacknowledged keepalive probes.
 const KEEPALIVE_PROBES_MAX: u32 = 3;
 
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);

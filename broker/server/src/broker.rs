@@ -37,7 +37,6 @@ pub struct Broker {
     pub groups: GroupCoordinator,
     /// The transactions that this broker coordinates.
     pub transactions: TransactionCoordinator,
-    /// The metrics.
     pub metrics: Arc<Metrics>,
     /// The memory budgets for requests and responses.
     pub memory: Memory,

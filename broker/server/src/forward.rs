@@ -40,14 +40,14 @@ use crate::security::Principal;
 const CONTROLLER_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limit for a forwarded request, over all controllers that it is sent to.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause before the next attempt, if a controller did not answer or no longer is one.
-const PAUSE: Duration = Duration::from_millis(20);
+/// The backoff before the next attempt, if a controller did not respond or no longer is one.
+const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 /// How long a response waits for this broker's metadata.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a health check waits for the warnings of another broker.
 const WARNINGS_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Whether every broker answers this forwarded request, not only the controller.
+/// Whether every broker handles this forwarded request, not only the controller.
 pub(crate) fn is_for_any_broker(request: &ForwardRequest) -> bool {
     request.frame.starts_with(&ApiKey::DescribeConfigs.code().to_be_bytes())
 }
@@ -82,7 +82,7 @@ pub(crate) enum ForwardError {
     #[error("this broker is the controller")]
     LocalController,
     /// There was no controller, or no response, within the limit.
-    #[error("no controller answered")]
+    #[error("no controller responded")]
     NoController,
     /// The request could not be encoded.
     #[error(transparent)]
@@ -159,7 +159,7 @@ impl Forwarder {
                 // Another broker has become the controller. Ask that one at once.
                 None => continue,
             }
-            if let Ok(Err(_)) = tokio::time::timeout(PAUSE, controllers.changed()).await {
+            if let Ok(Err(_)) = tokio::time::timeout(RETRY_BACKOFF, controllers.changed()).await {
                 // The broker is shutting down.
                 return Err(ForwardError::NoController);
             }
@@ -171,18 +171,18 @@ impl Forwarder {
         &self,
         controller: BrokerId,
         request: &R,
-        patience: Duration,
+        timeout: Duration,
         controllers: &mut tokio::sync::watch::Receiver<Option<BrokerId>>,
     ) -> Option<Result<R::Response, PeerError>> {
         tokio::select! {
             biased;
-            answered = self.peers.request(controller, request, patience) => Some(answered),
+            responded = self.peers.request(controller, request, timeout) => Some(responded),
             // While there is no new controller, the old one may still respond.
             Ok(_) = controllers.wait_for(|now| now.is_some_and(|now| now != controller)) => None,
         }
     }
 
-    /// Asks another broker for its warnings. `None` if it has none, or does not answer in time.
+    /// Asks another broker for its warnings. `None` if it has none, or does not respond in time.
     pub(crate) async fn warnings_of(&self, broker: BrokerId) -> Option<Vec<String>> {
         let resource = DescribeConfigsResource {
             resource_type: BROKER_RESOURCE,
@@ -317,7 +317,7 @@ fn result(topic: &CreatableTopicResult) -> Result<CreatedTopic, TopicError> {
 
 /// The controller's response to a forwarded request. `applied_index` is the last metadata log entry
 /// that the controller has applied.
-pub(crate) fn answer(applied_index: u64, response: Option<&Response>) -> ForwardResponse {
+pub(crate) fn respond(applied_index: u64, response: Option<&Response>) -> ForwardResponse {
     let bytes = response.and_then(|response| response.frame.to_bytes().ok());
     let mute = response.map_or(Duration::ZERO, |response| response.mute);
     let code = if bytes.is_some() { ErrorCode::None } else { ErrorCode::UnknownServerError };
@@ -342,10 +342,10 @@ mod tests {
     fn forwarded_response_mutes_the_client() {
         let response = |mute| Response { frame: framed(Bytes::from_static(b"response")), mute };
         for mute in [Duration::ZERO, Duration::from_millis(250)] {
-            let received = client_response(answer(7, Some(&response(mute)))).unwrap();
+            let received = client_response(respond(7, Some(&response(mute)))).unwrap();
             assert_eq!(received.mute, mute);
             assert_eq!(received.frame.to_bytes().unwrap(), b"\0\0\0\x08response"[..]);
         }
-        assert!(client_response(answer(7, None)).is_none());
+        assert!(client_response(respond(7, None)).is_none());
     }
 }

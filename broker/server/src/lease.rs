@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lease_starts_when_the_answered_heartbeat_was_sent() {
+    fn the_lease_starts_when_the_confirmed_heartbeat_was_sent() {
         let lease = Lease::default();
         assert!(!lease.holds(0));
         lease.on_heartbeat_response(1_000);

@@ -22,9 +22,7 @@ pub enum StartError {
     Bind {
         /// The configuration key of the address.
         key: &'static str,
-        /// The address.
         address: SocketAddr,
-        /// The error.
         source: std::io::Error,
     },
     /// The TLS certificate of the Kafka listener cannot be used.
@@ -35,7 +33,6 @@ pub enum StartError {
     Quic {
         /// The configuration section of the listener.
         listener: &'static str,
-        /// The error.
         source: Box<listener::QuicError>,
     },
     /// The certificates for connections between brokers cannot be used.
@@ -66,5 +63,5 @@ pub enum StartError {
 pub enum JoinError {
     /// The controller rejected it.
     #[error("the cluster rejected this broker: {0}")]
-    Refused(String),
+    Rejected(String),
 }

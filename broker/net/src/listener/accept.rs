@@ -19,7 +19,7 @@ use varve_runtime::spawn::{self, Tasks};
 use varve_runtime::{Acceptor, Socket, set_keepalive};
 
 use super::connection::Client;
-use super::connection::{self, Shared};
+use super::connection::{self, ListenerContext};
 use super::open_connection::OpenConnection;
 use super::quic::{IncomingConnection, QuicError, QuicPort};
 use super::retrying_stream::RetryingStream;
@@ -30,8 +30,8 @@ use super::{Peer, ServerLimits, ServerMemory, Service};
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
 /// This many rejections with the same reason are logged in 10 s.
 const LOGGED_REJECTIONS_MAX: u32 = 200;
-/// The pause after an accept that failed for lack of file descriptors or memory.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// The backoff after an accept that failed for lack of file descriptors or memory.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// The first byte of a TLS handshake. In the Kafka protocol, it would begin a request of more than
 /// 350 MB.
 const TLS_FIRST_BYTE: u8 = 0x16;
@@ -130,7 +130,8 @@ pub async fn serve<S: Service>(
     let bound = tcp.local_addr().map_err(ListenerStopped)?;
     let tls = tls.map(Arc::new);
     let rejection_log_limit = LogRateLimit::new(LOGGED_REJECTIONS_MAX);
-    let shared = Arc::new(Shared { service, limits, memory, metrics, rejection_log_limit });
+    let shared =
+        Arc::new(ListenerContext { service, limits, memory, metrics, rejection_log_limit });
     let slots = Arc::new(Semaphore::new(limits.connections_max.min(Semaphore::MAX_PERMITS)));
     let (stop, stopped) = watch::channel(false);
     let mut connections = Tasks::new();
@@ -153,7 +154,7 @@ pub async fn serve<S: Service>(
                     let served = serve_tcp(Arc::clone(&shared), socket, peer, tls, slot, stop);
                     connections.spawn("connection", served);
                 }
-                Err(error) if is_transient(&error) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                Err(error) if is_transient(&error) => tokio::time::sleep(ACCEPT_BACKOFF).await,
                 Err(error) => return Err(ListenerStopped(error)),
             },
             incoming = accept_quic(quic.as_ref()) => {
@@ -161,7 +162,7 @@ pub async fn serve<S: Service>(
                     return Err(ListenerStopped(io::Error::other("the QUIC port's socket failed")));
                 };
                 let Some(slot) = take_slot(&slots, &shared, incoming.remote()) else {
-                    incoming.refuse();
+                    incoming.reject();
                     continue;
                 };
                 let local = quic.local_addr().map_err(ListenerStopped)?;
@@ -211,7 +212,7 @@ async fn accept_quic(port: Option<&QuicPort>) -> Option<IncomingConnection> {
 /// Takes a slot for one more connection. If there is none, counts and logs the rejection.
 fn take_slot<S>(
     slots: &Arc<Semaphore>,
-    shared: &Shared<S>,
+    shared: &ListenerContext<S>,
     remote: SocketAddr,
 ) -> Option<OwnedSemaphorePermit> {
     if let Ok(slot) = Arc::clone(slots).try_acquire_owned() {
@@ -240,7 +241,7 @@ fn prepare(socket: &Socket, uses_keepalive: bool) -> io::Result<Option<SocketAdd
 
 /// Serves one TCP connection, after a TLS handshake if the port requires one.
 async fn serve_tcp<S: Service>(
-    shared: Arc<Shared<S>>,
+    shared: Arc<ListenerContext<S>>,
     socket: Socket,
     peer: Peer,
     tls: Option<Arc<TlsPort>>,
@@ -262,9 +263,11 @@ async fn serve_tcp<S: Service>(
         }
         Ok(Secured::Tls(stream)) => {
             let _open = OpenConnection::new(&shared.metrics, TransportKind::Tls, slot);
-            let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+            let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             let peer = Peer { transport: TransportKind::Tls, ..peer };
-            let session = shared.service.open(&peer, shown.map(|shown| shown.clone().into_owned()));
+            let session = shared
+                .service
+                .open(&peer, certificate.map(|certificate| certificate.clone().into_owned()));
             let (incoming, outgoing) = tokio::io::split(stream);
             connection::run(shared, incoming, outgoing, Client::pinned(peer, session), stop).await;
         }
@@ -289,12 +292,12 @@ impl TlsPort {
     async fn secure(&self, stream: TcpStream, idle: Duration) -> Result<Secured, String> {
         // A client without TLS may be idle at first. A TLS client starts the handshake at once.
         let mut first = [0];
-        let patience = if self.plaintext { idle } else { HANDSHAKE_TIMEOUT };
-        match tokio::time::timeout(patience, stream.peek(&mut first)).await {
+        let timeout = if self.plaintext { idle } else { HANDSHAKE_TIMEOUT };
+        match tokio::time::timeout(timeout, stream.peek(&mut first)).await {
             Ok(Ok(0)) => return Err("closed before the first byte".to_owned()),
             Ok(Ok(_)) => {}
             Ok(Err(error)) => return Err(error.to_string()),
-            Err(_) => return Err(format!("no data within {patience:?}")),
+            Err(_) => return Err(format!("no data within {timeout:?}")),
         }
         if first[0] != TLS_FIRST_BYTE {
             return if self.plaintext {

@@ -20,11 +20,9 @@ pub enum TlsError {
     /// A file cannot be read as PEM, or does not contain the expected item.
     #[error("failed to read a {what} from {path}: {source}", path = path.display())]
     File {
-        /// The file.
         path: PathBuf,
         /// The expected item, such as "certificate".
         what: &'static str,
-        /// The error.
         source: pem::Error,
     },
     /// The certificate and the private key do not match, or the key type is not supported.
@@ -34,17 +32,11 @@ pub enum TlsError {
         cert: PathBuf,
         /// The key's file.
         key: PathBuf,
-        /// The error.
         source: rustls::Error,
     },
     /// A CA certificate cannot be used.
     #[error("{path} is not a CA certificate: {reason}", path = path.display())]
-    Ca {
-        /// The file.
-        path: PathBuf,
-        /// The reason.
-        reason: String,
-    },
+    Ca { path: PathBuf, reason: String },
 }
 
 /// The current certificate. Servers and clients of this broker present it in the TLS handshake.

@@ -20,9 +20,7 @@ use super::frame_reader::{Frame, FrameError, FrameReader};
 use super::transfer_progress::Transferred;
 use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress};
 use super::transport::{Incoming, Outgoing};
-use super::{
-    LaterReply, Peer, PeerCertificate, Reply, Response, ServerLimits, ServerMemory, Service,
-};
+use super::{Handled, Peer, Response, ResponseFuture, ServerLimits, ServerMemory, Service};
 
 /// Why a connection was closed.
 #[derive(Debug, Error)]
@@ -32,7 +30,7 @@ pub(super) enum Ended {
     Frame(#[from] FrameError),
     /// The request is malformed, or has no possible error response.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     /// Failed to write a response.
     #[error("failed to write a response: {0}")]
     Write(io::Error),
@@ -61,7 +59,7 @@ impl Ended {
             Ended::Frame(FrameError::Size { .. } | FrameError::OtherProtocol(_)) => {
                 Some(RejectReason::FrameSize)
             }
-            Ended::Refused(_) => Some(RejectReason::Malformed),
+            Ended::Rejected(_) => Some(RejectReason::Malformed),
             Ended::Stalled(_) | Ended::Frame(FrameError::Stalled(_)) => Some(RejectReason::Stalled),
             Ended::TooSlow | Ended::Frame(FrameError::TooSlow { .. }) => {
                 Some(RejectReason::TooSlow)
@@ -74,7 +72,7 @@ impl Ended {
 
 /// A request that waits for its response, and the memory that it holds in addition to its frame.
 struct Waiting {
-    reply: LaterReply,
+    pending: ResponseFuture,
     api_key: i16,
     span: tracing::Span,
     bytes: usize,
@@ -87,7 +85,7 @@ struct Waiting {
 }
 
 /// The state that all connections of a listener share.
-pub(super) struct Shared<S> {
+pub(super) struct ListenerContext<S> {
     pub(super) service: S,
     pub(super) limits: ServerLimits,
     pub(super) memory: ServerMemory,
@@ -95,7 +93,7 @@ pub(super) struct Shared<S> {
     pub(super) rejection_log_limit: LogRateLimit<RejectReason>,
 }
 
-impl<S> Shared<S> {
+impl<S> ListenerContext<S> {
     pub(super) fn connections(&self) -> &ConnectionMetrics {
         &self.metrics.connections
     }
@@ -117,21 +115,21 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The other end of a connection. It outlives a move to another executor.
 pub(super) struct Client<S: Service> {
     peer: Peer,
-    session: S::Session,
+    session: S::State,
     /// Whether the connection can continue on another executor.
     can_move: bool,
 }
 
 impl<S: Service> Client<S> {
     /// A client whose connection stays on its executor.
-    pub(super) fn pinned(peer: Peer, session: S::Session) -> Self {
+    pub(super) fn pinned(peer: Peer, session: S::State) -> Self {
         Self { peer, session, can_move: false }
     }
 }
 
 /// Serves one connection until it closes, then logs the reason once.
 pub(super) async fn run<S: Service>(
-    shared: Arc<Shared<S>>,
+    shared: Arc<ListenerContext<S>>,
     incoming: impl Incoming,
     outgoing: impl Outgoing,
     mut client: Client<S>,
@@ -142,7 +140,7 @@ pub(super) async fn run<S: Service>(
 
 /// Like [`run`], without TLS and QUIC. The service can move the connection to another executor.
 pub(super) async fn run_plain<S: Service>(
-    shared: Arc<Shared<S>>,
+    shared: Arc<ListenerContext<S>>,
     socket: Socket,
     peer: Peer,
     stop: tokio::sync::watch::Receiver<bool>,
@@ -175,14 +173,14 @@ pub(super) async fn run_plain<S: Service>(
 
 /// Returns the executor on which the connection must continue. `None` if it has ended.
 async fn run_session<S: Service>(
-    shared: &Shared<S>,
+    shared: &ListenerContext<S>,
     incoming: impl Incoming,
     mut outgoing: impl Outgoing,
     client: &mut Client<S>,
     stop: tokio::sync::watch::Receiver<bool>,
 ) -> Option<Arc<dyn Executor>> {
     let peer = client.peer;
-    let mut connection = Connection::new(shared, incoming, &mut outgoing, client);
+    let connection = Connection::new(shared, incoming, &mut outgoing, client);
     let span = tracing::debug_span!("connection", remote_addr = %peer.remote);
     let ended = match connection.serve(stop).instrument(span).await {
         Ok(executor) => return Some(executor),
@@ -206,9 +204,9 @@ async fn run_session<S: Service>(
 }
 
 struct Connection<'a, S: Service, R, W> {
-    shared: &'a Shared<S>,
+    shared: &'a ListenerContext<S>,
     peer: Peer,
-    session: &'a mut S::Session,
+    session: &'a mut S::State,
     /// Whether the connection can continue on another executor.
     can_move: bool,
     reader: FrameReader<'a, R>,
@@ -223,14 +221,14 @@ struct Connection<'a, S: Service, R, W> {
 
 enum Event {
     Frame(Frame),
-    Answer(Option<Response>),
+    Response(Option<Response>),
     Unmuted,
     Stop,
 }
 
 impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
     fn new(
-        shared: &'a Shared<S>,
+        shared: &'a ListenerContext<S>,
         incoming: R,
         outgoing: &'a mut W,
         client: &'a mut Client<S>,
@@ -264,8 +262,8 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         loop {
             match self.next_event(&mut stop).await? {
                 Event::Frame(frame) => self.on_frame(frame).await?,
-                Event::Answer(answer) => {
-                    self.on_answer(answer).await?;
+                Event::Response(response) => {
+                    self.on_response(response).await?;
                     if let Some(executor) = self.next_executor() {
                         return Ok(executor);
                     }
@@ -305,15 +303,15 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         let responses = &self.shared.memory.responses;
         tokio::select! {
             biased;
-            answer = async {
+            response = async {
                 let oldest = oldest.expect("checked");
                 if !oldest.has_begun {
                     // Wait for room, so that unread responses do not accumulate in memory.
                     responses.room().await;
                     oldest.has_begun = true;
                 }
-                (&mut oldest.reply).instrument(oldest.span.clone()).await
-            }, if !is_alone => Ok(Event::Answer(answer)),
+                (&mut oldest.pending).instrument(oldest.span.clone()).await
+            }, if !is_alone => Ok(Event::Response(response)),
             frame = self.reader.next_of(is_alone), if has_room => Ok(Event::Frame(frame?)),
             _ = stop.wait_for(|stop| *stop) => Ok(Event::Stop),
             () = async { tokio::time::sleep_until(muted_until.expect("checked")).await },
@@ -328,9 +326,9 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         // A frame has at least eight bytes and starts with the API key.
         let api_key = bytes.first_chunk().map_or(-1, |key| i16::from_be_bytes(*key));
         let span = tracing::debug_span!("request", api_key);
-        let reply = span.in_scope(|| self.shared.service.call(&self.peer, self.session, bytes));
-        let wait = |reply, is_blocking, permit| Waiting {
-            reply,
+        let handled = span.in_scope(|| self.shared.service.call(&self.peer, self.session, bytes));
+        let wait = |pending, is_blocking, permit| Waiting {
+            pending,
             api_key,
             span,
             bytes: length,
@@ -338,25 +336,27 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
             has_begun: false,
             _permit: permit,
         };
-        match reply {
-            Reply::Ready(answer) if self.waiting.is_empty() => self.write(api_key, &answer).await,
-            Reply::Ready(answer) => {
-                let reply = Box::pin(std::future::ready(Some(answer.into())));
-                self.wait(wait(reply, false, permit));
+        match handled {
+            Handled::Ready(response) if self.waiting.is_empty() => {
+                self.write(api_key, &response).await
+            }
+            Handled::Ready(response) => {
+                let pending = Box::pin(std::future::ready(Some(response.into())));
+                self.wait(wait(pending, false, permit));
                 Ok(())
             }
-            Reply::Later(reply) => {
-                self.wait(wait(reply, false, permit));
+            Handled::Later(pending) => {
+                self.wait(wait(pending, false, permit));
                 Ok(())
             }
-            Reply::Blocking(reply) => {
-                self.wait(wait(reply, true, permit));
+            Handled::Blocking(pending) => {
+                self.wait(wait(pending, true, permit));
                 Ok(())
             }
-            Reply::NoResponse => Ok(()),
-            Reply::Close(reason) => {
+            Handled::NoResponse => Ok(()),
+            Handled::Close(reason) => {
                 self.drain().await?;
-                Err(Ended::Refused(reason))
+                Err(Ended::Rejected(reason))
             }
         }
     }
@@ -366,19 +366,19 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         self.waiting.push_back(waiting);
     }
 
-    async fn on_answer(&mut self, answer: Option<Response>) -> Result<(), Ended> {
-        let answered = self.waiting.pop_front().expect("its answer came");
-        self.waiting_bytes -= answered.bytes;
-        match answer {
+    async fn on_response(&mut self, response: Option<Response>) -> Result<(), Ended> {
+        let request = self.waiting.pop_front().expect("a response belongs to a request");
+        self.waiting_bytes -= request.bytes;
+        match response {
             Some(Response { frame, mute }) => {
-                self.write(answered.api_key, &frame).await?;
+                self.write(request.api_key, &frame).await?;
                 if !mute.is_zero() {
                     let until = Instant::from(clock::now()) + mute;
                     self.muted_until = self.muted_until.max(Some(until));
                 }
                 Ok(())
             }
-            None => Err(Ended::Refused("a request failed that has no error response".to_owned())),
+            None => Err(Ended::Rejected("a request failed that has no error response".to_owned())),
         }
     }
 
@@ -387,25 +387,25 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
         while let Some(waiting) = self.waiting.front_mut() {
             let transfer = self.shared.limits.transfer;
             let stalled = |_| Ended::Stalled(transfer.as_secs());
-            let answer =
-                tokio::time::timeout(transfer, &mut waiting.reply).await.map_err(stalled)?;
-            self.on_answer(answer).await?;
+            let response =
+                tokio::time::timeout(transfer, &mut waiting.pending).await.map_err(stalled)?;
+            self.on_response(response).await?;
         }
         Ok(())
     }
 
     /// Writes a response, for as long as the client keeps reading.
-    async fn write(&mut self, api_key: i16, answer: &EncodedFrame) -> Result<(), Ended> {
+    async fn write(&mut self, api_key: i16, response: &EncodedFrame) -> Result<(), Ended> {
         let began = clock::now();
-        let Shared { limits, memory, service, .. } = self.shared;
-        let held = self.outgoing.bytes_held(answer);
+        let ListenerContext { limits, memory, service, .. } = self.shared;
+        let held = self.outgoing.bytes_held(response);
         let _held = (held > SMALL_RESPONSE_BYTES).then(|| memory.responses.hold(held));
         let total = &self.shared.connections().of(self.peer.transport).sent_bytes;
         let sent = Counter::default();
         let mut counted = 0;
         let mut transfer_progress = None;
         let written = {
-            let mut writing = std::pin::pin!(self.outgoing.send(answer, &sent));
+            let mut writing = std::pin::pin!(self.outgoing.send(response, &sent));
             loop {
                 tokio::select! {
                     biased;
@@ -421,7 +421,7 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                 let is_short = memory.responses.is_short() || self.reader.holds_contended_memory();
                 match transfer_progress.check_progress(
                     now_ms,
-                    Transferred { done: moved, whole: answer.len as u64 },
+                    Transferred { done: moved, whole: response.len as u64 },
                     limits.transfer,
                     is_short,
                 ) {

@@ -1,5 +1,5 @@
 //! Divides the process's file descriptors between client connections, segment files and responses.
-//! The log can then always open its segments. A client connection above its share is refused.
+//! The log can then always open its segments. A client connection above its share is rejected.
 
 /// Descriptors for everything else: journals, the metadata log, connections to other brokers and
 /// the runtime.

@@ -88,18 +88,18 @@ impl From<EncodedFrame> for Response {
 }
 
 /// A response that is still being prepared. `None` closes the connection.
-pub type LaterReply = Pin<Box<dyn Future<Output = Option<Response>> + Send>>;
+pub type ResponseFuture = Pin<Box<dyn Future<Output = Option<Response>> + Send>>;
 
 /// How the service responds to a request.
-pub enum Reply {
+pub enum Handled {
     /// The response is ready.
     Ready(EncodedFrame),
     /// The response follows later. The connection continues to read requests, and responds to them
     /// after this one.
-    Later(LaterReply),
+    Later(ResponseFuture),
     /// The response follows later. The connection reads no request until this response has been
     /// sent, so later requests cannot overtake this one.
-    Blocking(LaterReply),
+    Blocking(ResponseFuture),
     /// The request has no response.
     NoResponse,
     /// Sends the responses to earlier requests, then closes the connection for this reason.
@@ -109,24 +109,24 @@ pub enum Reply {
 /// Handles the requests of a listener.
 pub trait Service: Send + Sync + 'static {
     /// The state of one connection while it is open.
-    type Session: Send + 'static;
+    type State: Send + 'static;
 
-    /// Called when a connection opens. `shown` is the client's certificate.
-    fn open(&self, peer: &Peer, shown: PeerCertificate) -> Self::Session;
+    /// Called when a connection opens. `certificate` is the client's certificate.
+    fn open(&self, peer: &Peer, certificate: PeerCertificate) -> Self::State;
 
     /// How long a connection with this session may be idle, without a pending request.
-    fn idle_max(&self, _: &Self::Session, limits: &ServerLimits) -> Duration {
+    fn idle_max(&self, _: &Self::State, limits: &ServerLimits) -> Duration {
         limits.idle
     }
 
     /// Handles one request. `frame` has no size field. Requests of one connection are passed in
     /// their order. Runs on a worker of the network runtime or on the thread of a log shard, so it
     /// must not block.
-    fn call(&self, peer: &Peer, session: &mut Self::Session, frame: Bytes) -> Reply;
+    fn call(&self, peer: &Peer, session: &mut Self::State, frame: Bytes) -> Handled;
 
     /// The executor on which a connection with this session must continue. `None` if it may stay on
     /// the current one. Only connections without TLS and QUIC can change it.
-    fn next_executor(&self, _: &Self::Session) -> Option<Arc<dyn Executor>> {
+    fn next_executor(&self, _: &Self::State) -> Option<Arc<dyn Executor>> {
         None
     }
 

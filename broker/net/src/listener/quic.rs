@@ -24,7 +24,7 @@ use varve_runtime::spawn::Tasks;
 
 use super::certificate::TlsError;
 use super::connection::Client;
-use super::connection::{self, Shared};
+use super::connection::{self, ListenerContext};
 use super::open_connection::OpenConnection;
 use super::tls::{HANDSHAKE_TIMEOUT, Tls};
 use super::{Peer, PeerCertificate, Service};
@@ -159,14 +159,14 @@ impl IncomingConnection {
         self.incoming.remote_address()
     }
 
-    pub(super) fn refuse(self) {
+    pub(super) fn reject(self) {
         self.incoming.refuse();
     }
 
     /// Completes the handshake, then serves the client's streams until the connection closes.
     pub(super) async fn serve<S: Service>(
         self,
-        shared: Arc<Shared<S>>,
+        shared: Arc<ListenerContext<S>>,
         slots: Arc<Semaphore>,
         local: SocketAddr,
         mut stop: watch::Receiver<bool>,
@@ -185,7 +185,7 @@ impl IncomingConnection {
             }
         };
         tracing::debug!(remote_addr = %remote, transport = "quic", "connection accepted");
-        let shown = shown(&connection);
+        let certificate = certificate(&connection);
         let mut streams = Tasks::new();
         let end = loop {
             let accepted = tokio::select! {
@@ -217,7 +217,7 @@ impl IncomingConnection {
             // The client's address may have changed since the handshake.
             let remote = connection.remote_address();
             let peer = Peer { remote, local, transport: TransportKind::Quic };
-            let client = Client::pinned(peer, shared.service.open(&peer, shown.clone()));
+            let client = Client::pinned(peer, shared.service.open(&peer, certificate.clone()));
             let (shared, stop) = (Arc::clone(&shared), stop.clone());
             streams.spawn("connection", async move {
                 let _open = open;
@@ -239,7 +239,7 @@ impl IncomingConnection {
 }
 
 /// The certificate that the client presented in the handshake.
-fn shown(connection: &quinn::Connection) -> PeerCertificate {
+fn certificate(connection: &quinn::Connection) -> PeerCertificate {
     let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     chain.into_iter().next()
 }

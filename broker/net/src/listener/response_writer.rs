@@ -25,7 +25,7 @@ const SENDFILE_BYTES_MAX: usize = 1 << 20;
 /// How often a write to a full socket is retried without a notification. The system reports the
 /// socket as writable only when a third of its buffer is free. With a slow but steady reader, that
 /// can take minutes, in which the client would seem to read nothing.
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
+pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
 /// Writes the whole frame to the socket.
 ///
@@ -147,7 +147,7 @@ async fn write_some(
                 ready?;
                 stream.try_io(Interest::WRITABLE, &mut write)
             }
-            () = tokio::time::sleep(RETRY_PAUSE) => write(),
+            () = tokio::time::sleep(RETRY_BACKOFF) => write(),
         };
     }
 }

@@ -9,9 +9,9 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
 use varve_runtime::clock;
 
-use super::response_writer::RETRY_PAUSE;
+use super::response_writer::RETRY_BACKOFF;
 
-/// Like a [`TcpStream`], but a blocked write is also retried every [`RETRY_PAUSE`].
+/// Like a [`TcpStream`], but a blocked write is also retried every [`RETRY_BACKOFF`].
 #[derive(Debug)]
 pub(super) struct RetryingStream {
     stream: TcpStream,
@@ -36,12 +36,12 @@ impl RetryingStream {
             self.retry = None;
             return written;
         }
-        let retry = self.retry.get_or_insert_with(|| Box::pin(tokio::time::sleep(RETRY_PAUSE)));
+        let retry = self.retry.get_or_insert_with(|| Box::pin(tokio::time::sleep(RETRY_BACKOFF)));
         loop {
             ready!(retry.as_mut().poll(context));
             match write(&self.stream) {
                 Err(rustix::io::Errno::AGAIN) => {
-                    retry.as_mut().reset(Instant::from(clock::now()) + RETRY_PAUSE);
+                    retry.as_mut().reset(Instant::from(clock::now()) + RETRY_BACKOFF);
                 }
                 written => {
                     self.retry = None;

@@ -19,23 +19,23 @@ const MUTE: Duration = Duration::from_millis(300);
 struct Echo;
 
 impl Service for Echo {
-    type Session = ();
+    type State = ();
 
     fn open(&self, _: &Peer, _: PeerCertificate) {}
 
-    fn call(&self, _: &Peer, (): &mut (), frame: Bytes) -> Reply {
-        let answer = echo(&frame);
+    fn call(&self, _: &Peer, (): &mut (), frame: Bytes) -> Handled {
+        let response = echo(&frame);
         match frame[0] {
-            0 => Reply::Ready(answer),
-            1 => Reply::Later(Box::pin(async move {
+            0 => Handled::Ready(response),
+            1 => Handled::Later(Box::pin(async move {
                 tokio::task::yield_now().await;
-                Some(answer.into())
+                Some(response.into())
             })),
-            4 => {
-                Reply::Later(Box::pin(async move { Some(Response { frame: answer, mute: MUTE }) }))
-            }
-            2 => Reply::NoResponse,
-            _ => Reply::Close("three".to_owned()),
+            4 => Handled::Later(Box::pin(
+                async move { Some(Response { frame: response, mute: MUTE }) },
+            )),
+            2 => Handled::NoResponse,
+            _ => Handled::Close("three".to_owned()),
         }
     }
 }
@@ -45,7 +45,7 @@ impl Service for Echo {
 struct Moving(tokio::runtime::Handle);
 
 impl Service for Moving {
-    type Session = ();
+    type State = ();
 
     fn open(&self, _: &Peer, _: PeerCertificate) {}
 
@@ -54,10 +54,10 @@ impl Service for Moving {
         Some(varve_runtime::spawn::executor())
     }
 
-    fn call(&self, _: &Peer, (): &mut (), frame: Bytes) -> Reply {
-        let mut answer = frame.to_vec();
-        answer[0] = u8::from(tokio::runtime::Handle::current().id() == self.0.id());
-        Reply::Later(Box::pin(async move { Some(echo(&answer.into()).into()) }))
+    fn call(&self, _: &Peer, (): &mut (), frame: Bytes) -> Handled {
+        let mut response = frame.to_vec();
+        response[0] = u8::from(tokio::runtime::Handle::current().id() == self.0.id());
+        Handled::Later(Box::pin(async move { Some(echo(&response.into()).into()) }))
     }
 }
 
@@ -147,9 +147,9 @@ fn frame(kind: u8, length: usize) -> Vec<u8> {
 
 #[track_caller]
 fn expect(stream: &mut TcpStream, expected: &[u8]) {
-    let mut answer = vec![0; expected.len()];
-    stream.read_exact(&mut answer).unwrap();
-    assert!(answer == expected, "another answer than the {} bytes expected", expected.len());
+    let mut response = vec![0; expected.len()];
+    stream.read_exact(&mut response).unwrap();
+    assert!(response == expected, "another response than the {} bytes expected", expected.len());
 }
 
 #[track_caller]
@@ -161,7 +161,7 @@ fn expect_closed(stream: &mut TcpStream) {
 }
 
 #[test]
-fn answers_come_in_the_order_of_the_requests() {
+fn responses_come_in_the_order_of_the_requests() {
     with_server(limits(), |address| {
         let mut stream = connect(address);
         let frames = [frame(1, 100), frame(0, 8), frame(2, 50), frame(1, 300_000), frame(0, 9)];
@@ -297,7 +297,7 @@ fn unread_responses_are_dropped_when_memory_is_short() {
 }
 
 #[test]
-fn connections_beyond_the_limit_are_refused() {
+fn connections_beyond_the_limit_are_rejected() {
     with_server(limits(), |address| {
         let mut held: Vec<TcpStream> = (0..2).map(|_| connect(address)).collect();
         for stream in &mut held {
@@ -309,7 +309,7 @@ fn connections_beyond_the_limit_are_refused() {
 }
 
 #[test]
-fn a_refused_request_is_answered_after_those_before_it() {
+fn a_rejected_request_gets_its_response_after_earlier_ones() {
     with_server(limits(), |address| {
         let mut stream = connect(address);
         stream.write_all(&frame(1, 100)).unwrap();
@@ -378,10 +378,10 @@ fn a_connection_continues_on_the_runtime_that_the_service_chooses() {
             // The second frame is larger than the first buffer of a connection.
             for length in [100, 100_000] {
                 stream.write_all(&frame(9, length)).unwrap();
-                let mut answer = vec![0; 4 + length];
-                stream.read_exact(&mut answer).unwrap();
+                let mut response = vec![0; 4 + length];
+                stream.read_exact(&mut response).unwrap();
                 let expected = if length == 100 { is_moved } else { 1 };
-                assert_eq!(answer, frame(expected, length));
+                assert_eq!(response, frame(expected, length));
             }
         }
     });

@@ -2,7 +2,7 @@
 //!
 //! Any address can be outdated: the metadata has the address from before a broker was restarted
 //! elsewhere, and a configuration file may name replaced hosts. So `dial` tries all of them, and
-//! the hello shows whether the right broker answers.
+//! the hello shows whether the right broker responds.
 //!
 //! [`AddressBook`] is a value: the links of a broker and the simulator use the same one.
 
@@ -88,13 +88,13 @@ impl AddressBook {
             .learned
             .iter()
             .flat_map(|(broker, learned)| learned.iter().map(|address| (*broker, address.clone())));
-        let shown = image.brokers().filter_map(|broker| {
+        let registered = image.brokers().filter_map(|broker| {
             internal_address(&broker.endpoints).map(|address| (broker.id, address))
         });
         let written = self.recovered.iter().chain(&self.configured);
         let written = written.map(|(broker, address)| (*broker, address.clone()));
         let mut all: BTreeMap<BrokerId, Vec<String>> = BTreeMap::new();
-        for (broker, address) in learned.chain(shown).chain(written) {
+        for (broker, address) in learned.chain(registered).chain(written) {
             let addresses = all.entry(broker).or_default();
             if !addresses.contains(&address) {
                 addresses.push(address);

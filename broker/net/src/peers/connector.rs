@@ -3,8 +3,8 @@
 use varve_protocol::vocabulary::BrokerId;
 
 use super::dial_error::DialError;
+use super::link_context::LinkContext;
 use super::quic::QuicLinks;
-use super::shared::Shared;
 use super::trust::PeerTrust;
 use super::wire::{Halves, connect, over_tls, plain};
 
@@ -64,7 +64,7 @@ impl PeerConnector {
     /// Opens a connection, before any hello.
     pub(super) async fn open(
         &self,
-        shared: &Shared,
+        shared: &LinkContext,
         peer: BrokerId,
         address: &str,
     ) -> Result<Halves, DialError> {

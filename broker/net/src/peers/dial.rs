@@ -9,23 +9,23 @@ use varve_protocol::vocabulary::BrokerId;
 
 use super::connector::{PeerConnector, PeerTransport};
 use super::dial_error::{DIAL_TIMEOUT, DialError};
-use super::hello::HelloRefused;
+use super::hello::HelloError;
 use super::hello_exchange::{Dialed, exchange_hello};
 use super::identity::Lane;
-use super::shared::Shared;
+use super::link_context::LinkContext;
 
-/// The next address is tried after this long without an answer.
+/// The next address is tried after this long without a response.
 pub(crate) const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(100);
 
 /// Opens connections to other brokers.
 #[derive(Debug)]
 pub struct Dialer {
-    pub shared: Shared,
+    pub shared: LinkContext,
     connector: PeerConnector,
 }
 
 impl Dialer {
-    pub(super) fn new(shared: Shared, transport: PeerTransport) -> Dialer {
+    pub(super) fn new(shared: LinkContext, transport: PeerTransport) -> Dialer {
         Dialer { shared, connector: transport.into() }
     }
 
@@ -36,8 +36,8 @@ impl Dialer {
 }
 
 /// Connects to `peer` at the first of `addresses` that works. Returns the address and the
-/// connection. The next address is tried once the previous one has failed or has not answered for a
-/// moment, since unreachable hosts do not answer at all. Calls `on_failed` for each address that
+/// connection. The next address is tried once the previous one has failed or has not responded for a
+/// moment, since unreachable hosts do not respond at all. Calls `on_failed` for each address that
 /// fails, at once.
 pub async fn dial_any(
     dialer: &Dialer,
@@ -56,11 +56,11 @@ pub async fn dial_any(
         if attempts.is_empty() {
             return None;
         }
-        let mut pause = pin!(tokio::time::sleep(NEXT_ADDRESS_AFTER));
+        let mut delay = pin!(tokio::time::sleep(NEXT_ADDRESS_AFTER));
         let has_untried = untried.len() > 0;
         let outcome = poll_fn(|context| match poll_attempts(&mut attempts, context) {
             Poll::Ready(outcome) => Poll::Ready(Some(outcome)),
-            Poll::Pending if has_untried => pause.as_mut().poll(context).map(|()| None),
+            Poll::Pending if has_untried => delay.as_mut().poll(context).map(|()| None),
             Poll::Pending => Poll::Pending,
         });
         match outcome.await {
@@ -85,7 +85,7 @@ fn poll_attempts<T>(
     Poll::Pending
 }
 
-/// Connects to `peer` at `address` and exchanges hellos. If another broker of this cluster answers,
+/// Connects to `peer` at `address` and exchanges hellos. If another broker of this cluster responds,
 /// its address is remembered.
 pub async fn dial(
     dialer: &Dialer,
@@ -99,7 +99,7 @@ pub async fn dial(
         exchange_hello(shared, peer, lane, halves).await
     });
     let dialed = dialed.await.unwrap_or(Err(DialError::TimedOut));
-    if let Err(DialError::Hello(HelloRefused::OtherBroker { found, .. })) = &dialed {
+    if let Err(DialError::Hello(HelloError::OtherBroker { found, .. })) = &dialed {
         shared.host.on_reported_address(*found, address);
     }
     dialed

@@ -8,7 +8,7 @@ use thiserror::Error;
 use varve_protocol::vocabulary::BrokerId;
 use varve_protocol::wire::{DecodeError, EncodeError};
 
-use super::hello::HelloRefused;
+use super::hello::HelloError;
 use crate::listener::FrameError;
 
 /// The limit for connecting, and then again for the response to the hello.
@@ -20,7 +20,7 @@ pub enum DialError {
     /// The address is unreachable, or refused the connection.
     #[error("{0}")]
     Connect(io::Error),
-    /// There was no answer in time.
+    /// There was no response in time.
     #[error("no response within {DIAL_TIMEOUT:?}")]
     TimedOut,
     /// There is no certificate name for this broker number.
@@ -43,7 +43,7 @@ pub enum DialError {
     ConnectedToSelf,
     /// One of the two rejected the other.
     #[error(transparent)]
-    Hello(#[from] HelloRefused),
+    Hello(#[from] HelloError),
     /// The connection broke.
     #[error(transparent)]
     Frame(#[from] FrameError),

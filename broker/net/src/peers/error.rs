@@ -1,4 +1,4 @@
-//! Why a request to another broker was not answered.
+//! Why a request to another broker was not responded.
 
 use std::time::Duration;
 
@@ -6,17 +6,17 @@ use thiserror::Error;
 use varve_protocol::vocabulary::BrokerId;
 use varve_protocol::wire::{DecodeError, EncodeError};
 
-/// Why a request to another broker was not answered. Whether the other broker acted on it is known
+/// Why a request to another broker was not responded. Whether the other broker acted on it is known
 /// only where it was not sent.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum PeerError {
     /// No address is known for it. Not sent.
     #[error("unknown broker {0}")]
     Unknown(BrokerId),
-    /// It did not answer, or there was no connection, until the time was over.
-    #[error("broker {0} did not answer within {1:?}")]
+    /// It did not respond, or there was no connection, until the time was over.
+    #[error("broker {0} did not respond within {1:?}")]
     TimedOut(BrokerId, Duration),
-    /// The connection broke while the answer was awaited.
+    /// The connection broke while the response was awaited.
     #[error("lost the connection to broker {0}")]
     Broken(BrokerId),
     /// As many requests as may be are waiting for it. Not sent.
@@ -25,10 +25,9 @@ pub enum PeerError {
     /// The request has no form on the wire. Not sent.
     #[error(transparent)]
     Encode(#[from] EncodeError),
-    /// The answer cannot be read.
+    /// The response cannot be read.
     #[error("failed to decode the response of broker {broker}: {source}")]
     Decode {
-        /// Who answered.
         broker: BrokerId,
         /// What is wrong.
         source: DecodeError,

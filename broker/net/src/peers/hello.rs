@@ -15,7 +15,6 @@ use super::identity::{Lane, LocalIdentity, LogExtent};
 /// The broker at the other end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerIdentity {
-    /// Its number.
     pub broker: BrokerId,
     /// Identifies the process.
     pub incarnation: u128,
@@ -27,20 +26,13 @@ pub struct PeerIdentity {
 
 /// Why the broker at the other end was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum HelloRefused {
+pub enum HelloError {
     /// It belongs to another cluster.
     #[error(
         "broker {broker} belongs to cluster {theirs}, but this broker to cluster {ours}; check \
          cluster.voters and the data directories of both"
     )]
-    OtherCluster {
-        /// Who.
-        broker: BrokerId,
-        /// Its cluster.
-        theirs: String,
-        /// This broker's.
-        ours: String,
-    },
+    OtherCluster { broker: BrokerId, theirs: String, ours: String },
     /// It has the number of this broker, or of another running one.
     #[error(
         "two processes have the same node.id {0}; give one of them another node.id and an empty \
@@ -56,7 +48,6 @@ pub enum HelloRefused {
     /// It has been registered again since.
     #[error("broker {broker} has the stale broker epoch {theirs}, the current one is {registered}")]
     StaleEpoch {
-        /// Who.
         broker: BrokerId,
         /// The epoch that it reports.
         theirs: i64,
@@ -69,7 +60,6 @@ pub enum HelloRefused {
          joined a cluster yet; to create a new cluster, give all brokers the same cluster.voters"
     )]
     OtherVoters {
-        /// Who.
         broker: BrokerId,
         /// The voters that it knows.
         theirs: Vec<i32>,
@@ -95,7 +85,7 @@ pub enum HelloRefused {
     OtherBroker {
         /// The broker that was expected.
         expected: BrokerId,
-        /// The broker that answered.
+        /// The broker that responded.
         found: BrokerId,
     },
     /// Its certificate does not belong to the broker number that it reports.
@@ -112,7 +102,6 @@ pub enum HelloRefused {
     /// One of the two does not trust the other's certificate.
     #[error("TLS certificate verification with broker {broker} failed: {reason}")]
     Untrusted {
-        /// Who.
         broker: BrokerId,
         /// The TLS error.
         reason: String,
@@ -122,7 +111,7 @@ pub enum HelloRefused {
     ByPeer(String),
 }
 
-impl HelloRefused {
+impl HelloError {
     /// The Kafka error code.
     #[must_use]
     pub fn code(&self) -> ErrorCode {
@@ -146,27 +135,27 @@ impl LocalIdentity {
     /// Checks a broker that has connected to this one.
     ///
     /// # Errors
-    /// [`HelloRefused`].
+    /// [`HelloError`].
     pub fn check_hello(
         &self,
         image: &MetadataImage,
         log: &LogExtent,
         hello: &PeerHelloRequest,
-    ) -> Result<PeerIdentity, HelloRefused> {
+    ) -> Result<PeerIdentity, HelloError> {
         let broker = BrokerId(hello.broker_id);
         let lane = Lane::from_code(hello.lane).filter(|_| hello.broker_id >= 0);
         let lane =
-            lane.ok_or(HelloRefused::Malformed { broker: hello.broker_id, lane: hello.lane })?;
+            lane.ok_or(HelloError::Malformed { broker: hello.broker_id, lane: hello.lane })?;
         let ours = self.cluster_id(image);
         if !ours.is_empty() && !hello.cluster_id.is_empty() && hello.cluster_id != ours {
             let (theirs, ours) = (hello.cluster_id.clone(), ours.to_owned());
-            return Err(HelloRefused::OtherCluster { broker, theirs, ours });
+            return Err(HelloError::OtherCluster { broker, theirs, ours });
         }
         if broker == self.broker {
-            return Err(HelloRefused::SameId(broker));
+            return Err(HelloError::SameId(broker));
         }
         if hello.directory_id.0 != 0 && hello.directory_id.0 == self.directory_id {
-            return Err(HelloRefused::CopiedDirectory(broker, self.broker));
+            return Err(HelloError::CopiedDirectory(broker, self.broker));
         }
         let theirs = LogExtent::read(hello.log_last, hello.log_commit, &hello.first_voters);
         check_voters(broker, log, &theirs)?;
@@ -174,23 +163,23 @@ impl LocalIdentity {
         // If this broker's metadata has diverged, only a leader's messages can show that.
         let needs_leader = log.is_leaderless && lane == Lane::Control;
         if (0..registered).contains(&hello.epoch) && !needs_leader {
-            return Err(HelloRefused::StaleEpoch { broker, theirs: hello.epoch, registered });
+            return Err(HelloError::StaleEpoch { broker, theirs: hello.epoch, registered });
         }
         Ok(PeerIdentity { broker, incarnation: hello.incarnation.0, epoch: hello.epoch, lane })
     }
 
     /// The response to a hello.
     #[must_use]
-    pub fn answer(
+    pub fn respond(
         &self,
         image: &MetadataImage,
         log: &LogExtent,
-        refused: Option<&HelloRefused>,
+        rejected: Option<&HelloError>,
     ) -> PeerHelloResponse {
         let (log_last, log_commit, first_voters) = log.numbers();
         PeerHelloResponse {
-            error_code: refused.map_or(0, |refused| refused.code().code()),
-            error_message: refused.map(ToString::to_string),
+            error_code: rejected.map_or(0, |rejected| rejected.code().code()),
+            error_message: rejected.map(ToString::to_string),
             cluster_id: self.cluster_id(image).to_owned(),
             broker_id: self.broker.0,
             incarnation: TopicId(self.incarnation),
@@ -201,32 +190,33 @@ impl LocalIdentity {
         }
     }
 
-    /// Checks the broker that answered a hello to `expected`. Returns how far its log goes.
+    /// Checks the broker that responded to a hello to `expected`. Returns how far its log goes.
     ///
     /// # Errors
-    /// [`HelloRefused`].
-    pub fn check_answer(
+    /// [`HelloError`].
+    pub fn check_response(
         &self,
         image: &MetadataImage,
         log: &LogExtent,
         expected: BrokerId,
-        answer: PeerHelloResponse,
-    ) -> Result<LogExtent, HelloRefused> {
-        if answer.error_code != 0 {
-            let code = ErrorCode::from_code(answer.error_code);
-            let words = answer.error_message.unwrap_or_else(|| code.message().to_owned());
-            return Err(HelloRefused::ByPeer(words));
+        response: PeerHelloResponse,
+    ) -> Result<LogExtent, HelloError> {
+        if response.error_code != 0 {
+            let code = ErrorCode::from_code(response.error_code);
+            let words = response.error_message.unwrap_or_else(|| code.message().to_owned());
+            return Err(HelloError::ByPeer(words));
         }
-        let found = BrokerId(answer.broker_id);
+        let found = BrokerId(response.broker_id);
         let ours = self.cluster_id(image);
-        if !ours.is_empty() && !answer.cluster_id.is_empty() && answer.cluster_id != ours {
-            let (theirs, ours) = (answer.cluster_id, ours.to_owned());
-            return Err(HelloRefused::OtherCluster { broker: found, theirs, ours });
+        if !ours.is_empty() && !response.cluster_id.is_empty() && response.cluster_id != ours {
+            let (theirs, ours) = (response.cluster_id, ours.to_owned());
+            return Err(HelloError::OtherCluster { broker: found, theirs, ours });
         }
         if found != expected {
-            return Err(HelloRefused::OtherBroker { expected, found });
+            return Err(HelloError::OtherBroker { expected, found });
         }
-        let theirs = LogExtent::read(answer.log_last, answer.log_commit, &answer.first_voters);
+        let theirs =
+            LogExtent::read(response.log_last, response.log_commit, &response.first_voters);
         check_voters(found, log, &theirs)?;
         Ok(theirs)
     }
@@ -234,13 +224,9 @@ impl LocalIdentity {
 
 /// Brokers that create a cluster must agree on its voters. A broker that joins an existing cluster
 /// adopts that cluster's voters, whatever its own file contains.
-fn check_voters(
-    broker: BrokerId,
-    ours: &LogExtent,
-    theirs: &LogExtent,
-) -> Result<(), HelloRefused> {
+fn check_voters(broker: BrokerId, ours: &LogExtent, theirs: &LogExtent) -> Result<(), HelloError> {
     if let Some(voter) = theirs.first_voters.iter().find(|voter| voter.0 < 0) {
-        return Err(HelloRefused::InvalidVoter(*voter));
+        return Err(HelloError::InvalidVoter(*voter));
     }
     let is_new = ours.commit == 0 && theirs.commit == 0;
     let (ours, theirs) = (&ours.first_voters, &theirs.first_voters);
@@ -248,5 +234,5 @@ fn check_voters(
         return Ok(());
     }
     let ids = |voters: &[BrokerId]| voters.iter().map(|voter| voter.0).collect();
-    Err(HelloRefused::OtherVoters { broker, theirs: ids(theirs), ours: ids(ours) })
+    Err(HelloError::OtherVoters { broker, theirs: ids(theirs), ours: ids(ours) })
 }

@@ -7,8 +7,8 @@ use varve_protocol::vocabulary::BrokerId;
 use super::dial_error::DialError;
 use super::frames::{decode, encode};
 use super::identity::Lane;
-use super::shared::Shared;
-use super::wire::{Halves, PeerIncoming, PeerOutgoing, tls_refusal};
+use super::link_context::LinkContext;
+use super::wire::{Halves, PeerIncoming, PeerOutgoing, tls_rejection};
 use crate::listener::{FrameError, FrameReader, Outgoing as _};
 
 /// An open connection whose peer was accepted.
@@ -22,7 +22,7 @@ pub struct Dialed {
 
 /// Exchanges hellos over a new connection to `peer`.
 pub(super) async fn exchange_hello(
-    shared: &Shared,
+    shared: &LinkContext,
     peer: BrokerId,
     lane: Lane,
     halves: Halves,
@@ -32,20 +32,22 @@ pub(super) async fn exchange_hello(
     let frame = encode(0, &hello)?;
     outgoing.send(&frame, &shared.sent).await.map_err(DialError::Write)?;
     let (budget, limits) = (&shared.budget, &shared.limits);
-    let answer = FrameReader::new(&mut incoming, budget, limits, &shared.received).next().await;
-    let answer = answer.map_err(|error| match &error {
+    let response = FrameReader::new(&mut incoming, budget, limits, &shared.received).next().await;
+    let response = response.map_err(|error| match &error {
         // A rejected certificate is reported only with the first read.
-        FrameError::Io(broken) => tls_refusal(peer, broken).map_or(error.into(), DialError::Hello),
+        FrameError::Io(broken) => {
+            tls_rejection(peer, broken).map_or(error.into(), DialError::Hello)
+        }
         _ => DialError::Frame(error),
     })?;
-    let (_, mut answer) = decode::<PeerHelloRequest>(answer.bytes)?;
-    let (cluster, incarnation) = (answer.cluster_id.clone(), answer.incarnation.0);
+    let (_, mut response) = decode::<PeerHelloRequest>(response.bytes)?;
+    let (cluster, incarnation) = (response.cluster_id.clone(), response.incarnation.0);
     if incarnation == shared.identity.incarnation {
         return Err(DialError::ConnectedToSelf);
     }
     let (image, log) = (shared.host.image(), shared.host.log());
-    let known = std::mem::take(&mut answer.known);
-    let log = shared.identity.check_answer(&image, &log, peer, answer)?;
+    let known = std::mem::take(&mut response.known);
+    let log = shared.identity.check_response(&image, &log, peer, response)?;
     shared.on_hello(peer, lane, &cluster, log);
     for KnownPeer { broker_id, address } in known {
         shared.host.on_reported_address(BrokerId(broker_id), &address);

@@ -96,7 +96,6 @@ impl LogExtent {
 /// The identity of this broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalIdentity {
-    /// Its number.
     pub broker: BrokerId,
     /// Identifies this process.
     pub incarnation: u128,

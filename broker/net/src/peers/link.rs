@@ -15,19 +15,18 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use varve_protocol::vocabulary::BrokerId;
 use varve_protocol::wire::{EncodedFrame, Request};
-use varve_runtime::memory::MemoryBudget;
 
 use super::dial::{Dialer, dial_any};
 use super::dial_error::DialError;
 use super::error::PeerError;
 use super::frames::{decode, encode};
-use super::hello::HelloRefused;
+use super::hello::HelloError;
 use super::hello_exchange::Dialed;
 use super::identity::Lane;
+use super::link_context::LinkContext;
 use super::reconnect::Reconnect;
-use super::shared::Shared;
 use super::wire::{PeerIncoming, PeerOutgoing};
-use crate::listener::{FrameError, FrameReader, Outgoing as _, ServerLimits};
+use crate::listener::{FrameError, FrameReader, Outgoing as _};
 
 /// A connection is at least this old before another process's claim can replace it.
 const REDIAL_MIN: Duration = Duration::from_secs(1);
@@ -38,7 +37,7 @@ const PENDING_MAX: usize = 1_024;
 /// Frames that are written together.
 const WRITTEN_MAX: usize = 32;
 /// A repeated rejection is logged again after this many attempts.
-const REFUSALS_LOGGED_EVERY: u32 = 120;
+const REJECTIONS_LOGGED_EVERY: u32 = 120;
 
 /// The state of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,7 +55,7 @@ pub(super) enum LinkState {
 #[derive(Debug)]
 struct Outgoing {
     frame: EncodedFrame,
-    reply: Option<(i32, oneshot::Sender<Bytes>)>,
+    responder: Option<(i32, oneshot::Sender<Bytes>)>,
 }
 
 /// The handle of a link's task. Cheap to clone.
@@ -112,30 +111,30 @@ impl LinkHandle {
             return false;
         }
         let Ok(frame) = encode(0, request) else { return false };
-        self.queue.try_send(Outgoing { frame, reply: None }).is_ok()
+        self.queue.try_send(Outgoing { frame, responder: None }).is_ok()
     }
 
     /// Sends a request and waits for the connection and the response.
     pub(super) async fn request<R: Request>(
         &self,
         request: &R,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<R::Response, PeerError> {
         let peer = self.peer;
-        let answered = async {
+        let responded = async {
             let mut state = self.state.clone();
             let connected = state.wait_for(|state| *state == LinkState::Connected).await;
             connected.map_err(|_| PeerError::Broken(peer))?;
             let correlation_id = self.correlation.fetch_add(1, Ordering::Relaxed);
             let frame = encode(correlation_id, request)?;
-            let (answer, answered) = oneshot::channel();
-            let reply = Some((correlation_id, answer));
-            let sent = self.queue.try_send(Outgoing { frame, reply });
+            let (response, responded) = oneshot::channel();
+            let responder = Some((correlation_id, response));
+            let sent = self.queue.try_send(Outgoing { frame, responder });
             sent.map_err(|_| PeerError::Full(peer))?;
-            answered.await.map_err(|_| PeerError::Broken(peer))
+            responded.await.map_err(|_| PeerError::Broken(peer))
         };
-        let late = |_| PeerError::TimedOut(peer, patience);
-        let frame = tokio::time::timeout(patience, answered).await.map_err(late)??;
+        let late = |_| PeerError::TimedOut(peer, timeout);
+        let frame = tokio::time::timeout(timeout, responded).await.map_err(late)??;
         let decoded = decode::<R>(frame);
         let unreadable = |source| PeerError::Decode { broker: peer, source };
         decoded.map(|(_, response)| response).map_err(unreadable)
@@ -148,17 +147,17 @@ struct Failure {
     address: String,
     error: String,
     is_config_error: bool,
-    refused: Option<HelloRefused>,
+    rejection: Option<HelloError>,
 }
 
 impl Failure {
     fn of(address: &str, error: &DialError) -> Failure {
-        let refused = match error {
-            DialError::Hello(refused) => Some(refused.clone()),
+        let rejection = match error {
+            DialError::Hello(rejection) => Some(rejection.clone()),
             _ => None,
         };
         let (address, is_config_error) = (address.to_owned(), error.is_config_error());
-        Failure { address, error: error.to_string(), is_config_error, refused }
+        Failure { address, error: error.to_string(), is_config_error, rejection }
     }
 }
 
@@ -218,7 +217,7 @@ impl Link {
     /// Keeps the connection open until the link is stopped or its last handle is dropped.
     pub(super) async fn run(mut self) {
         let mut reconnect = Reconnect::default();
-        let mut refusals = 0;
+        let mut rejections = 0;
         // A refused connection shows that the peer's process has died only at this address.
         let mut last_connected_address = String::new();
         loop {
@@ -247,7 +246,7 @@ impl Link {
             let dialed = dial_any(&self.dialer, self.peer, &addresses, self.lane, on_failed).await;
             if let Some((address, Dialed { incoming, outgoing, incarnation })) = dialed {
                 reconnect.on_connected();
-                refusals = 0;
+                rejections = 0;
                 self.dialer.shared.on_connect_result(self.peer, None);
                 tracing::debug!(
                     broker = %self.peer, address, lane = ?self.lane,
@@ -260,38 +259,38 @@ impl Link {
                 continue;
             }
             *self.connected_incarnation.lock() = 0;
-            let pause = reconnect.on_failed();
+            let backoff = reconnect.on_failed();
             if !reconnect.is_recently_broken() {
                 self.state
                     .send_if_modified(|state| std::mem::take(state) != LinkState::Disconnected);
             }
-            self.log_refusals(&failures, &mut refusals);
+            self.log_rejections(&failures, &mut rejections);
             tokio::select! {
-            biased;
-                            _ = self.stop.wait_for(|stop| *stop) => return,
-                            () = tokio::time::sleep(pause) => {}
-                            _ = self.addresses.changed() => {}
-                        }
+                biased;
+                _ = self.stop.wait_for(|stop| *stop) => return,
+                () = tokio::time::sleep(backoff) => {}
+                _ = self.addresses.changed() => {}
+            }
         }
     }
 
     /// An unreachable peer is normal; a rejected one means that something is misconfigured. While
     /// the peer may still appear at another address, a wrong broker at one address is not an error:
     /// that address was given to another host.
-    fn log_refusals(&self, failures: &[Failure], refusals: &mut u32) {
+    fn log_rejections(&self, failures: &[Failure], rejections: &mut u32) {
         let is_config_error =
             !failures.is_empty() && failures.iter().all(|failure| failure.is_config_error);
-        let refused = failures.iter().find_map(|failure| failure.refused.as_ref());
-        self.dialer.shared.on_connect_result(self.peer, refused.filter(|_| is_config_error));
+        let rejection = failures.iter().find_map(|failure| failure.rejection.as_ref());
+        self.dialer.shared.on_connect_result(self.peer, rejection.filter(|_| is_config_error));
         if !is_config_error {
             return;
         }
-        if refusals.is_multiple_of(REFUSALS_LOGGED_EVERY) {
+        if rejections.is_multiple_of(REJECTIONS_LOGGED_EVERY) {
             for Failure { address, error, .. } in failures {
                 tracing::error!(broker = %self.peer, address, error, "failed to connect to broker");
             }
         }
-        *refusals += 1;
+        *rejections += 1;
     }
 
     /// Writes and reads until the connection breaks. Pending requests then fail.
@@ -300,11 +299,11 @@ impl Link {
         while self.queue.try_recv().is_ok() {}
         let pending = Mutex::new(BTreeMap::new());
         self.state.send_replace(LinkState::Connected);
-        let Shared { sent, received, budget, limits, .. } = &self.dialer.shared;
+        let LinkContext { sent, received, budget, limits, .. } = &self.dialer.shared;
         let why = tokio::select! {
             biased;
             _ = self.stop.wait_for(|stop| *stop) => "shutting down".to_owned(),
-            why = read_answers(FrameReader::new(incoming, budget, limits, received), &pending) => why,
+            why = read_responses(FrameReader::new(incoming, budget, limits, received), &pending) => why,
             why = write_queued(&mut self.queue, outgoing, &pending, sent) => why,
             () = redial_requested(&self.redial) => "another process has the same broker id".to_owned(),
             () = wait_until_hello_due(&self.dialer.shared, self.lane) => "the broker has not joined a cluster".to_owned(),
@@ -327,7 +326,7 @@ async fn redial_requested(redial: &Notify) {
 /// Returns when another hello is needed. A connection that was opened before the cluster existed
 /// has not carried its id, and only hellos carry it. Voters learn it from the quorum; other brokers
 /// depend on the hello.
-async fn wait_until_hello_due(shared: &Shared, lane: Lane) {
+async fn wait_until_hello_due(shared: &LinkContext, lane: Lane) {
     if lane == Lane::Control && !shared.has_cluster_id() {
         tokio::time::sleep(REDIAL_MIN).await;
         if !shared.has_cluster_id() {
@@ -349,8 +348,8 @@ async fn write_queued(
     let mut batch = Vec::with_capacity(WRITTEN_MAX);
     while queue.recv_many(&mut batch, WRITTEN_MAX).await > 0 {
         let mut together = EncodedFrame { pieces: Vec::new(), len: 0 };
-        for Outgoing { frame, reply } in batch.drain(..) {
-            if let Some((id, answer)) = reply {
+        for Outgoing { frame, responder } in batch.drain(..) {
+            if let Some((id, response)) = responder {
                 let mut pending = pending.lock();
                 if pending.len() >= PENDING_MAX {
                     // Requests that were cancelled make room first.
@@ -359,7 +358,7 @@ async fn write_queued(
                 if pending.len() >= PENDING_MAX {
                     continue;
                 }
-                pending.insert(id, answer);
+                pending.insert(id, response);
             }
             together.len += frame.len;
             together.pieces.extend(frame.pieces);
@@ -371,7 +370,7 @@ async fn write_queued(
     "no longer used".to_owned()
 }
 
-async fn read_answers(mut reader: FrameReader<'_, PeerIncoming>, pending: &Pending) -> String {
+async fn read_responses(mut reader: FrameReader<'_, PeerIncoming>, pending: &Pending) -> String {
     loop {
         let frame = match reader.next().await {
             Ok(frame) => frame.bytes,

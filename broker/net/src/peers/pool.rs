@@ -20,11 +20,11 @@ use super::addresses::AddressBook;
 use super::connector::PeerTransport;
 use super::dial::Dialer;
 use super::error::PeerError;
-use super::hello::HelloRefused;
+use super::hello::HelloError;
 use super::host::PeerHost;
 use super::identity::{Lane, LocalIdentity};
 use super::link::{Link, LinkHandle, LinkState};
-use super::shared::Shared;
+use super::link_context::LinkContext;
 use crate::listener::ServerLimits;
 
 /// The lanes that are open to every other broker.
@@ -33,7 +33,6 @@ const LANES: [Lane; 4] = [Lane::Control, Lane::Forward, Lane::Transactions, Lane
 /// Options for [`Peers::start`].
 #[derive(Clone, Debug)]
 pub struct PeersOptions {
-    /// This broker.
     pub identity: LocalIdentity,
     /// How brokers talk to each other.
     pub transport: PeerTransport,
@@ -72,7 +71,7 @@ impl Peers {
         let PeersOptions { identity, transport, voters, limits, memory, addresses } = options;
         let broker = identity.broker;
         let addresses = Mutex::new(AddressBook::new(broker, &voters, addresses));
-        let shared = Shared {
+        let shared = LinkContext {
             identity,
             host,
             budget: memory,
@@ -81,7 +80,7 @@ impl Peers {
             received: Counter::default(),
             voters,
             stop: watch::Sender::new(false),
-            refusals: Mutex::default(),
+            rejections: Mutex::default(),
             cluster: OnceLock::new(),
         };
         let workers = spawn::executor();
@@ -91,7 +90,6 @@ impl Peers {
         peers
     }
 
-    /// This broker.
     #[must_use]
     pub fn identity(&self) -> &LocalIdentity {
         &self.dialer.shared.identity
@@ -167,7 +165,7 @@ impl Peers {
     }
 
     /// Whether another process with this broker number is connected. If so, the connection is
-    /// opened again, so that the next call gives the right answer in case that process has died.
+    /// opened again, so that the next call gives the right response in case that process has died.
     #[must_use]
     pub fn has_other_incarnation(&self, broker: BrokerId, incarnation: u128) -> bool {
         let Some(link) = self.link(broker, Lane::Control) else { return false };
@@ -201,8 +199,8 @@ impl Peers {
 
     /// The last rejections by and of other brokers.
     #[must_use]
-    pub fn refusals(&self) -> Vec<HelloRefused> {
-        self.dialer.shared.refusals.lock().values().cloned().collect()
+    pub fn rejections(&self) -> Vec<HelloError> {
+        self.dialer.shared.rejections.lock().values().cloned().collect()
     }
 
     /// The cluster id that a connected broker reported.
@@ -222,15 +220,15 @@ impl Peers {
     /// Sends a request to another broker and waits for the response.
     ///
     /// # Errors
-    /// [`PeerError`]; `patience` limits the time for connection and response together.
+    /// [`PeerError`]; `timeout` limits the time for connection and response together.
     pub async fn request<R: Request>(
         &self,
         to: BrokerId,
         request: &R,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<R::Response, PeerError> {
         let link = self.link(to, Lane::of(R::API)).ok_or(PeerError::Unknown(to))?;
-        link.request(request, patience).await
+        link.request(request, timeout).await
     }
 
     /// Closes all connections.

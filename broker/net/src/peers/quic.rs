@@ -6,7 +6,7 @@
 //! TCP connections of a killed process are closed at once. So each QUIC connection has a *watch*: a
 //! TLS connection to the same port number that carries only a hello. When the watch closes, the
 //! QUIC connection and all its lanes are closed too. The next attempt to connect the watch is
-//! refused, which shows that the peer's process has died, just as over TCP. The watch also resolves
+//! rejected, which shows that the peer's process has died, just as over TCP. The watch also resolves
 //! the address for the datagrams, and shows whether the port is open before one is sent.
 
 use std::collections::BTreeMap;
@@ -25,10 +25,10 @@ use varve_protocol::vocabulary::BrokerId;
 use varve_runtime::{Socket, spawn};
 
 use super::dial_error::DialError;
-use super::hello::HelloRefused;
+use super::hello::HelloError;
 use super::hello_exchange::{Dialed, exchange_hello};
 use super::identity::Lane;
-use super::shared::Shared;
+use super::link_context::LinkContext;
 use super::trust::PeerTrust;
 use super::wire::{Halves, PeerConnection, PeerIncoming, PeerOutgoing, connect, over_tls};
 use crate::listener::{DATAGRAM_BYTES_MAX, Incoming, widen};
@@ -53,40 +53,40 @@ pub const STREAMS_MAX: u32 = 1_024;
 pub(super) struct QuicLinks {
     client: ClientConfig,
     /// Guards the table; held for a lookup.
-    places: Mutex<BTreeMap<(BrokerId, String), Arc<Place>>>,
+    slots: Mutex<BTreeMap<(BrokerId, String), Arc<Slot>>>,
 }
 
 /// The connection to one peer at one address. Locked while connecting, so that all lanes share one
 /// attempt.
-type Place = tokio::sync::Mutex<Weak<PeerConnection>>;
+type Slot = tokio::sync::Mutex<Weak<PeerConnection>>;
 
 impl QuicLinks {
     pub(super) fn new(trust: &PeerTrust) -> QuicLinks {
         let mut client = ClientConfig::new(Arc::new(trust.dialing_quic()));
         client.transport_config(Arc::new(transport()));
-        QuicLinks { client, places: Mutex::default() }
+        QuicLinks { client, slots: Mutex::default() }
     }
 
     /// Opens a stream to a peer, on the existing connection or a new one.
     pub(super) async fn open(
         &self,
-        shared: &Shared,
+        shared: &LinkContext,
         trust: &PeerTrust,
         peer: BrokerId,
         address: &str,
     ) -> Result<Halves, DialError> {
-        let place = self.place(peer, address);
-        let mut place = place.lock().await;
-        let open = place.upgrade().filter(|open| open.connection.close_reason().is_none());
+        let slot = self.slot(peer, address);
+        let mut slot = slot.lock().await;
+        let open = slot.upgrade().filter(|open| open.connection.close_reason().is_none());
         let link = match open {
             Some(link) => link,
             None => {
                 let link = Arc::new(self.connect(shared, trust, peer, address).await?);
-                *place = Arc::downgrade(&link);
+                *slot = Arc::downgrade(&link);
                 link
             }
         };
-        drop(place);
+        drop(slot);
         let opened = link.connection.open_bi().await;
         let (outgoing, incoming) = opened.map_err(|error| explain(peer, &error))?;
         Ok(Halves {
@@ -95,19 +95,19 @@ impl QuicLinks {
         })
     }
 
-    fn place(&self, peer: BrokerId, address: &str) -> Arc<Place> {
-        let mut places = self.places.lock();
+    fn slot(&self, peer: BrokerId, address: &str) -> Arc<Slot> {
+        let mut slots = self.slots.lock();
         // Former addresses are not used any more.
-        places.retain(|_, place| {
-            let is_asked_for = Arc::strong_count(place) > 1;
-            is_asked_for || place.try_lock().is_ok_and(|link| link.strong_count() > 0)
+        slots.retain(|_, slot| {
+            let is_asked_for = Arc::strong_count(slot) > 1;
+            is_asked_for || slot.try_lock().is_ok_and(|link| link.strong_count() > 0)
         });
-        Arc::clone(places.entry((peer, address.to_owned())).or_default())
+        Arc::clone(slots.entry((peer, address.to_owned())).or_default())
     }
 
     async fn connect(
         &self,
-        shared: &Shared,
+        shared: &LinkContext,
         trust: &PeerTrust,
         peer: BrokerId,
         address: &str,
@@ -164,7 +164,7 @@ fn explain(peer: BrokerId, error: &ConnectionError) -> DialError {
     };
     // RFC 9001, 4.8.
     if (0x100..0x200).contains(&u64::from(code)) {
-        DialError::Hello(HelloRefused::Untrusted { broker: peer, reason: error.to_string() })
+        DialError::Hello(HelloError::Untrusted { broker: peer, reason: error.to_string() })
     } else {
         DialError::Quic(error.to_string())
     }

@@ -20,20 +20,20 @@ use varve_config::PeerNames;
 use varve_protocol::vocabulary::BrokerId;
 use varve_runtime::clock;
 
-use super::hello::HelloRefused;
+use super::hello::HelloError;
 use crate::listener::{Certificate, ListenerKind, Tls, authorities};
 
 /// Checks whether the owner of a certificate is `broker`.
 ///
 /// # Errors
-/// [`HelloRefused::OtherCertificate`].
+/// [`HelloError::OtherCertificate`].
 pub fn check_certificate(
     names: &PeerNames,
     broker: BrokerId,
-    shown: Option<&CertificateDer<'static>>,
-) -> Result<(), HelloRefused> {
-    let has_name = shown.is_some_and(|shown| {
-        let parsed = ParsedCertificate::try_from(shown);
+    certificate: Option<&CertificateDer<'static>>,
+) -> Result<(), HelloError> {
+    let has_name = certificate.is_some_and(|certificate| {
+        let parsed = ParsedCertificate::try_from(certificate);
         let name = names.server_name(broker);
         parsed
             .ok()
@@ -43,7 +43,7 @@ pub fn check_certificate(
     if has_name {
         return Ok(());
     }
-    Err(HelloRefused::OtherCertificate { broker, name: names.of(broker) })
+    Err(HelloError::OtherCertificate { broker, name: names.of(broker) })
 }
 
 /// The PEM files for TLS between brokers.
@@ -96,7 +96,7 @@ impl PeerTrust {
                 return Err(TrustError { problems: problems.map(|it| it.to_string()).collect() });
             }
         };
-        let mut problems = refusals(&certificate.chain(), &roots, &names, broker);
+        let mut problems = rejections(&certificate.chain(), &roots, &names, broker);
         for problem in &mut problems {
             *problem = format!("{}: {problem}", files.cert.display());
         }
@@ -120,7 +120,7 @@ impl PeerTrust {
 }
 
 /// Why others would reject this certificate.
-fn refusals(
+fn rejections(
     chain: &[CertificateDer<'static>],
     roots: &Arc<RootCertStore>,
     names: &PeerNames,
@@ -183,8 +183,8 @@ mod tests {
     #[test]
     fn a_peer_without_a_certificate_has_no_identity() {
         let names = PeerNames::parse("b{id}").unwrap();
-        let refused = check_certificate(&names, BrokerId(1), None).unwrap_err();
-        assert!(refused.to_string().contains("does not have the name b1"), "{refused}");
+        let rejected = check_certificate(&names, BrokerId(1), None).unwrap_err();
+        assert!(rejected.to_string().contains("does not have the name b1"), "{rejected}");
         assert!(check_certificate(&names, BrokerId(-1), None).is_err());
     }
 }

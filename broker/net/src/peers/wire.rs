@@ -17,7 +17,7 @@ use varve_runtime::metrics::Counter;
 use varve_runtime::{Socket, Stream, with_environment};
 
 use super::dial_error::DialError;
-use super::hello::HelloRefused;
+use super::hello::HelloError;
 use super::trust::PeerTrust;
 use crate::listener::{Incoming, Outgoing};
 
@@ -114,8 +114,8 @@ pub(super) async fn over_tls(
     let name = trust.names.server_name(peer).ok_or(DialError::NoCertificateName(peer))?;
     let connector = TlsConnector::from(Arc::clone(&trust.dialing));
     let connected = connector.connect(name, socket.into_stream()).await;
-    let stream = connected.map_err(|error| match tls_refusal(peer, &error) {
-        Some(refused) => DialError::Hello(refused),
+    let stream = connected.map_err(|error| match tls_rejection(peer, &error) {
+        Some(rejected) => DialError::Hello(rejected),
         None => DialError::Handshake(error),
     })?;
     Ok(split(Box::new(stream)))
@@ -123,7 +123,7 @@ pub(super) async fn over_tls(
 
 /// The rejection behind a TLS error; none if the connection merely broke. The connecting side may
 /// learn only with its first read that its certificate was rejected.
-pub(super) fn tls_refusal(peer: BrokerId, error: &io::Error) -> Option<HelloRefused> {
+pub(super) fn tls_rejection(peer: BrokerId, error: &io::Error) -> Option<HelloError> {
     let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
     let reason = match error {
         rustls::Error::AlertReceived(alert) => {
@@ -131,5 +131,5 @@ pub(super) fn tls_refusal(peer: BrokerId, error: &io::Error) -> Option<HelloRefu
         }
         error => error.to_string(),
     };
-    Some(HelloRefused::Untrusted { broker: peer, reason })
+    Some(HelloError::Untrusted { broker: peer, reason })
 }

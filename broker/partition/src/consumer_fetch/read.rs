@@ -79,7 +79,7 @@ fn read_all(targets: Vec<Target>, bounds: Bounds) -> Pass {
         let is_first = pass.bytes == 0;
         let data = match &target.partition {
             Ok(handle) => read_one(handle, &target, bounds, room, is_first),
-            Err(code) => refused(*code),
+            Err(code) => rejected(*code),
         };
         pass.bytes += data.records.len();
         pass.has_error |= data.error_code != 0
@@ -90,7 +90,7 @@ fn read_all(targets: Vec<Target>, bounds: Bounds) -> Pass {
     pass
 }
 
-pub fn refused(code: ErrorCode) -> PartitionData {
+pub fn rejected(code: ErrorCode) -> PartitionData {
     PartitionData {
         error_code: code.code(),
         high_watermark: -1,
@@ -109,7 +109,7 @@ fn read_one(
     let requested = target.marked.requested;
     let checked = check_leader_epoch(handle, requested.current_leader_epoch);
     if let Err(code) = checked.and_then(|()| check_role(handle, bounds.allows_follower)) {
-        return refused(code);
+        return rejected(code);
     }
     // In this order, so that the response keeps log start ≤ last stable offset ≤ high watermark while
     // these positions move.
@@ -130,7 +130,7 @@ fn read_one(
             data.diverging_epoch = diverging;
             return data;
         }
-        Err(code) => return refused(code),
+        Err(code) => return rejected(code),
     }
     if let Some(nearest) = target.nearest
         && requested.fetch_offset <= high_watermark.0
@@ -140,7 +140,7 @@ fn read_one(
     }
     // As in Kafka, a negative limit is an error, and does not mean "unlimited".
     let Ok(bytes_max) = usize::try_from(requested.bytes_max) else {
-        return refused(ErrorCode::UnknownServerError);
+        return rejected(ErrorCode::UnknownServerError);
     };
     let bytes_max = room.min(bytes_max);
     match records(handle, requested, bounds, bytes_max, is_first) {
@@ -158,7 +158,7 @@ fn read_one(
             }
             data = PartitionData {
                 log_start_offset: data.log_start_offset,
-                ..refused(refusal(handle, &error))
+                ..rejected(rejection(handle, &error))
             };
         }
     }
@@ -168,7 +168,7 @@ fn read_one(
 /// If other replicas are in sync, the corrupt records are repaired, and the client should retry.
 /// KAFKA_STORAGE_ERROR makes it look up the next leader. Otherwise the client gets CORRUPT_MESSAGE,
 /// which it reports to its user.
-fn refusal(handle: &PartitionHandle, error: &ReadError) -> ErrorCode {
+fn rejection(handle: &PartitionHandle, error: &ReadError) -> ErrorCode {
     match error {
         ReadError::Corrupt(_) if handle.role().isr.len() <= 1 => ErrorCode::CorruptMessage,
         error => read_error(error),

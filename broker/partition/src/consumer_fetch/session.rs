@@ -83,7 +83,7 @@ pub struct SessionRequest {
 #[derive(Clone, Debug)]
 pub struct MarkedPartition {
     /// Identifies the partition in its session.
-    pub place: u64,
+    pub slot: u64,
     pub key: PartitionKey,
     pub requested: RequestedPartition,
 }
@@ -92,7 +92,7 @@ pub struct MarkedPartition {
 #[derive(Debug)]
 pub struct RequestSession {
     kind: SessionKind,
-    session: Arc<Mutex<Session>>,
+    session: Arc<Mutex<FetchSession>>,
     waiter: Arc<Waiter>,
 }
 
@@ -118,7 +118,7 @@ struct CachedPartition {
 }
 
 #[derive(Debug)]
-struct Session {
+struct FetchSession {
     /// The epoch of the next request.
     epoch: i32,
     uses_ids: bool,
@@ -127,8 +127,8 @@ struct Session {
     /// the end, so that the size limit of responses starves no partition.
     order: BTreeMap<u64, CachedPartition>,
     /// Invariant: the inverse of `order`.
-    places: HashMap<PartitionKey, u64>,
-    next_place: u64,
+    slots: HashMap<PartitionKey, u64>,
+    next_slot: u64,
     /// The partitions that the next fetch must read. All others have a watch, and had nothing to
     /// return when they were read last.
     marked: BTreeSet<u64>,
@@ -138,7 +138,7 @@ struct Session {
 
 #[derive(Debug)]
 struct Entry {
-    session: Arc<Mutex<Session>>,
+    session: Arc<Mutex<FetchSession>>,
     created_ms: i64,
     used_ms: i64,
     /// The number of partitions at the last use.
@@ -189,7 +189,7 @@ impl SessionCache {
                 FINAL_EPOCH => SessionKind::Sessionless,
                 _ => SessionKind::New,
             };
-            let mut session = Session::new(uses_ids);
+            let mut session = FetchSession::new(uses_ids);
             session.update(conditions, partitions, &[]);
             return Ok(RequestSession::begin(kind, Arc::new(Mutex::new(session))));
         }
@@ -260,7 +260,7 @@ impl SessionCache {
     /// Stores a new session, and returns its id. `None` if there is no room for it.
     fn keep(
         &self,
-        session: Arc<Mutex<Session>>,
+        session: Arc<Mutex<FetchSession>>,
         now_ms: i64,
         mut draw: impl FnMut() -> i32,
     ) -> Option<i32> {
@@ -291,7 +291,7 @@ impl SessionCache {
 
 impl RequestSession {
     /// Also returns the marked partitions.
-    fn begin(kind: SessionKind, session: Arc<Mutex<Session>>) -> (Self, Vec<MarkedPartition>) {
+    fn begin(kind: SessionKind, session: Arc<Mutex<FetchSession>>) -> (Self, Vec<MarkedPartition>) {
         let mut locked = session.lock();
         locked.mark_changed();
         let partitions = locked.partitions(&locked.marked);
@@ -311,8 +311,8 @@ impl RequestSession {
     }
 
     /// Keeps the watch of a partition. Call this each time before the partition is read.
-    pub fn keep_watch(&self, place: u64, watch: WatchGuard) {
-        if let Some(cached) = self.session.lock().order.get_mut(&place) {
+    pub fn keep_watch(&self, slot: u64, watch: WatchGuard) {
+        if let Some(cached) = self.session.lock().order.get_mut(&slot) {
             cached.watch = Some(watch);
         }
     }
@@ -325,15 +325,15 @@ impl RequestSession {
     }
 }
 
-impl Session {
+impl FetchSession {
     fn new(uses_ids: bool) -> Self {
         Self {
             epoch: next_epoch(INITIAL_EPOCH),
             uses_ids,
             conditions: ReadConditions::default(),
             order: BTreeMap::new(),
-            places: HashMap::new(),
-            next_place: 0,
+            slots: HashMap::new(),
+            next_slot: 0,
             marked: BTreeSet::new(),
             waiter: Arc::default(),
         }
@@ -353,52 +353,52 @@ impl Session {
             self.put(key, requested);
         }
         for key in forgotten {
-            if let Some(place) = self.places.remove(key) {
-                self.order.remove(&place);
-                self.marked.remove(&place);
+            if let Some(slot) = self.slots.remove(key) {
+                self.order.remove(&slot);
+                self.marked.remove(&slot);
             }
         }
     }
 
-    /// Adds a partition at the end, or updates it in its current place.
+    /// Adds a partition at the end, or updates it in its current slot.
     fn put(&mut self, key: PartitionKey, requested: RequestedPartition) {
-        if let Some(place) = self.places.get(&key) {
-            if let Some(cached) = self.order.get_mut(place) {
+        if let Some(slot) = self.slots.get(&key) {
+            if let Some(cached) = self.order.get_mut(slot) {
                 cached.requested = requested;
             }
-            self.marked.insert(*place);
+            self.marked.insert(*slot);
             return;
         }
-        let place = self.next_place;
-        self.next_place += 1;
-        self.places.insert(key.clone(), place);
-        self.marked.insert(place);
+        let slot = self.next_slot;
+        self.next_slot += 1;
+        self.slots.insert(key.clone(), slot);
+        self.marked.insert(slot);
         // −1 differs from every real offset, so a new partition is returned at least once.
         let (high_watermark, log_start) = (-1, -1);
         let cached = CachedPartition { key, requested, high_watermark, log_start, watch: None };
-        self.order.insert(place, cached);
+        self.order.insert(slot, cached);
     }
 
-    /// Marks the partitions that have changed, and returns their places.
+    /// Marks the partitions that have changed, and returns their slots.
     fn mark_changed(&mut self) -> BTreeSet<u64> {
         let mut changed = BTreeSet::from_iter(self.waiter.take_changed());
-        changed.retain(|place| self.order.contains_key(place));
+        changed.retain(|slot| self.order.contains_key(slot));
         self.marked.extend(&changed);
         changed
     }
 
-    fn partitions(&self, places: &BTreeSet<u64>) -> Vec<MarkedPartition> {
-        let partition = |place: &u64| {
-            let CachedPartition { key, requested, .. } = self.order.get(place)?;
-            Some(MarkedPartition { place: *place, key: key.clone(), requested: *requested })
+    fn partitions(&self, slots: &BTreeSet<u64>) -> Vec<MarkedPartition> {
+        let partition = |slot: &u64| {
+            let CachedPartition { key, requested, .. } = self.order.get(slot)?;
+            Some(MarkedPartition { slot: *slot, key: key.clone(), requested: *requested })
         };
-        places.iter().filter_map(partition).collect()
+        slots.iter().filter_map(partition).collect()
     }
 
     /// Stores the positions in a response. Returns whether the partition must be in the response.
     fn note(&mut self, partition: &MarkedPartition, data: &PartitionData) -> bool {
-        let place = partition.place;
-        let Some(cached) = self.order.get_mut(&place) else { return true };
+        let slot = partition.slot;
+        let Some(cached) = self.order.get_mut(&slot) else { return true };
         let mut is_changed = has_result(data);
         is_changed |= cached.high_watermark != data.high_watermark;
         is_changed |= cached.log_start != data.log_start_offset;
@@ -407,22 +407,22 @@ impl Session {
         cached.high_watermark = if data.error_code == 0 { data.high_watermark } else { -1 };
         cached.log_start = data.log_start_offset;
         if cached.watch.is_some() && is_idle(partition.requested, data, &self.conditions) {
-            self.marked.remove(&place);
+            self.marked.remove(&slot);
         }
         if !data.records.is_empty() {
-            self.move_to_end(place);
+            self.move_to_end(slot);
         }
         is_changed
     }
 
     /// The partition stays marked.
-    fn move_to_end(&mut self, place: u64) {
-        let Some(cached) = self.order.remove(&place) else { return };
-        let end = self.next_place;
-        self.next_place += 1;
-        self.places.insert(cached.key.clone(), end);
+    fn move_to_end(&mut self, slot: u64) {
+        let Some(cached) = self.order.remove(&slot) else { return };
+        let end = self.next_slot;
+        self.next_slot += 1;
+        self.slots.insert(cached.key.clone(), end);
         self.order.insert(end, cached);
-        self.marked.remove(&place);
+        self.marked.remove(&slot);
         self.marked.insert(end);
     }
 }

@@ -30,9 +30,9 @@ use crate::shard::{FetchPosition, FollowerProgress, Partitions, ReplicaAppendErr
 
 /// The fetcher reconnects to a leader that does not respond for this long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause while this broker is not registered, or while the leader does not know its
+/// The backoff while this broker is not registered, or while the leader does not know its
 /// registration.
-const UNREGISTERED_PAUSE: Duration = Duration::from_millis(20);
+const UNREGISTERED_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Fetches the partitions of one shard that follow one leader.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ enum Ended {
     #[error("received a response without a request")]
     UnexpectedResponse,
     #[error("the leader rejected the fetch: {}", .0.message())]
-    Refused(ErrorCode),
+    Rejected(ErrorCode),
     #[error("no response within {RESPONSE_TIMEOUT:?}")]
     ResponseTimeout,
     #[error("no more partitions to fetch")]
@@ -94,7 +94,7 @@ impl Fetcher {
     pub(super) async fn run(mut self) {
         let mut stopped = self.dialer.shared.stopped();
         tokio::select! {
-        biased;
+                    biased;
                     _ = stopped.wait_for(|stop| *stop) => {}
         () = self.fetch() => {}
                 }
@@ -108,7 +108,7 @@ impl Fetcher {
                 self.inbox.woken().await;
                 continue;
             }
-            let pause = match self.dial().await {
+            let backoff = match self.dial().await {
                 Some(dialed) => {
                     reconnect.on_connected();
                     let ended = self.exchange(dialed).await;
@@ -117,14 +117,14 @@ impl Fetcher {
                         "disconnected from broker"
                     );
                     match ended {
-                        Ended::Refused(_) => UNREGISTERED_PAUSE,
+                        Ended::Rejected(_) => UNREGISTERED_BACKOFF,
                         _ => continue,
                     }
                 }
                 None => reconnect.on_failed(),
             };
-            // Updates that arrive during the pause are processed after it.
-            tokio::time::sleep(pause).await;
+            // Updates that arrive during the backoff are processed after it.
+            tokio::time::sleep(backoff).await;
         }
     }
 
@@ -213,9 +213,9 @@ impl Fetcher {
                     silence.set(tokio::time::sleep(RESPONSE_TIMEOUT));
                 }
                 frame = reader.next(), if !is_appending => {
-                    let answered = frame.map_err(Ended::from)
-                        .and_then(|frame| self.on_answer(&mut in_flight, frame));
-                    match answered {
+                    let responded = frame.map_err(Ended::from)
+                        .and_then(|frame| self.on_response(&mut in_flight, frame));
+                    match responded {
                         Ok(appended) => *appending = appended,
                         Err(ended) => return ended,
                     }
@@ -276,24 +276,24 @@ impl Fetcher {
     }
 
     /// Passes the content of a response to the shard. `None` if there is nothing to append.
-    fn on_answer(
+    fn on_response(
         &mut self,
         in_flight: &mut VecDeque<u64>,
         frame: Frame,
     ) -> Result<Option<Appending>, Ended> {
-        let (correlation_id, answer) = peers::decode::<ReplicaFetchRequest>(frame.bytes)?;
+        let (correlation_id, response) = peers::decode::<ReplicaFetchRequest>(frame.bytes)?;
         let number = in_flight.pop_front().ok_or(Ended::UnexpectedResponse)?;
         if correlation(number) != correlation_id {
             return Err(Ended::UnexpectedResponse);
         }
-        if answer.error_code != 0 {
-            return Err(Ended::Refused(ErrorCode::from_code(answer.error_code)));
+        if response.error_code != 0 {
+            return Err(Ended::Rejected(ErrorCode::from_code(response.error_code)));
         }
         let now_ms = clock::monotonic_ms();
-        let had_nothing = answer.partitions.iter().all(|partition| partition.records.is_empty());
-        let mut appends = Vec::with_capacity(answer.partitions.len());
-        for partition in answer.partitions {
-            appends.extend(self.plan.on_answer(number, partition, now_ms));
+        let had_nothing = response.partitions.iter().all(|partition| partition.records.is_empty());
+        let mut appends = Vec::with_capacity(response.partitions.len());
+        for partition in response.partitions {
+            appends.extend(self.plan.on_response(number, partition, now_ms));
         }
         self.progress.extend(self.plan.unacknowledged_progress(had_nothing, now_ms));
         if appends.is_empty() {
@@ -315,13 +315,13 @@ impl Fetcher {
         let now_ms = clock::monotonic_ms();
         for (tp, result) in tps.iter().zip(results) {
             if let Err(error) = &result {
-                self.log_refusal(tp, error);
+                self.log_rejection(tp, error);
             }
             self.plan.on_appended(tp, result, now_ms);
         }
     }
 
-    fn log_refusal(&self, tp: &TopicIdPartition, error: &ReplicaAppendError) {
+    fn log_rejection(&self, tp: &TopicIdPartition, error: &ReplicaAppendError) {
         match error {
             ReplicaAppendError::NotFollower
             | ReplicaAppendError::ElectionPending

@@ -86,22 +86,23 @@ pub async fn propose(
             pending_proposals.notify.notified().await;
         }
         waiting.extend(pending_proposals.take());
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         waiting.retain(|tp, proposal: &mut ProposedIsr| {
             let is_over = controller.is_superseded(proposal) || partitions.get(tp).is_none();
             if is_over {
-                answers.push(stale(*tp, proposal));
+                responses.push(stale(*tp, proposal));
             }
             !is_over
         });
         if !waiting.is_empty() {
             let (broker, epoch) = controller.registration();
             let asked = controller.alter_partition(request(broker, epoch, &waiting)).await;
-            answers
-                .extend(asked.into_iter().flat_map(|answer| apply_response(answer, &mut waiting)));
+            responses.extend(
+                asked.into_iter().flat_map(|response| apply_response(response, &mut waiting)),
+            );
         }
-        if !answers.is_empty() {
-            partitions.complete_isr_proposals(answers).await;
+        if !responses.is_empty() {
+            partitions.complete_isr_proposals(responses).await;
         }
         if !waiting.is_empty() {
             tokio::time::sleep(backoff.next(Jitter::NONE)).await;
@@ -164,11 +165,11 @@ pub(crate) fn apply_response(
     response: AlterPartitionResponse,
     waiting: &mut BTreeMap<TopicIdPartition, ProposedIsr>,
 ) -> Vec<IsrResponse> {
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     if response.error_code != 0 {
         // There is no active controller, or this broker is not registered. The same proposals may
         // succeed later.
-        return answers;
+        return responses;
     }
     for topic in response.topics {
         for result in topic.partitions {
@@ -176,11 +177,11 @@ pub(crate) fn apply_response(
             let tp = TopicIdPartition { topic_id: topic.topic_id, partition };
             let Some(verdict) = verdict(result) else { continue };
             if let Some(proposal) = waiting.remove(&tp) {
-                answers.push(answer(tp, &proposal, verdict));
+                responses.push(respond(tp, &proposal, verdict));
             }
         }
     }
-    answers
+    responses
 }
 
 fn verdict(result: AlterPartitionResult) -> Option<IsrResult> {
@@ -191,7 +192,7 @@ fn verdict(result: AlterPartitionResult) -> Option<IsrResult> {
         }),
         ErrorCode::IneligibleReplica
         | ErrorCode::InvalidRequest
-        | ErrorCode::OperationNotAttempted => Some(IsrResult::Refused),
+        | ErrorCode::OperationNotAttempted => Some(IsrResult::Rejected),
         // If the partition has changed, the metadata will show it. After other errors the proposal
         // is sent again.
         _ => None,
@@ -199,10 +200,10 @@ fn verdict(result: AlterPartitionResult) -> Option<IsrResult> {
 }
 
 pub(crate) fn stale(tp: TopicIdPartition, proposal: &ProposedIsr) -> IsrResponse {
-    answer(tp, proposal, IsrResult::Stale)
+    respond(tp, proposal, IsrResult::Stale)
 }
 
-fn answer(tp: TopicIdPartition, proposal: &ProposedIsr, verdict: IsrResult) -> IsrResponse {
+fn respond(tp: TopicIdPartition, proposal: &ProposedIsr, verdict: IsrResult) -> IsrResponse {
     let ProposedIsr { leader_epoch, partition_epoch, .. } = *proposal;
     IsrResponse { partition: tp, leader_epoch, partition_epoch, verdict }
 }
@@ -246,11 +247,11 @@ mod tests {
         let response = AlterPartitionResponse { topics, ..AlterPartitionResponse::default() };
         let verdicts: Vec<_> = apply_response(response, &mut waiting)
             .into_iter()
-            .map(|answer| answer.verdict)
+            .map(|response| response.verdict)
             .collect();
         let isr = vec![BrokerId(1), BrokerId(2)];
         let committed = IsrResult::Committed { isr, partition_epoch: 5 };
-        assert_eq!(verdicts, [committed, IsrResult::Refused]);
+        assert_eq!(verdicts, [committed, IsrResult::Rejected]);
         // A response from a controller that has older metadata than the leader ends no proposal.
         assert_eq!(waiting.keys().map(|tp| tp.partition.0).collect::<Vec<_>>(), [2, 3]);
     }

@@ -27,7 +27,7 @@ struct Marks {
 }
 
 impl SessionOutbox {
-    /// A request has arrived. The one that still waits must be answered now.
+    /// A request has arrived. The one that still waits needs its response now.
     pub(crate) fn on_request(&self) {
         self.marks.lock().arrived += 1;
         self.notify.notify_one();
@@ -39,7 +39,7 @@ impl SessionOutbox {
     }
 
     /// Moves the marked slots to `into`. Returns whether another request has arrived, so that the
-    /// current one must be answered now.
+    /// current one needs its response now.
     pub(crate) fn drain(&self, into: &mut Vec<u32>) -> bool {
         let mut marks = self.marks.lock();
         let Marks { slots, is_marked, arrived, begun } = &mut *marks;

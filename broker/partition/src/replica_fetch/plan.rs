@@ -1,10 +1,10 @@
 //! The state of the partitions that one fetcher fetches, and the content of its next request.
 //!
 //! ```text
-//! on_follow ─► unsent ── take_request ──► sent ── on_answer ──► appending ── on_appended ──► unsent
+//! on_follow ─► unsent ── take_request ──► sent ── on_response ──► appending ── on_appended ──► unsent
 //!                 ▲                        │                        │
 //!                 │                        ▼ error                  ▼ error
-//!                 └──── resume ───────── paused ◄───────────────────┘
+//!                 └──── resume ───────── backing off ◄──────────────┘
 //! ```
 //!
 //! The fetcher sends each position of a partition once, because the leader remembers it. After a
@@ -38,7 +38,7 @@ enum Stage {
     /// The shard is appending the response.
     Appending,
     /// The leader or the shard returned an error. The position is sent again after this time.
-    Paused { until_ms: i64 },
+    BackingOff { until_ms: i64 },
 }
 
 #[derive(Clone, Debug)]
@@ -71,8 +71,8 @@ pub(crate) struct FetchPlan {
     forgotten: BTreeSet<TopicIdPartition>,
     /// Invariant: the partitions in stage `Unsent`.
     unsent: BTreeSet<TopicIdPartition>,
-    /// Invariant: the partitions in stage `Paused`, by the end of their pause.
-    paused: BTreeSet<(i64, TopicIdPartition)>,
+    /// Invariant: the partitions in stage `BackingOff`, by the end of their backoff.
+    backing_off: BTreeSet<(i64, TopicIdPartition)>,
     /// All partitions for which [`PlannedFetch::unacknowledged`] returns progress, and maybe others.
     unacknowledged: BTreeSet<TopicIdPartition>,
     /// When [`Self::unacknowledged_progress`] last checked the partitions.
@@ -104,7 +104,7 @@ impl FetchPlan {
 
     /// The shard no longer follows a partition.
     pub(crate) fn on_unfollow(&mut self, tp: &TopicIdPartition) {
-        self.unpause(tp);
+        self.end_backoff(tp);
         self.unsent.remove(tp);
         if self.planned.remove(tp).is_some_and(|planned| planned.is_known) {
             self.forgotten.insert(*tp);
@@ -171,20 +171,20 @@ impl FetchPlan {
 
     /// Processes the response for one partition in the request with this number. Returns what the
     /// shard must append.
-    pub(crate) fn on_answer(
+    pub(crate) fn on_response(
         &mut self,
         number: u64,
-        answer: ReplicaFetchedPartition,
+        response: ReplicaFetchedPartition,
         now_ms: i64,
     ) -> Option<ReplicaAppend> {
-        let partition = PartitionIndex(answer.partition);
-        let tp = TopicIdPartition { topic_id: answer.topic_id, partition };
+        let partition = PartitionIndex(response.partition);
+        let tp = TopicIdPartition { topic_id: response.topic_id, partition };
         let planned = self.planned.get_mut(&tp)?;
         if !matches!(planned.stage, Stage::Sent(sent) if sent <= number) {
             return None;
         }
-        let Some(fetched) = read_answer(answer) else {
-            self.pause(&tp, now_ms);
+        let Some(fetched) = read_response(response) else {
+            self.back_off(&tp, now_ms);
             return None;
         };
         if let Fetched::Records { high_watermark, .. } = &fetched {
@@ -245,7 +245,7 @@ impl FetchPlan {
                     self.forgotten.insert(*tp);
                 }
             }
-            Err(_) => self.pause(tp, now_ms),
+            Err(_) => self.back_off(tp, now_ms),
         }
     }
 
@@ -270,62 +270,64 @@ impl FetchPlan {
         pending
     }
 
-    /// When the next pause ends.
+    /// When the next backoff ends.
     pub(crate) fn next_resume_ms(&self) -> Option<i64> {
-        self.paused.first().map(|(until_ms, _)| *until_ms)
+        self.backing_off.first().map(|(until_ms, _)| *until_ms)
     }
 
-    /// Ends the pauses whose time has passed.
+    /// Ends the backoffs whose time has passed.
     pub(crate) fn resume(&mut self, now_ms: i64) {
-        while let Some(&(until_ms, tp)) = self.paused.first()
+        while let Some(&(until_ms, tp)) = self.backing_off.first()
             && until_ms <= now_ms
         {
-            self.paused.pop_first();
-            let planned = self.planned.get_mut(&tp).expect("what is paused is followed");
+            self.backing_off.pop_first();
+            let planned = self.planned.get_mut(&tp).expect("a partition in backoff is followed");
             planned.stage = Stage::Unsent;
             self.unsent.insert(tp);
         }
     }
 
-    fn pause(&mut self, tp: &TopicIdPartition, now_ms: i64) {
+    fn back_off(&mut self, tp: &TopicIdPartition, now_ms: i64) {
         let planned = self.planned.get_mut(tp).expect("the caller found it");
         planned.failures = planned.failures.saturating_add(1);
         let delay = BACKOFF.delay_after(planned.failures, Jitter::NONE);
         let until_ms = now_ms.saturating_add(delay.as_millis() as i64);
-        planned.stage = Stage::Paused { until_ms };
-        self.paused.insert((until_ms, *tp));
+        planned.stage = Stage::BackingOff { until_ms };
+        self.backing_off.insert((until_ms, *tp));
     }
 
-    fn unpause(&mut self, tp: &TopicIdPartition) {
-        if let Some(PlannedFetch { stage: Stage::Paused { until_ms }, .. }) = self.planned.get(tp) {
-            self.paused.remove(&(*until_ms, *tp));
+    fn end_backoff(&mut self, tp: &TopicIdPartition) {
+        if let Some(PlannedFetch { stage: Stage::BackingOff { until_ms }, .. }) =
+            self.planned.get(tp)
+        {
+            self.backing_off.remove(&(*until_ms, *tp));
         }
     }
 }
 
 /// Converts a response. `None` for an error after which the fetch must be retried later, unless the
 /// metadata changes the role first.
-pub(crate) fn read_answer(answer: ReplicaFetchedPartition) -> Option<Fetched> {
-    match ErrorCode::from_code(answer.error_code) {
+pub(crate) fn read_response(response: ReplicaFetchedPartition) -> Option<Fetched> {
+    match ErrorCode::from_code(response.error_code) {
         ErrorCode::None => {}
         ErrorCode::OffsetOutOfRange => {
-            return Some(Fetched::OutOfRange { log_start: Offset(answer.log_start) });
+            return Some(Fetched::OutOfRange { log_start: Offset(response.log_start) });
         }
         _ => return None,
     }
-    if answer.diverging.epoch >= 0 {
-        let (epoch, end_offset) = (answer.diverging.epoch, answer.diverging.end_offset);
+    if response.diverging.epoch >= 0 {
+        let (epoch, end_offset) = (response.diverging.epoch, response.diverging.end_offset);
         let (epoch, end_offset) = (LeaderEpoch(epoch), Offset(end_offset));
         return Some(Fetched::Diverging { epoch, end_offset });
     }
     // The records come from one frame, so they are in one piece, and this does not copy them.
-    let records: Bytes = answer.records.to_bytes().ok()?;
+    let records: Bytes = response.records.to_bytes().ok()?;
     Some(Fetched::Records {
         records,
-        high_watermark: Offset(answer.high_watermark),
-        log_start: Offset(answer.log_start),
-        epoch_start: Offset(answer.epoch_start),
-        cleaned_end: Offset(answer.cleaned_end),
+        high_watermark: Offset(response.high_watermark),
+        log_start: Offset(response.log_start),
+        epoch_start: Offset(response.epoch_start),
+        cleaned_end: Offset(response.cleaned_end),
     })
 }
 
@@ -361,7 +363,7 @@ mod tests {
         }
     }
 
-    fn refusal(partition: i32, code: ErrorCode) -> ReplicaFetchedPartition {
+    fn rejection(partition: i32, code: ErrorCode) -> ReplicaFetchedPartition {
         ReplicaFetchedPartition { error_code: code.code(), ..records(partition) }
     }
 
@@ -383,9 +385,9 @@ mod tests {
         plan.on_follow(at(1, 7));
         assert_eq!(request(&mut plan, 1), "0@5,1@7|");
         assert!(!plan.has_updates());
-        let append = plan.on_answer(1, records(0), 0).unwrap();
+        let append = plan.on_response(1, records(0), 0).unwrap();
         assert_eq!(append.fetch_offset, Offset(5));
-        assert!(!plan.has_updates(), "the answer is with the shard");
+        assert!(!plan.has_updates(), "the response is with the shard");
         plan.on_appended(&tp(0), Ok(at(0, 9)), 0);
         assert_eq!(request(&mut plan, 2), "0@9|");
         plan.on_unfollow(&tp(1));
@@ -399,13 +401,13 @@ mod tests {
         request(&mut plan, 1);
         plan.on_follow(at(0, 4));
         assert_eq!(request(&mut plan, 2), "0@4|0", "the session starts again");
-        assert_eq!(plan.on_answer(1, records(0), 0), None);
-        assert!(plan.on_answer(2, records(0), 0).is_some());
+        assert_eq!(plan.on_response(1, records(0), 0), None);
+        assert!(plan.on_response(2, records(0), 0).is_some());
         plan.on_follow(at(0, 3));
         plan.on_appended(&tp(0), Ok(at(0, 9)), 0);
         assert_eq!(request(&mut plan, 3), "0@3|0");
         plan.on_unfollow(&tp(0));
-        assert_eq!(plan.on_answer(3, records(0), 0), None);
+        assert_eq!(plan.on_response(3, records(0), 0), None);
         plan.on_appended(&tp(0), Ok(at(0, 9)), 0);
         assert!(plan.is_empty());
     }
@@ -417,7 +419,7 @@ mod tests {
             plan.on_follow(at(partition, 5));
         }
         request(&mut plan, 1);
-        plan.on_answer(1, records(1), 0);
+        plan.on_response(1, records(1), 0);
         plan.on_unfollow(&tp(2));
         let progress = FollowerProgress {
             partition: tp(0),
@@ -451,7 +453,7 @@ mod tests {
         }
         request(&mut plan, 1);
         // The leader's high watermark is 3.
-        plan.on_answer(1, records(0), 0);
+        plan.on_response(1, records(0), 0);
         plan.on_unfollow(&tp(1));
         for _ in 0..2 {
             assert_eq!(plan.unacknowledged_progress(true, 0), [progress(2, 3)]);
@@ -472,25 +474,28 @@ mod tests {
         let mut plan = FetchPlan::default();
         plan.on_follow(at(0, 5));
         let mut now_ms = 0;
-        for pause_ms in [10, 20, 40, 80, 160, 320, 640, 1_000, 1_000] {
+        for backoff_ms in [10, 20, 40, 80, 160, 320, 640, 1_000, 1_000] {
             plan.take_request(1);
-            assert_eq!(plan.on_answer(1, refusal(0, ErrorCode::UnknownLeaderEpoch), now_ms), None);
-            assert_eq!(plan.next_resume_ms(), Some(now_ms + pause_ms));
-            plan.resume(now_ms + pause_ms - 1);
+            assert_eq!(
+                plan.on_response(1, rejection(0, ErrorCode::UnknownLeaderEpoch), now_ms),
+                None
+            );
+            assert_eq!(plan.next_resume_ms(), Some(now_ms + backoff_ms));
+            plan.resume(now_ms + backoff_ms - 1);
             assert!(!plan.has_updates());
-            now_ms += pause_ms;
+            now_ms += backoff_ms;
             plan.resume(now_ms);
             assert!(plan.has_updates());
         }
         plan.take_request(1);
-        let out = plan.on_answer(1, refusal(0, ErrorCode::OffsetOutOfRange), 0).unwrap();
+        let out = plan.on_response(1, rejection(0, ErrorCode::OffsetOutOfRange), 0).unwrap();
         assert_eq!(out.fetched, Fetched::OutOfRange { log_start: Offset(0) });
         plan.on_appended(&tp(0), Err(ReplicaAppendError::DiskFull), now_ms);
         assert_eq!(plan.next_resume_ms(), Some(now_ms + 1_000));
         plan.on_follow(at(0, 6));
         assert_eq!(plan.next_resume_ms(), None);
         plan.take_request(2);
-        plan.on_answer(2, records(0), 0);
+        plan.on_response(2, records(0), 0);
         plan.on_appended(&tp(0), Err(ReplicaAppendError::NotFollower), 0);
         assert!(plan.is_empty());
     }
@@ -501,10 +506,10 @@ mod tests {
         plan.on_follow(at(0, 5));
         plan.take_request(1);
         let updates = ReplicaFetchedPartition { records: RecordSet::default(), ..records(0) };
-        assert!(plan.on_answer(1, updates, 0).is_some());
+        assert!(plan.on_response(1, updates, 0).is_some());
         plan.on_appended(&tp(0), Ok(at(0, 5)), 0);
         assert!(!plan.has_updates());
-        assert!(plan.on_answer(2, records(0), 0).is_some());
+        assert!(plan.on_response(2, records(0), 0).is_some());
     }
 
     /// A log that was dropped because it ended before the leader's log start has no last epoch.
@@ -514,10 +519,10 @@ mod tests {
         plan.on_follow(at(0, 5));
         plan.take_request(1);
         let updates = ReplicaFetchedPartition { records: RecordSet::default(), ..records(0) };
-        assert!(plan.on_answer(1, updates, 0).is_some());
+        assert!(plan.on_response(1, updates, 0).is_some());
         let dropped = FetchPosition { last_fetched_epoch: LeaderEpoch(-1), ..at(0, 5) };
         plan.on_appended(&tp(0), Ok(dropped), 0);
         assert_eq!(request(&mut plan, 2), "0@5|");
-        assert!(plan.on_answer(2, records(0), 0).is_some());
+        assert!(plan.on_response(2, records(0), 0).is_some());
     }
 }

@@ -48,7 +48,7 @@ pub struct LeaderSession {
 struct State {
     session: FetchSession,
     /// Indexed by slot.
-    places: Vec<Option<FollowedPartition>>,
+    partitions: Vec<Option<FollowedPartition>>,
     /// Whether the last read included records that may not be in the page cache.
     reads_old_records: bool,
 }
@@ -93,17 +93,17 @@ impl LeaderSession {
         if state.reads_old_records {
             return None;
         }
-        state.places.iter().flatten().next().map(|place| place.handle.shard())
+        state.partitions.iter().flatten().next().map(|followed| followed.handle.shard())
     }
 
-    /// A fetch has arrived, so the one that still waits is answered now. Call this once for each
+    /// A fetch has arrived, so the one that still waits gets its response now. Call this once for each
     /// fetch that is passed to [`Self::fetch`].
     pub fn on_next_request(&self) {
         self.outbox.on_request();
     }
 
     /// A fetch that was announced by [`Self::on_next_request`] was rejected before [`Self::fetch`].
-    pub fn on_refused(&self) {
+    pub fn on_rejected(&self) {
         self.outbox.begin();
     }
 
@@ -119,14 +119,14 @@ impl LeaderSession {
         let wait = Duration::from_millis(u64::try_from(wait_ms).unwrap_or(0));
         let bytes_max = usize::try_from(request.max_bytes).unwrap_or(0).min(RESPONSE_BYTES_MAX);
         self.outbox.begin();
-        let mut answers = self.state.lock().on_request(partitions, &self.outbox, &request);
+        let mut responses = self.state.lock().on_request(partitions, &self.outbox, &request);
         let mut deadline = std::pin::pin!(tokio::time::sleep(wait));
         let mut marked = Vec::new();
         let has_timed_out = loop {
             let has_next_request = self.outbox.drain(&mut marked);
             let is_throttled =
-                self.read_marked(&mut marked, bytes_max, &limits, &mut answers).await;
-            if has_next_request || !answers.is_empty() {
+                self.read_marked(&mut marked, bytes_max, &limits, &mut responses).await;
+            if has_next_request || !responses.is_empty() {
                 break false;
             }
             tokio::select! {
@@ -138,9 +138,9 @@ impl LeaderSession {
         };
         let mut state = self.state.lock();
         if state.session.is_positions_update_due(has_timed_out, clock::monotonic_ms()) {
-            state.send_positions(&mut answers);
+            state.send_positions(&mut responses);
         }
-        ReplicaFetchResponse { error_code: 0, partitions: answers }
+        ReplicaFetchResponse { error_code: 0, partitions: responses }
     }
 
     /// Reads all partitions that may have records. Returns whether the throttle delayed any of
@@ -150,7 +150,7 @@ impl LeaderSession {
         marked: &mut Vec<u32>,
         bytes_max: usize,
         limits: &Option<Arc<FetchLimits>>,
-        answers: &mut Vec<ReplicaFetchedPartition>,
+        responses: &mut Vec<ReplicaFetchedPartition>,
     ) -> bool {
         let targets = self.state.lock().take_targets(marked);
         if targets.is_empty() {
@@ -172,14 +172,14 @@ impl LeaderSession {
                 ReadOutcome::ResponseFull | ReadOutcome::Throttled => {
                     state.session.put_back(target.slot)
                 }
-                ReadOutcome::Positions(answer, leader_positions) => {
+                ReadOutcome::Positions(response, leader_positions) => {
                     state.session.on_positions_sent(target.slot, leader_positions);
-                    answers.push(answer);
+                    responses.push(response);
                 }
-                ReadOutcome::Response(answer) => {
-                    let leader_positions = positions_in(&answer);
-                    state.session.on_answered(target.slot, leader_positions);
-                    answers.push(answer);
+                ReadOutcome::Response(response) => {
+                    let leader_positions = positions_in(&response);
+                    state.session.on_responded(target.slot, leader_positions);
+                    responses.push(response);
                 }
             }
         }
@@ -200,13 +200,13 @@ impl State {
             let partition = PartitionIndex(forgotten.partition);
             self.forget(&TopicIdPartition { topic_id: forgotten.topic_id, partition });
         }
-        let mut refused = Vec::new();
+        let mut rejected = Vec::new();
         for requested in &request.partitions {
             let partition = PartitionIndex(requested.partition);
             let tp = TopicIdPartition { topic_id: requested.topic_id, partition };
             let Some(handle) = partitions.get(&tp) else {
                 self.forget(&tp);
-                refused.push(refusal(tp, ErrorCode::UnknownTopicOrPartition, -1));
+                rejected.push(rejection(tp, ErrorCode::UnknownTopicOrPartition, -1));
                 continue;
             };
             let position = FollowerPosition {
@@ -215,28 +215,29 @@ impl State {
                 last_fetched_epoch: LeaderEpoch(requested.last_fetched_epoch),
             };
             let (slot, _) = self.session.on_fetch_position(tp, position);
-            self.place(slot, handle, outbox);
+            self.attach(slot, handle, outbox);
         }
-        refused
+        rejected
     }
 
     /// Attaches the session to a partition, unless it has the same handle already. The id alone
     /// does not show a change: a log that was closed and opened again has a new handle, but the
     /// same id.
-    fn place(&mut self, slot: u32, handle: PartitionHandle, outbox: &Arc<SessionOutbox>) {
+    fn attach(&mut self, slot: u32, handle: PartitionHandle, outbox: &Arc<SessionOutbox>) {
         let index = slot as usize;
-        if self.places.len() <= index {
-            self.places.resize_with(index + 1, || None);
+        if self.partitions.len() <= index {
+            self.partitions.resize_with(index + 1, || None);
         }
-        if !self.places[index].as_ref().is_some_and(|place| place.handle.is_same(&handle)) {
+        if !self.partitions[index].as_ref().is_some_and(|followed| followed.handle.is_same(&handle))
+        {
             let attached = handle.attach_outbox(Arc::clone(outbox) as _, slot);
-            self.places[index] = Some(FollowedPartition { handle, _attached: attached });
+            self.partitions[index] = Some(FollowedPartition { handle, _attached: attached });
         }
     }
 
     fn forget(&mut self, tp: &TopicIdPartition) {
         if let Some(slot) = self.session.on_forgotten(tp) {
-            self.places[slot as usize] = None;
+            self.partitions[slot as usize] = None;
         }
     }
 
@@ -246,22 +247,23 @@ impl State {
         }
         let mut targets = Vec::with_capacity(self.session.ready_count());
         while let Some((slot, position, has_positions)) = self.session.take_ready() {
-            let place = self.places[slot as usize].as_ref().expect("what is followed has a place");
-            targets.push(Target { slot, handle: place.handle.clone(), position, has_positions });
+            let followed =
+                self.partitions[slot as usize].as_ref().expect("what is followed has a slot");
+            targets.push(Target { slot, handle: followed.handle.clone(), position, has_positions });
         }
         targets
     }
 
     /// Adds the leader's positions of the waiting partitions, if they have changed since the
     /// follower got them.
-    fn send_positions(&mut self, answers: &mut Vec<ReplicaFetchedPartition>) {
+    fn send_positions(&mut self, responses: &mut Vec<ReplicaFetchedPartition>) {
         for slot in self.session.outdated() {
-            let Some(FollowedPartition { handle, .. }) = &self.places[slot as usize] else {
+            let Some(FollowedPartition { handle, .. }) = &self.partitions[slot as usize] else {
                 continue;
             };
             let now = positions(handle);
             if let Some(tp) = self.session.update_positions(slot, now, handle.log_end()) {
-                answers.push(accepted(tp, &handle.role(), now));
+                responses.push(accepted(tp, &handle.role(), now));
             }
         }
     }
@@ -295,8 +297,8 @@ fn read_all(
         } else {
             read_throttled(target, room.min(turn), bytes == 0, limits)
         };
-        if let ReadOutcome::Response(answer) = &outcome {
-            bytes += answer.records.len();
+        if let ReadOutcome::Response(response) = &outcome {
+            bytes += response.records.len();
         }
         outcomes.push(outcome);
     }
@@ -321,9 +323,9 @@ fn read_throttled(
     }
     // A batch that exceeds the quota is sent, and the next one waits until the quota has recovered.
     match read_target(target, bytes_max.min(room.max(1)), is_first) {
-        ReadOutcome::Response(answer) => {
-            limits.spend(&tp, answer.records.len());
-            ReadOutcome::Response(answer)
+        ReadOutcome::Response(response) => {
+            limits.spend(&tp, response.records.len());
+            ReadOutcome::Response(response)
         }
         // The quota was too small, not the response.
         ReadOutcome::ResponseFull => ReadOutcome::Throttled,
@@ -368,11 +370,11 @@ pub(crate) fn read_partition<D: Disk>(
         log_start: leader_positions.log_start,
         log_end: reader.log_end(),
     };
-    let refused = |code| ReadOutcome::Response(refusal(tp, code, role.leader_epoch.0));
+    let rejected = |code| ReadOutcome::Response(rejection(tp, code, role.leader_epoch.0));
     match check_position(view, position, |epoch| reader.end_offset_for_epoch(epoch)) {
-        PositionCheck::NotLeader => refused(ErrorCode::NotLeaderOrFollower),
-        PositionCheck::Fenced => refused(ErrorCode::FencedLeaderEpoch),
-        PositionCheck::UnknownEpoch => refused(ErrorCode::UnknownLeaderEpoch),
+        PositionCheck::NotLeader => rejected(ErrorCode::NotLeaderOrFollower),
+        PositionCheck::Fenced => rejected(ErrorCode::FencedLeaderEpoch),
+        PositionCheck::UnknownEpoch => rejected(ErrorCode::UnknownLeaderEpoch),
         PositionCheck::Diverging { epoch, end_offset } => {
             let diverging = Divergence { epoch: epoch.0, end_offset: end_offset.0 };
             ReadOutcome::Response(ReplicaFetchedPartition {
@@ -382,7 +384,7 @@ pub(crate) fn read_partition<D: Disk>(
         }
         PositionCheck::OutOfRange => ReadOutcome::Response(ReplicaFetchedPartition {
             log_start: leader_positions.log_start.0,
-            ..refusal(tp, ErrorCode::OffsetOutOfRange, role.leader_epoch.0)
+            ..rejection(tp, ErrorCode::OffsetOutOfRange, role.leader_epoch.0)
         }),
         PositionCheck::Nothing if has_positions => ReadOutcome::Nothing,
         PositionCheck::Nothing => {
@@ -408,7 +410,7 @@ pub(crate) fn read_partition<D: Disk>(
                 }
                 ReadOutcome::Response(ReplicaFetchedPartition {
                     log_start: leader_positions.log_start.0,
-                    ..refusal(tp, read_error(&error), role.leader_epoch.0)
+                    ..rejection(tp, read_error(&error), role.leader_epoch.0)
                 })
             }
         },
@@ -417,12 +419,12 @@ pub(crate) fn read_partition<D: Disk>(
 
 /// The leader's positions that a response confirms to the follower. `None` if the follower must
 /// truncate its log, because it still needs the confirmation that the remaining logs match.
-pub(crate) fn positions_in(answer: &ReplicaFetchedPartition) -> Option<LeaderPositions> {
-    let is_accepted = answer.high_watermark >= 0 && answer.diverging.epoch < 0;
+pub(crate) fn positions_in(response: &ReplicaFetchedPartition) -> Option<LeaderPositions> {
+    let is_accepted = response.high_watermark >= 0 && response.diverging.epoch < 0;
     is_accepted.then_some(LeaderPositions {
-        high_watermark: Offset(answer.high_watermark),
-        log_start: Offset(answer.log_start),
-        cleaned_end: Offset(answer.cleaned_end),
+        high_watermark: Offset(response.high_watermark),
+        log_start: Offset(response.log_start),
+        cleaned_end: Offset(response.cleaned_end),
     })
 }
 
@@ -463,7 +465,7 @@ pub(crate) fn accepted(
     }
 }
 
-pub(crate) fn refusal(
+pub(crate) fn rejection(
     tp: TopicIdPartition,
     code: ErrorCode,
     leader_epoch: i32,

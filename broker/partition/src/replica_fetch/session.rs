@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!             on_fetch_position                 take_ready
-//! (unknown) ───────────► ready, armed ────────────► armed ─── on_answered ──► idle
+//! (unknown) ───────────► ready, armed ────────────► armed ─── on_responded ──► idle
 //!                            ▲                      │   ▲                       │
 //!                            └────── on_marked ─────┘   └────── on_fetch_position ──────┘ (as ready)
 //! ```
@@ -154,12 +154,12 @@ impl FetchSession {
     }
 
     /// The response for the partition is ready. The follower will send its next position.
-    pub(crate) fn on_answered(
+    pub(crate) fn on_responded(
         &mut self,
         slot: u32,
         leader_positions: Option<LeaderPositions>,
     ) -> TopicIdPartition {
-        let followed = self.at(slot).expect("what is answered is followed");
+        let followed = self.at(slot).expect("a partition in a response is followed");
         followed.is_armed = false;
         followed.leader_positions = leader_positions.or(followed.leader_positions);
         followed.partition
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_position_is_answered_once() {
+    fn a_position_gets_one_response() {
         let mut session = FetchSession::default();
         assert_eq!(session.on_fetch_position(tp(0), position(5)), (0, true));
         assert_eq!(ready(&mut session), [0]);
@@ -341,7 +341,7 @@ mod tests {
         session.on_marked(0);
         session.on_marked(0);
         assert_eq!(ready(&mut session), [0]);
-        session.on_answered(0, None);
+        session.on_responded(0, None);
         session.on_marked(0);
         assert_eq!(ready(&mut session), [0; 0], "the follower has not reported its position");
         assert_eq!(session.on_fetch_position(tp(0), position(9)), (0, false));
@@ -369,7 +369,7 @@ mod tests {
         }
         let taken = ready(&mut session);
         assert_eq!(taken, [0, 1, 2, 3]);
-        session.on_answered(0, None);
+        session.on_responded(0, None);
         for slot in [3, 2, 1] {
             session.put_back(slot);
         }
@@ -432,7 +432,7 @@ mod tests {
         assert_eq!(session.outdated(), [0]);
         session.on_marked(0);
         assert_eq!(ready(&mut session), [0]);
-        session.on_answered(0, None);
+        session.on_responded(0, None);
         assert!(session.outdated().is_empty());
     }
 
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_are_judged_by_epoch_first() {
+    fn positions_are_compared_by_epoch_first() {
         let at = |leader_epoch, fetch_offset, last_fetched_epoch| FollowerPosition {
             leader_epoch: LeaderEpoch(leader_epoch),
             fetch_offset: Offset(fetch_offset),
@@ -509,7 +509,7 @@ mod tests {
     }
 
     #[test]
-    fn every_role_answers_repairs_and_only_the_leader_other_fetches() {
+    fn every_role_serves_repairs_and_only_the_leader_other_fetches() {
         let check = |role, leader_epoch, offset| {
             let (log_start, log_end) = (Offset(2), Offset(9));
             let view = LeaderView { role, leader_epoch: LeaderEpoch(3), log_start, log_end };
@@ -519,8 +519,8 @@ mod tests {
             assert_eq!(check(role, REPAIR_EPOCH, 2), PositionCheck::Records);
             assert_eq!(check(role, REPAIR_EPOCH, 1), PositionCheck::OutOfRange);
             assert_eq!(check(role, REPAIR_EPOCH, 9), PositionCheck::OutOfRange);
-            let is_refused = check(role, LeaderEpoch(3), 2) == PositionCheck::NotLeader;
-            assert_eq!(is_refused, role != ReplicaRole::Leader);
+            let is_rejected = check(role, LeaderEpoch(3), 2) == PositionCheck::NotLeader;
+            assert_eq!(is_rejected, role != ReplicaRole::Leader);
         }
     }
 }

@@ -11,7 +11,7 @@ use varve_storage::{AppendOrigin, TransactionCheck};
 
 use super::command::{AppendItem, AppendResponse, Command, ProduceError};
 use super::handle::PartitionHandle;
-use super::message::{Message, PendingAnswer};
+use super::message::{Message, PendingResponse};
 use super::stamps::AppendStamps;
 
 /// The timeout of an append by this broker itself, which has no timeout from a client.
@@ -25,7 +25,7 @@ pub struct StartedAppend {
     /// Commands whose queue was full.
     unsent: Vec<(mpsc::Sender<Message>, Message)>,
     /// For each shard: the receiver of the response, and the indexes of the batches that it covers.
-    parts: Vec<(PendingAnswer<AppendResults>, Vec<usize>)>,
+    parts: Vec<(PendingResponse<AppendResults>, Vec<usize>)>,
     results: Vec<Option<Result<AppendResponse, ProduceError>>>,
     stamps: Arc<AppendStamps>,
 }
@@ -97,7 +97,7 @@ pub fn start_append(
                     if item.batch.header.has_producer() {
                         let (partition, header) = (item.partition, item.batch.header);
                         let error = ProduceError::QueueFull;
-                        let command = Command::NoteRefusal { partition, header, error };
+                        let command = Command::NoteRejection { partition, header, error };
                         started.send(&handle, Message::Command(command));
                     }
                 }
@@ -107,9 +107,9 @@ pub fn start_append(
         } else {
             None
         };
-        let (answer, answered) = PendingAnswer::channel();
-        let command = Command::Append { items, origin, acks, deadline_ms, answer };
-        started.parts.push((answered, indexes));
+        let (response, responded) = PendingResponse::channel();
+        let command = Command::Append { items, origin, acks, deadline_ms, response };
+        started.parts.push((responded, indexes));
         // If the shard has stopped, the command is dropped, and the response channel closes.
         let message = Message::Append(command, Arc::clone(&started.stamps), queued);
         started.send(&handle, message);
@@ -141,8 +141,8 @@ impl StartedAppend {
             // An error means that the shard has stopped, as in `start_append`.
             let _ = queue.send(message).await;
         }
-        for (answered, indexes) in self.parts {
-            match answered.receive().await {
+        for (responded, indexes) in self.parts {
+            match responded.receive().await {
                 Some(results) => {
                     for (index, result) in indexes.into_iter().zip(results) {
                         self.results[index] = Some(result);

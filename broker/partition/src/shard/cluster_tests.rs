@@ -22,7 +22,7 @@ use super::replica::{
     DurableProgress, FetchPosition, Fetched, IsrResponse, IsrResult, PartitionRole, ProposedIsr,
     ReplicaAppend, ReplicaRack, ReplicaRole,
 };
-use crate::replica_fetch::plan::read_answer;
+use crate::replica_fetch::plan::read_response;
 use crate::replica_fetch::serve::{LeaderPartition, ReadOutcome, read_partition};
 use crate::replica_fetch::session::{FollowerPosition, LeaderPositions};
 
@@ -33,7 +33,7 @@ mod deletions;
 mod elections;
 mod epochs;
 mod following;
-mod refusals;
+mod rejections;
 mod several_corrupt;
 mod transactions;
 
@@ -80,7 +80,7 @@ impl Node {
         let (progress, proposals) = (Vec::new(), Vec::new());
         let mut node = Self { disk, core, position: None, progress, proposals, output: Vec::new() };
         let log = NewLog { partition: TIP, config: Arc::new(LogConfig::default()) };
-        node.command(Command::Create { logs: vec![log], answer: NOBODY }, 0);
+        node.command(Command::Create { logs: vec![log], response: NOBODY }, 0);
         node.commit();
         node.output.clear();
         node
@@ -99,21 +99,21 @@ impl Node {
                 Effect::HighWatermark { high_watermark, .. } => {
                     self.output.push(format!("hw={high_watermark}"));
                 }
-                Effect::Answer { to: NOBODY, .. } => {}
-                Effect::Answer { to, outcome: Outcome::Appended(results) } => {
+                Effect::Response { to: NOBODY, .. } => {}
+                Effect::Response { to, outcome: Outcome::Appended(results) } => {
                     let result = match &results[0] {
-                        Ok(answer) => answer.base_offset.to_string(),
+                        Ok(response) => response.base_offset.to_string(),
                         Err(error) => error.to_string(),
                     };
                     self.output.push(format!("{to}:{result}"));
                 }
-                Effect::Answer { outcome: Outcome::ReplicaAppended(results), .. } => {
+                Effect::Response { outcome: Outcome::ReplicaAppended(results), .. } => {
                     match &results[0] {
                         Ok(position) => self.position = Some(*position),
                         Err(error) => self.output.push(error.to_string()),
                     }
                 }
-                Effect::Answer { to, outcome: Outcome::RecordsDeleted(result) } => {
+                Effect::Response { to, outcome: Outcome::RecordsDeleted(result) } => {
                     let result = result.map_or_else(|error| error.to_string(), |at| at.to_string());
                     self.output.push(format!("{to}:start={result}"));
                 }
@@ -182,7 +182,7 @@ impl Node {
         read
     }
 
-    /// Answers a fetch as a session does. `None` for an error that the fetcher retries.
+    /// Responds to a fetch as a session does. `None` for an error that the fetcher retries.
     fn serve(&mut self, position: FetchPosition, bytes_max: usize, now_ms: i64) -> Option<Fetched> {
         let FetchPosition { leader_epoch, fetch_offset, last_fetched_epoch, .. } = position;
         let (role, reader) = (&self.core.role(&TIP).unwrap(), &self.core.reader(&TIP).unwrap());
@@ -196,15 +196,15 @@ impl Node {
         let position = FollowerPosition { leader_epoch, fetch_offset, last_fetched_epoch };
         let read = |_| self.read_and_report(fetch_offset, bytes_max, now_ms).map(RecordSet::from);
         match read_partition(&partition, position, false, read) {
-            ReadOutcome::Positions(answer, _) | ReadOutcome::Response(answer) => {
-                read_answer(answer)
+            ReadOutcome::Positions(response, _) | ReadOutcome::Response(response) => {
+                read_response(response)
             }
             _ => None,
         }
     }
 }
 
-struct World {
+struct ShardCluster {
     nodes: BTreeMap<i32, Node>,
     leader: i32,
     leader_epoch: i32,
@@ -218,10 +218,10 @@ struct World {
     now_ms: i64,
 }
 
-impl World {
+impl ShardCluster {
     fn new() -> Self {
         let node = |id| (id, Node::new(id, SimDisk::new(u64::try_from(id).unwrap())));
-        let mut world = Self {
+        let mut cluster = Self {
             nodes: (1..=3).map(node).collect(),
             leader: 1,
             leader_epoch: 0,
@@ -233,8 +233,8 @@ impl World {
             min_domains: 1,
             now_ms: 0,
         };
-        world.elect(1, &[1, 2, 3]);
-        world
+        cluster.elect(1, &[1, 2, 3]);
+        cluster
     }
 
     fn role(&self, isr: &[i32]) -> PartitionRole {
@@ -265,7 +265,7 @@ impl World {
         let (role, now_ms) = (self.role(isr), self.now_ms);
         for node in self.nodes.values_mut() {
             let roles = vec![role.clone()];
-            node.command(Command::SetRoles { roles, answer: NOBODY }, now_ms);
+            node.command(Command::SetRoles { roles, response: NOBODY }, now_ms);
         }
     }
 
@@ -273,16 +273,16 @@ impl World {
         self.nodes.get_mut(&id).unwrap()
     }
 
-    fn produce(&mut self, at: i32, answer: u32, acks: Acks, value: &str) {
+    fn produce(&mut self, at: i32, response: u32, acks: Acks, value: &str) {
         let batch = batch(value);
         let items = vec![AppendItem { partition: TIP, batch, epoch: None, transaction: None }];
         let (origin, deadline_ms) = (AppendOrigin::Leader, self.now_ms + 10_000);
         let now_ms = self.now_ms;
-        let command = Command::Append { items, origin, acks, deadline_ms, answer };
+        let command = Command::Append { items, origin, acks, deadline_ms, response };
         self.node(at).command(command, now_ms);
     }
 
-    /// Runs one fetch, as the leader's session would answer it. The records are not durable yet.
+    /// Runs one fetch, as the leader's session would respond to it. The records are not durable yet.
     fn fetch(&mut self, at: i32) {
         let position = self.node(at).position.expect("it follows");
         let (from, bytes_max, now_ms) = (position.fetch_offset, self.fetch_bytes_max, self.now_ms);
@@ -291,7 +291,8 @@ impl World {
         };
         let leader_epoch = position.leader_epoch;
         let append = ReplicaAppend { partition: TIP, leader_epoch, fetch_offset: from, fetched };
-        self.node(at).command(Command::ReplicaAppend { appends: vec![append], answer: 99 }, now_ms);
+        self.node(at)
+            .command(Command::ReplicaAppend { appends: vec![append], response: 99 }, now_ms);
     }
 
     /// Delivers all progress reports of a follower to its leader.
@@ -331,7 +332,7 @@ impl World {
         let Some(proposal) = self.node(leader).proposals.pop() else { return String::new() };
         let isr: Vec<BrokerId> = proposal.isr.keys().copied().collect();
         self.partition_epoch += 1;
-        let answer = IsrResponse {
+        let response = IsrResponse {
             partition: TIP,
             leader_epoch: proposal.leader_epoch,
             partition_epoch: proposal.partition_epoch,
@@ -341,7 +342,7 @@ impl World {
             },
         };
         let now_ms = self.now_ms;
-        self.node(leader).command(Command::IsrResponses { answers: vec![answer] }, now_ms);
+        self.node(leader).command(Command::IsrResponses { responses: vec![response] }, now_ms);
         isr.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
     }
 

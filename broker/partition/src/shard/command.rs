@@ -17,7 +17,7 @@ use super::replica::{
     DurableProgress, FetchPosition, FollowerProgress, IsrResponse, PartitionRole, ProposedIsr,
     ReplicaAppend, ReplicaAppendError,
 };
-use crate::shard::typed_answer::typed_answers;
+use crate::shard::typed_response::typed_responses;
 
 #[derive(Debug)]
 pub struct AppendItem {
@@ -47,22 +47,22 @@ pub enum Command<A> {
         acks: Acks,
         /// The deadline, in milliseconds of the monotonic clock.
         deadline_ms: i64,
-        answer: A,
+        response: A,
     },
-    /// Remembers that a client's batch was refused before it reached the shard. It has no response.
-    NoteRefusal { partition: TopicIdPartition, header: BatchHeader, error: ProduceError },
+    /// Remembers that a client's batch was rejected before it reached the shard. It has no response.
+    NoteRejection { partition: TopicIdPartition, header: BatchHeader, error: ProduceError },
     /// Creates logs. A log that exists already is not an error.
-    Create { logs: Vec<NewLog>, answer: A },
+    Create { logs: Vec<NewLog>, response: A },
     /// Deletes logs. A log that does not exist is not an error.
-    Delete { partitions: Vec<TopicIdPartition>, answer: A },
+    Delete { partitions: Vec<TopicIdPartition>, response: A },
     /// Like `Delete`, but sets the records aside.
-    SetAside { partitions: Vec<TopicIdPartition>, answer: A },
+    SetAside { partitions: Vec<TopicIdPartition>, response: A },
     /// These logs should exist at the start, but do not.
-    ReportMissing { partitions: Vec<TopicIdPartition>, answer: A },
+    ReportMissing { partitions: Vec<TopicIdPartition>, response: A },
     /// Every log of the metadata exists, so later logs are not in doubt.
     ReportComplete,
     /// Changes the settings of logs.
-    SetConfig { configs: Vec<(TopicIdPartition, Arc<LogConfig>)>, answer: A },
+    SetConfig { configs: Vec<(TopicIdPartition, Arc<LogConfig>)>, response: A },
     /// Advances the start of a log to an offset, at most to the last stable offset. `None` stands
     /// for the last stable offset.
     DeleteRecords {
@@ -70,23 +70,23 @@ pub enum Command<A> {
         before: Option<Offset>,
         /// The deadline, in milliseconds of the monotonic clock.
         deadline_ms: i64,
-        answer: A,
+        response: A,
     },
     /// Returns the state of a log's idempotent producers.
-    DescribeProducers { partition: TopicIdPartition, answer: A },
+    DescribeProducers { partition: TopicIdPartition, response: A },
     /// Applies the roles that the metadata assigns to partitions. A role that is older than the
     /// current one changes nothing.
-    SetRoles { roles: Vec<PartitionRole>, answer: A },
+    SetRoles { roles: Vec<PartitionRole>, response: A },
     /// Applies what leaders returned for this broker's fetches.
-    ReplicaAppend { appends: Vec<ReplicaAppend>, answer: A },
+    ReplicaAppend { appends: Vec<ReplicaAppend>, response: A },
     /// Processes the progress that a follower reports. It has no response.
     FollowerProgress { follower: BrokerId, broker_epoch: i64, progress: Vec<FollowerProgress> },
     /// Returns the lag of every follower of the partitions that this broker leads.
-    DescribeFollowers { answer: A },
+    DescribeFollowers { response: A },
     /// Processes corruption that a reader found. It has no response.
     ReportCorruption { corruption: Box<Corruption> },
     /// Processes the controller's decisions on ISR proposals. It has no response.
-    IsrResponses { answers: Vec<IsrResponse> },
+    IsrResponses { responses: Vec<IsrResponse> },
 }
 
 /// The response to a command.
@@ -106,7 +106,7 @@ pub enum Outcome {
     ReplicaAppended(Vec<Result<FetchPosition, ReplicaAppendError>>),
 }
 
-typed_answers!(Outcome {
+typed_responses!(Outcome {
     Appended => Vec<Result<AppendResponse, ProduceError>>,
     LogsChanged => Vec<Result<(), LogSetError>>,
     RecordsDeleted => Result<Offset, DeleteRecordsError>,
@@ -210,7 +210,7 @@ pub enum DeleteRecordsError {
 #[derive(Debug)]
 pub enum Effect<A> {
     /// Send a response to the sender of a command.
-    Answer { to: A, outcome: Outcome },
+    Response { to: A, outcome: Outcome },
     /// The high watermark has moved, and perhaps the last stable offset. Publish both, then wake the
     /// tasks that wait for them. The last stable offset never advances alone.
     HighWatermark { partition: TopicIdPartition, high_watermark: Offset, last_stable: Offset },

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! on_command(Append) ─► log append ─► partition.on_appended ──┐
-//! poll_commit ─► CommitJob ─► on_committed ─► on_durable ─────┴─► high watermark ─► answers
+//! poll_commit ─► CommitJob ─► on_committed ─► on_durable ─────┴─► high watermark ─► responses
 //! ```
 
 mod cleaning;
@@ -170,60 +170,60 @@ impl<D: Disk, A> ShardCore<D, A> {
     /// Processes one command.
     pub fn on_command(&mut self, command: Command<A>, now: Now) {
         match command {
-            Command::Append { items, origin, acks, deadline_ms, answer } => {
-                self.on_append(items, origin, acks, deadline_ms, answer, now);
+            Command::Append { items, origin, acks, deadline_ms, response } => {
+                self.on_append(items, origin, acks, deadline_ms, response, now);
             }
-            Command::NoteRefusal { partition, header, error } => {
-                self.on_refused(&partition, &header, &error, now);
+            Command::NoteRejection { partition, header, error } => {
+                self.on_rejected(&partition, &header, &error, now);
             }
-            Command::Create { logs, answer } => {
+            Command::Create { logs, response } => {
                 let results = logs.into_iter().map(|log| self.create(log)).collect();
-                self.answer(answer, Outcome::LogsChanged(results));
+                self.respond(response, Outcome::LogsChanged(results));
             }
-            Command::Delete { partitions, answer } => {
+            Command::Delete { partitions, response } => {
                 let results = self.remove(&partitions, LogShard::delete_logs);
-                self.answer(answer, Outcome::LogsChanged(results));
+                self.respond(response, Outcome::LogsChanged(results));
             }
-            Command::SetAside { partitions, answer } => {
+            Command::SetAside { partitions, response } => {
                 let results = self.remove(&partitions, |logs, tps| {
                     logs.set_aside_logs(tps, varve_storage::SetAsideReason::UnknownLog, now.wall)
                 });
-                self.answer(answer, Outcome::LogsChanged(results));
+                self.respond(response, Outcome::LogsChanged(results));
             }
-            Command::ReportMissing { partitions, answer } => {
+            Command::ReportMissing { partitions, response } => {
                 // A power failure can remove a log without records. Damage can remove one whose
                 // first records are too new for the checkpoint. Both look the same.
                 let raised = self.logs.raise_doubt(&partitions, varve_storage::Doubt::TornEnd);
-                self.answer(answer, Outcome::LogsChanged(vec![raised; partitions.len()]));
+                self.respond(response, Outcome::LogsChanged(vec![raised; partitions.len()]));
             }
             Command::ReportComplete => self.logs.clear_shard_doubt(),
-            Command::SetConfig { configs, answer } => {
+            Command::SetConfig { configs, response } => {
                 let change = |(tp, config)| self.set_config(tp, config);
                 let results = configs.into_iter().map(change).collect();
-                self.answer(answer, Outcome::LogsChanged(results));
+                self.respond(response, Outcome::LogsChanged(results));
             }
-            Command::DeleteRecords { partition, before, deadline_ms, answer } => {
-                self.on_delete_records(&partition, before, deadline_ms, answer);
+            Command::DeleteRecords { partition, before, deadline_ms, response } => {
+                self.on_delete_records(&partition, before, deadline_ms, response);
             }
-            Command::DescribeProducers { partition, answer } => {
+            Command::DescribeProducers { partition, response } => {
                 let producers = self.logs.log(&partition).map(varve_storage::Log::producers);
-                self.answer(answer, Outcome::Producers(producers));
+                self.respond(response, Outcome::Producers(producers));
             }
-            Command::SetRoles { roles, answer } => self.on_set_roles(roles, answer, now),
-            Command::ReplicaAppend { appends, answer } => {
-                self.on_replica_append(appends, answer, now);
+            Command::SetRoles { roles, response } => self.on_set_roles(roles, response, now),
+            Command::ReplicaAppend { appends, response } => {
+                self.on_replica_append(appends, response, now);
             }
             Command::FollowerProgress { follower, broker_epoch, progress } => {
                 self.on_follower_progress(follower, broker_epoch, progress, now);
             }
-            Command::DescribeFollowers { answer } => {
+            Command::DescribeFollowers { response } => {
                 let lags = self.follower_lags();
-                self.answer(answer, Outcome::Followers(lags));
+                self.respond(response, Outcome::Followers(lags));
             }
             Command::ReportCorruption { corruption } => {
                 self.on_corruption_reported(&corruption, now)
             }
-            Command::IsrResponses { answers } => self.on_isr_responses(answers, now),
+            Command::IsrResponses { responses } => self.on_isr_responses(responses, now),
         }
         self.settle_deletions(now.monotonic_ms);
     }
@@ -330,7 +330,7 @@ impl<D: Disk, A> ShardCore<D, A> {
     /// Advances the clock. Requests whose deadline has passed get a response.
     pub(crate) fn on_tick(&mut self, now: Now) {
         for (to, results) in self.requests.take_expired(now.monotonic_ms) {
-            self.answer(to, Outcome::Appended(results));
+            self.respond(to, Outcome::Appended(results));
         }
         self.settle_deletions(now.monotonic_ms);
         let is_due = |last_ms: Option<i64>, interval_ms: i64| {
@@ -376,8 +376,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.logs
     }
 
-    fn answer(&mut self, to: A, outcome: Outcome) {
-        self.effects.push(Effect::Answer { to, outcome });
+    fn respond(&mut self, to: A, outcome: Outcome) {
+        self.effects.push(Effect::Response { to, outcome });
     }
 
     fn on_append(
@@ -386,22 +386,22 @@ impl<D: Disk, A> ShardCore<D, A> {
         origin: AppendOrigin,
         acks: Acks,
         deadline_ms: i64,
-        answer: A,
+        response: A,
         now: Now,
     ) {
-        let request = self.requests.open(items.len(), deadline_ms, answer);
+        let request = self.requests.open(items.len(), deadline_ms, response);
         for (index, item) in items.into_iter().enumerate() {
             let (tp, header) = (item.partition, item.batch.header);
             let result = self.append(item, origin, acks, now);
             if origin == AppendOrigin::Leader
                 && let Err(error) = &result
             {
-                self.on_refused(&tp, &header, error, now);
+                self.on_rejected(&tp, &header, error, now);
             }
             match result {
                 Ok(Progress::Done(appended)) => self.decide(request, index, Ok(appended)),
-                Ok(Progress::Waits { partition, until, answer }) => {
-                    let waiting = WaitingAppend { until, request, index, answer };
+                Ok(Progress::Waits { partition, until, response }) => {
+                    let waiting = WaitingAppend { until, request, index, response };
                     let partition = self.partitions.get_mut(&partition);
                     partition.expect("it was just appended to").waiting.push(waiting);
                 }
@@ -410,8 +410,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         }
     }
 
-    /// A client's batch was not appended. See [`Refusals`](crate::shard::partition::Refusals).
-    fn on_refused(
+    /// A client's batch was not appended. See [`Rejections`](crate::shard::partition::Rejections).
+    fn on_rejected(
         &mut self,
         tp: &TopicIdPartition,
         header: &BatchHeader,
@@ -426,9 +426,9 @@ impl<D: Disk, A> ShardCore<D, A> {
         };
         if is_retriable(error) {
             let is_next = log.continues_producer(header);
-            partition.refusals.on_refused(header, is_next, error, now.monotonic_ms);
+            partition.rejections.on_rejected(header, is_next, error, now.monotonic_ms);
         } else {
-            partition.refusals.on_handled(header, now.monotonic_ms);
+            partition.rejections.on_handled(header, now.monotonic_ms);
         }
     }
 
@@ -449,7 +449,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             return Err(ProduceError::NotEnoughReplicas);
         }
         let leader_epoch = leader.epoch();
-        if let Some(error) = partition.refusals.error_for(&batch.header, now.monotonic_ms)
+        if let Some(error) = partition.rejections.error_for(&batch.header, now.monotonic_ms)
             && !self.logs.log(&tp).is_some_and(|log| log.continues_producer(&batch.header))
         {
             return Err(error.clone());
@@ -457,7 +457,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let appended =
             self.logs.append(&tp, &batch, leader_epoch, origin, transaction, now.wall)?;
         let log_end = self.logs.log(&tp).expect("it was just appended to").log_end();
-        partition.refusals.on_handled(&batch.header, now.monotonic_ms);
+        partition.rejections.on_handled(&batch.header, now.monotonic_ms);
         partition.leader_mut().expect("it leads the partition").on_appended(log_end);
         let until = appended.last_offset + 1;
         let is_committed = partition.high_watermark() >= until;
@@ -465,16 +465,16 @@ impl<D: Disk, A> ShardCore<D, A> {
             self.effects.push(Effect::Appended { partition: tp });
         }
         self.advance(&tp);
-        let answer = AppendResponse {
+        let response = AppendResponse {
             base_offset: appended.base_offset,
             log_append_time: appended.log_append_time,
             log_start: appended.log_start,
         };
         let is_sabotaged = sabotage::is_on(Sabotage::AcknowledgeBeforeReplicating);
         if acks != Acks::All || is_committed || is_sabotaged {
-            return Ok(Progress::Done(answer));
+            return Ok(Progress::Done(response));
         }
-        Ok(Progress::Waits { partition: tp, until, answer })
+        Ok(Progress::Waits { partition: tp, until, response })
     }
 
     /// Performs the effects of a partition's replica: processes a new high watermark, and forwards
@@ -512,17 +512,17 @@ impl<D: Disk, A> ShardCore<D, A> {
         // The replica may have advanced further already. Then another effect follows.
         let last_stable = partition.positions().last_stable.min(high_watermark);
         self.effects.push(Effect::HighWatermark { partition: *tp, high_watermark, last_stable });
-        self.answer_reached(tp, high_watermark);
+        self.acknowledge_reached(tp, high_watermark);
     }
 
-    fn answer_reached(&mut self, tp: &TopicIdPartition, high_watermark: Offset) {
+    fn acknowledge_reached(&mut self, tp: &TopicIdPartition, high_watermark: Offset) {
         while let Some(partition) = self.partitions.get_mut(tp)
             && let Some(reached) = partition.waiting.pop_reached(high_watermark)
         {
             let is_short = partition.leader().is_some_and(LeaderReplica::is_under_min_in_sync);
             let result = match is_short {
                 true => Err(ProduceError::NotEnoughReplicasAfterAppend),
-                false => Ok(reached.answer),
+                false => Ok(reached.response),
             };
             self.decide(reached.request, reached.index, result);
         }
@@ -530,14 +530,14 @@ impl<D: Disk, A> ShardCore<D, A> {
 
     fn decide(&mut self, request: u64, index: usize, result: Result<AppendResponse, ProduceError>) {
         if let Some((to, results)) = self.requests.decide(request, index, result) {
-            self.answer(to, Outcome::Appended(results));
+            self.respond(to, Outcome::Appended(results));
         }
     }
 
     fn fail_all(&mut self, failed: &DirectoryFailed) {
         let tps: Vec<_> = self.partitions.keys().copied().collect();
         for tp in tps {
-            self.answer_waiting(&tp, &failed.clone().into());
+            self.respond_to_waiting(&tp, &failed.clone().into());
         }
     }
 
@@ -608,5 +608,5 @@ fn first_unstable<D: Disk>(
 /// The state of one batch after the append.
 enum Progress {
     Done(AppendResponse),
-    Waits { partition: TopicIdPartition, until: Offset, answer: AppendResponse },
+    Waits { partition: TopicIdPartition, until: Offset, response: AppendResponse },
 }

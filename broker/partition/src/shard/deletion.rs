@@ -7,12 +7,12 @@ use varve_runtime::clock;
 
 use super::command::{Command, DeleteRecordsError};
 use super::handle::PartitionHandle;
-use super::message::{Message, PendingAnswer};
+use super::message::{Message, PendingResponse};
 
 /// A deletion that was sent to its shard.
 #[derive(Debug)]
 pub struct StartedDeletion {
-    answered: PendingAnswer<Result<Offset, DeleteRecordsError>>,
+    responded: PendingResponse<Result<Offset, DeleteRecordsError>>,
 }
 
 impl PartitionHandle {
@@ -28,12 +28,12 @@ impl PartitionHandle {
     ) -> Result<StartedDeletion, DeleteRecordsError> {
         let timeout_ms = i64::try_from(timeout.as_millis()).unwrap_or(i64::MAX);
         let deadline_ms = clock::monotonic_ms().saturating_add(timeout_ms);
-        let (answer, answered) = PendingAnswer::channel();
+        let (response, responded) = PendingResponse::channel();
         let partition = self.partition();
-        let command = Command::DeleteRecords { partition, before, deadline_ms, answer };
+        let command = Command::DeleteRecords { partition, before, deadline_ms, response };
         let sent = self.queue().send(Message::Command(command)).await;
         sent.map_err(|_| DeleteRecordsError::ShuttingDown)?;
-        Ok(StartedDeletion { answered })
+        Ok(StartedDeletion { responded })
     }
 }
 
@@ -45,6 +45,6 @@ impl StartedDeletion {
     /// [`DeleteRecordsError`]. After [`DeleteRecordsError::TimedOut`], the leader's log has the new
     /// start.
     pub async fn wait(self) -> Result<Offset, DeleteRecordsError> {
-        self.answered.receive().await.unwrap_or(Err(DeleteRecordsError::ShuttingDown))
+        self.responded.receive().await.unwrap_or(Err(DeleteRecordsError::ShuttingDown))
     }
 }

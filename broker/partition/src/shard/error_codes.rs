@@ -43,7 +43,7 @@ pub fn produce_error(error: &ProduceError) -> ErrorCode {
         ProduceError::DirectoryFailed(_) => ErrorCode::KafkaStorageError,
         ProduceError::NotEnoughReplicas => ErrorCode::NotEnoughReplicas,
         ProduceError::NotEnoughReplicasAfterAppend => ErrorCode::NotEnoughReplicasAfterAppend,
-        // Clients retry this code after a pause with the same broker, which is right for a full
+        // Clients retry this code after a backoff with the same broker, which is right for a full
         // queue.
         ProduceError::TimedOut | ProduceError::QueueFull => ErrorCode::RequestTimedOut,
         // Retriable, and makes clients look up the leader again. If a replica was deleted here

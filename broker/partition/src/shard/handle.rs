@@ -16,7 +16,7 @@ use varve_storage::config::LogConfig;
 use varve_storage::{AnyDisk, LogSetError, ProducerSummary, ReadError, shard_of};
 
 use super::command::{Command, FollowerLag, NewLog, ProduceError};
-use super::message::{AnswerTo, Message, PendingAnswer};
+use super::message::{Message, PendingResponse, Responder};
 use super::outboxes::Outboxes;
 use super::queue_capacity::QueueCapacity;
 use super::replica::{
@@ -81,7 +81,6 @@ impl PartitionHandle {
         Self { shared: Arc::new(shared) }
     }
 
-    /// The partition.
     #[must_use]
     pub fn partition(&self) -> TopicIdPartition {
         self.shared.partition
@@ -185,12 +184,12 @@ impl PartitionHandle {
         }
     }
 
-    /// Reports to the shard that a client's batch was refused with a retriable error before it was
+    /// Reports to the shard that a client's batch was rejected with a retriable error before it was
     /// queued. Call this before later batches of the producer are queued. It never waits: if the
-    /// queue is full, the refusal is not remembered.
-    pub fn note_refusal(&self, header: BatchHeader, error: ProduceError) {
+    /// queue is full, the rejection is not remembered.
+    pub fn note_rejection(&self, header: BatchHeader, error: ProduceError) {
         if header.has_producer() {
-            let command = Command::NoteRefusal { partition: self.partition(), header, error };
+            let command = Command::NoteRejection { partition: self.partition(), header, error };
             // The send fails if the queue is full, or if the broker is shutting down.
             let _ = self.shared.queue.try_send(Message::Command(command));
         }
@@ -224,17 +223,17 @@ impl PartitionHandle {
     /// Returns the state of the log's idempotent producers. `None` if the log was deleted, or if
     /// the broker is shutting down.
     pub async fn producers(&self) -> Option<Vec<ProducerSummary>> {
-        let (answer, answered) = PendingAnswer::channel();
-        let command = Command::DescribeProducers { partition: self.shared.partition, answer };
+        let (response, responded) = PendingResponse::channel();
+        let command = Command::DescribeProducers { partition: self.shared.partition, response };
         self.shared.queue.send(Message::Command(command)).await.ok()?;
-        answered.receive().await.flatten()
+        responded.receive().await.flatten()
     }
 
-    /// Reports `place` to `waiter` at the next change of the high watermark, the log start or the
+    /// Reports `slot` to `waiter` at the next change of the high watermark, the log start or the
     /// role. Dropping the result cancels this.
     #[must_use]
-    pub fn watch(&self, waiter: &Arc<Waiter>, place: u64) -> WatchGuard {
-        self.shared.watch.add(waiter, place)
+    pub fn watch(&self, waiter: &Arc<Waiter>, slot: u64) -> WatchGuard {
+        self.shared.watch.add(waiter, slot)
     }
 
     /// The queue of the shard.
@@ -351,7 +350,7 @@ impl Partitions {
         self.change(
             new.collect(),
             |log| log.partition,
-            |logs, answer| Command::Create { logs, answer },
+            |logs, response| Command::Create { logs, response },
         )
         .await
     }
@@ -364,7 +363,7 @@ impl Partitions {
         self.change(
             partitions,
             |partition| *partition,
-            |partitions, answer| Command::Delete { partitions, answer },
+            |partitions, response| Command::Delete { partitions, response },
         )
         .await
     }
@@ -378,7 +377,7 @@ impl Partitions {
         self.change(
             configs.collect(),
             |(name, _)| *name,
-            |configs, answer| Command::SetConfig { configs, answer },
+            |configs, response| Command::SetConfig { configs, response },
         )
         .await
     }
@@ -419,7 +418,7 @@ impl Partitions {
         self.change(
             roles,
             |role| role.partition,
-            |roles, answer| Command::SetRoles { roles, answer },
+            |roles, response| Command::SetRoles { roles, response },
         )
         .await
     }
@@ -433,11 +432,11 @@ impl Partitions {
         appends: Vec<ReplicaAppend>,
     ) -> Vec<Result<FetchPosition, ReplicaAppendError>> {
         let count = appends.len();
-        let (answer, answered) = PendingAnswer::channel();
-        let command = Command::ReplicaAppend { appends, answer };
+        let (response, responded) = PendingResponse::channel();
+        let command = Command::ReplicaAppend { appends, response };
         // If the shard has stopped, the command is dropped, and the response channel closes.
         let _ = self.inner.queues[shard].send(Message::Command(command)).await;
-        let results = answered.receive().await;
+        let results = responded.receive().await;
         results.unwrap_or_else(|| vec![Err(ReplicaAppendError::ShuttingDown); count])
     }
 
@@ -460,10 +459,10 @@ impl Partitions {
     pub async fn follower_lags(&self) -> Vec<FollowerLag> {
         let mut lags = Vec::new();
         for queue in &self.inner.queues {
-            let (answer, answered) = PendingAnswer::<Vec<FollowerLag>>::channel();
+            let (response, responded) = PendingResponse::<Vec<FollowerLag>>::channel();
             // If the shard has stopped, the command is dropped, and the response channel closes.
-            let _ = queue.send(Message::Command(Command::DescribeFollowers { answer })).await;
-            if let Some(found) = answered.receive().await {
+            let _ = queue.send(Message::Command(Command::DescribeFollowers { response })).await;
+            if let Some(found) = responded.receive().await {
                 lags.extend(found);
             }
         }
@@ -471,9 +470,9 @@ impl Partitions {
     }
 
     /// Passes the results of ISR proposals to the shards.
-    pub(crate) async fn complete_isr_proposals(&self, answers: Vec<IsrResponse>) {
-        for (queue, answers) in self.by_shard(answers, |answer| answer.partition) {
-            let command = Command::IsrResponses { answers };
+    pub(crate) async fn complete_isr_proposals(&self, responses: Vec<IsrResponse>) {
+        for (queue, responses) in self.by_shard(responses, |response| response.partition) {
+            let command = Command::IsrResponses { responses };
             // The send fails only if the broker is shutting down.
             let _ = queue.send(Message::Command(command)).await;
         }
@@ -506,7 +505,7 @@ impl Partitions {
         &self,
         items: Vec<T>,
         partition_of: impl Fn(&T) -> TopicIdPartition,
-        command: impl Fn(Vec<T>, AnswerTo) -> Command<AnswerTo>,
+        command: impl Fn(Vec<T>, Responder) -> Command<Responder>,
     ) -> Vec<Result<(), LogSetError>> {
         let queues = &self.inner.queues;
         let shard_count = u32::try_from(queues.len()).expect("the configuration bounds shards");
@@ -521,16 +520,17 @@ impl Partitions {
         let mut parts = Vec::new();
         for (queue, (items, indexes)) in queues.iter().zip(by_shard) {
             if !items.is_empty() {
-                let (answer, answered) = PendingAnswer::<Vec<Result<(), LogSetError>>>::channel();
+                let (response, responded) =
+                    PendingResponse::<Vec<Result<(), LogSetError>>>::channel();
                 // If the shard has stopped, the command is dropped, and the response channel
                 // closes.
-                let _ = queue.send(Message::Command(command(items, answer))).await;
-                parts.push((answered, indexes));
+                let _ = queue.send(Message::Command(command(items, response))).await;
+                parts.push((responded, indexes));
             }
         }
         let mut results = vec![Err(LogSetError::Unknown); count];
-        for (answered, indexes) in parts {
-            if let Some(changed) = answered.receive().await {
+        for (responded, indexes) in parts {
+            if let Some(changed) = responded.receive().await {
                 for (index, result) in indexes.into_iter().zip(changed) {
                     results[index] = result;
                 }
@@ -556,7 +556,7 @@ impl PartitionHost for Partitions {
         &self,
         partitions: Vec<TopicIdPartition>,
     ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
-        let command = |partitions, answer| Command::SetAside { partitions, answer };
+        let command = |partitions, response| Command::SetAside { partitions, response };
         Box::pin(async move { host_errors(self.change(partitions, |name| *name, command).await) })
     }
 
@@ -564,7 +564,7 @@ impl PartitionHost for Partitions {
         &self,
         partitions: Vec<TopicIdPartition>,
     ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
-        let command = |partitions, answer| Command::ReportMissing { partitions, answer };
+        let command = |partitions, response| Command::ReportMissing { partitions, response };
         Box::pin(async move { host_errors(self.change(partitions, |name| *name, command).await) })
     }
 

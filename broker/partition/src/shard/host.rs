@@ -59,7 +59,6 @@ pub trait PartitionHost: Send + Sync + 'static {
 pub struct HostedLog {
     /// Of which partition.
     pub partition: TopicIdPartition,
-    /// Its settings.
     pub config: LogConfig,
 }
 

@@ -10,28 +10,28 @@ use super::command::{Command, Outcome};
 use super::commit_history::CommitTime;
 use super::queue_capacity::QueuedRecords;
 use super::stamps::AppendStamps;
-use crate::shard::typed_answer::TypedAnswer;
+use crate::shard::typed_response::TypedResponse;
 
 /// Receives the response of a shard.
-pub(super) type AnswerTo = oneshot::Sender<Outcome>;
+pub(super) type Responder = oneshot::Sender<Outcome>;
 
 /// The response to a command, whose result has the type `T`.
 #[derive(Debug)]
-pub(super) struct PendingAnswer<T> {
+pub(super) struct PendingResponse<T> {
     receiver: oneshot::Receiver<Outcome>,
     result: PhantomData<fn() -> T>,
 }
 
-impl<T: TypedAnswer<Outcome>> PendingAnswer<T> {
+impl<T: TypedResponse<Outcome>> PendingResponse<T> {
     /// Creates the channel for the response. The first half goes into the command.
-    pub(super) fn channel() -> (AnswerTo, Self) {
+    pub(super) fn channel() -> (Responder, Self) {
         let (sender, receiver) = oneshot::channel();
         (sender, Self { receiver, result: PhantomData })
     }
 
     /// Waits for the result. Returns `None` if the shard has stopped.
     pub(super) async fn receive(self) -> Option<T> {
-        self.receiver.await.ok().map(T::from_answer)
+        self.receiver.await.ok().map(T::from_response)
     }
 }
 
@@ -39,10 +39,10 @@ impl<T: TypedAnswer<Outcome>> PendingAnswer<T> {
 #[derive(Debug)]
 pub(crate) enum Message {
     /// From a handler.
-    Command(Command<AnswerTo>),
+    Command(Command<Responder>),
     /// An append, its latency measurements, and the queue capacity that its records hold until the
     /// append.
-    Append(Command<AnswerTo>, Arc<AppendStamps>, Option<QueuedRecords>),
+    Append(Command<Responder>, Arc<AppendStamps>, Option<QueuedRecords>),
     /// From the sync thread. The time is `None` if there were no records to sync.
     Committed(CommitDone, Option<CommitTime>),
     /// From a thread that ran maintenance.

@@ -32,7 +32,7 @@ mod responses;
 mod stamps;
 mod start;
 mod thread;
-mod typed_answer;
+mod typed_response;
 mod watch;
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use varve_protocol::vocabulary::TopicIdPartition;
 use varve_storage::{AnyDisk, Doubt, LogReader, RecoveryReport};
 
 use super::core::ShardCore;
-use super::message::AnswerTo;
+use super::message::Responder;
 use crate::shard::partition::Partition;
 
 /// Is called on the threads of the shards.
@@ -23,7 +23,7 @@ pub trait ShardObserver: Debug + Send + Sync {
 
 /// The replicas of one shard.
 #[derive(Clone, Copy, Debug)]
-pub struct Replicas<'a>(pub(super) &'a ShardCore<AnyDisk, AnswerTo>);
+pub struct Replicas<'a>(pub(super) &'a ShardCore<AnyDisk, Responder>);
 
 impl<'a> Replicas<'a> {
     pub fn partitions(self) -> impl Iterator<Item = TopicIdPartition> + 'a {

@@ -24,7 +24,6 @@ use varve_storage::DirectoryFailed;
 /// The role that the metadata assigns to a replica on this broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionRole {
-    /// The partition.
     pub partition: TopicIdPartition,
     /// The leader. `None` while no eligible replica is alive.
     pub leader: Option<BrokerId>,
@@ -108,7 +107,7 @@ pub struct RoleView {
     pub epoch_start: Offset,
 }
 
-/// The leader epoch of a fetch for a repair. Every replica answers it, whatever its role is.
+/// The leader epoch of a fetch for a repair. Every replica serves it, whatever its role is.
 pub(crate) const REPAIR_EPOCH: LeaderEpoch = LeaderEpoch(-1);
 
 /// The position from which a follower fetches. The leader compares `last_fetched_epoch` with its
@@ -116,7 +115,6 @@ pub(crate) const REPAIR_EPOCH: LeaderEpoch = LeaderEpoch(-1);
 /// KIP-595).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchPosition {
-    /// The partition.
     pub partition: TopicIdPartition,
     /// The broker to fetch from.
     pub leader: BrokerId,
@@ -162,14 +160,12 @@ pub enum Fetched {
 /// A leader's response for one partition, addressed to the partition's shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaAppend {
-    /// The partition.
     pub partition: TopicIdPartition,
     /// The leader's epoch.
     pub leader_epoch: LeaderEpoch,
     /// The requested fetch offset. If the log ends at another offset by now, the shard drops the
     /// response.
     pub fetch_offset: Offset,
-    /// The response.
     pub fetched: Fetched,
 }
 
@@ -180,13 +176,13 @@ pub enum ReplicaAppendError {
     /// partition until the next [`ReplicaEvents::on_follow`].
     #[error("this broker does not follow the partition in this leader epoch")]
     NotFollower,
-    /// The response is invalid: a correct leader does not send it. Retry the fetch after a pause.
+    /// The response is invalid: a correct leader does not send it. Retry the fetch after a backoff.
     #[error("invalid response from the leader: {0}")]
-    Refused(String),
-    /// The records were corrupted in transit or at the leader. Retry the fetch after a pause.
+    Rejected(String),
+    /// The records were corrupted in transit or at the leader. Retry the fetch after a backoff.
     #[error("corrupt records from the leader: {0}")]
     CorruptRecords(String),
-    /// The leader lacks committed records. Retry the fetch after a pause.
+    /// The leader lacks committed records. Retry the fetch after a backoff.
     #[error(
         "the leader lacks the committed records from offset {0} on, so this replica keeps its log \
          and does not follow; stop the other replicas and run varve cluster partitions elect \
@@ -194,10 +190,10 @@ pub enum ReplicaAppendError {
     )]
     LeaderLacksRecords(Offset),
     /// This replica has a better log than the leader, and has asked for another election. Retry
-    /// the fetch after a pause.
+    /// the fetch after a backoff.
     #[error("this replica has a better log than the leader, and waits for another election")]
     ElectionPending,
-    /// The disk is full. Retry the fetch after a pause.
+    /// The disk is full. Retry the fetch after a backoff.
     #[error("the disk is full")]
     DiskFull,
     /// A write or sync failed. The log directory accepts no more appends.
@@ -211,7 +207,6 @@ pub enum ReplicaAppendError {
 /// The progress of a follower in one partition, as the follower reports it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FollowerProgress {
-    /// The partition.
     pub partition: TopicIdPartition,
     /// The leader epoch in which the replica follows.
     pub leader_epoch: LeaderEpoch,
@@ -237,7 +232,6 @@ pub struct DurableProgress {
 /// An ISR that a leader on this broker proposes to the controller, or the report of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProposedIsr {
-    /// The partition.
     pub partition: TopicIdPartition,
     /// The epoch in which this broker leads the partition.
     pub leader_epoch: LeaderEpoch,
@@ -262,13 +256,11 @@ impl ProposedIsr {
 /// The result of a proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrResponse {
-    /// The partition.
     pub partition: TopicIdPartition,
     /// The leader epoch of the proposal.
     pub leader_epoch: LeaderEpoch,
     /// The partition epoch of the proposal.
     pub partition_epoch: i32,
-    /// The decision.
     pub verdict: IsrResult,
 }
 
@@ -284,7 +276,7 @@ pub enum IsrResult {
     },
     /// The controller rejected the proposal for good, because of the broker epoch or the state of a
     /// member. The leader checks its followers again, and may make another proposal.
-    Refused,
+    Rejected,
     /// The partition has changed since the proposal. The metadata has given the leader the current
     /// state, so the proposal is dropped.
     Stale,

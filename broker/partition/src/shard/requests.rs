@@ -1,4 +1,4 @@
-//! Append requests that the shard has received and not answered yet.
+//! Append requests that the shard has received and not responded yet.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ type Results = Vec<Result<AppendResponse, ProduceError>>;
 
 #[derive(Debug)]
 struct Request<A> {
-    answer: A,
+    response: A,
     deadline_ms: i64,
     results: Vec<Option<Result<AppendResponse, ProduceError>>>,
     undecided: usize,
@@ -35,12 +35,12 @@ impl<A> Requests<A> {
     ///
     /// # Panics
     /// If `count` is 0, because no batch would ever complete the request.
-    pub(super) fn open(&mut self, count: usize, deadline_ms: i64, answer: A) -> u64 {
+    pub(super) fn open(&mut self, count: usize, deadline_ms: i64, response: A) -> u64 {
         assert!(count > 0, "a request has batches");
         let name = self.next;
         self.next += 1;
         let results = std::iter::repeat_with(|| None).take(count).collect();
-        self.open.insert(name, Request { answer, deadline_ms, results, undecided: count });
+        self.open.insert(name, Request { response, deadline_ms, results, undecided: count });
         self.earliest_ms = self.earliest_ms.min(deadline_ms);
         name
     }
@@ -90,6 +90,6 @@ impl<A> Request<A> {
     fn into_results(self) -> (A, Results) {
         let results = self.results.into_iter();
         let results = results.map(|result| result.unwrap_or(Err(ProduceError::TimedOut)));
-        (self.answer, results.collect())
+        (self.response, results.collect())
     }
 }

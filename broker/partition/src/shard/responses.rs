@@ -11,13 +11,13 @@ use varve_runtime::{Executor, Signal};
 
 use super::command::Outcome;
 use super::handle::PartitionHandle;
-use super::message::AnswerTo;
+use super::message::Responder;
 
 /// A message from a shard thread to tasks of the network runtime.
 #[derive(Debug)]
 pub(super) enum Response {
     /// The response to a command.
-    Answer(AnswerTo, Outcome),
+    Outcome(Responder, Outcome),
     /// Wakes the tasks that wait for changes of the partition.
     Changed(PartitionHandle),
 }
@@ -26,7 +26,7 @@ impl Response {
     pub(super) fn deliver(self) {
         match self {
             // The receiver may be gone.
-            Response::Answer(to, outcome) => drop(to.send(outcome)),
+            Response::Outcome(to, outcome) => drop(to.send(outcome)),
             Response::Changed(handle) => handle.wake(),
         }
     }
@@ -84,10 +84,10 @@ mod tests {
         let workers = runtime.block_on(async { varve_runtime::spawn::executor() });
         let responses = Responses::start(&*workers).unwrap();
         for round in 0..1_000 {
-            let (answers, received): (Vec<_>, Vec<_>) =
+            let (senders, received): (Vec<_>, Vec<_>) =
                 (0..round % 3 + 1).map(|_| oneshot::channel()).unzip();
-            let answer = |to| Response::Answer(to, Outcome::LogsChanged(Vec::new()));
-            responses.send(answers.into_iter().map(answer));
+            let response = |to| Response::Outcome(to, Outcome::LogsChanged(Vec::new()));
+            responses.send(senders.into_iter().map(response));
             for received in received {
                 assert!(matches!(received.blocking_recv(), Ok(Outcome::LogsChanged(_))));
             }

@@ -48,13 +48,13 @@ fn single_replica(partition: i32) -> PartitionRole {
 }
 
 /// A shard on a simulated disk. Numbers identify the receivers of responses.
-struct World {
+struct TestShard {
     disk: SimDisk,
     core: ShardCore<SimDisk, u32>,
     now_ms: i64,
 }
 
-impl World {
+impl TestShard {
     fn open(disk: SimDisk) -> Self {
         // Small files, so that the journal wraps around and the simulated disk stays small.
         let options = ShardOptions {
@@ -73,9 +73,9 @@ impl World {
         let found: Vec<_> = core.partitions().collect();
         let config = Arc::new(LogConfig::default());
         let configs = found.iter().map(|tp| (*tp, Arc::clone(&config))).collect();
-        core.on_command(Command::SetConfig { configs, answer: 0 }, now);
+        core.on_command(Command::SetConfig { configs, response: 0 }, now);
         let roles = found.into_iter().map(|tp| single_replica(tp.partition.0)).collect();
-        core.on_command(Command::SetRoles { roles, answer: 0 }, now);
+        core.on_command(Command::SetRoles { roles, response: 0 }, now);
         Self { disk, core, now_ms: 0 }
     }
 
@@ -86,14 +86,14 @@ impl World {
     fn create(&mut self, partition: i32, config: LogConfig) {
         let log = NewLog { partition: tp(partition), config: Arc::new(config) };
         let now = self.now();
-        self.core.on_command(Command::Create { logs: vec![log], answer: 0 }, now);
+        self.core.on_command(Command::Create { logs: vec![log], response: 0 }, now);
         let roles = vec![single_replica(partition)];
-        self.core.on_command(Command::SetRoles { roles, answer: 0 }, now);
+        self.core.on_command(Command::SetRoles { roles, response: 0 }, now);
         self.commit();
         self.output();
     }
 
-    fn append(&mut self, answer: u32, acks: Acks, batches: Vec<(i32, ValidatedBatch)>) {
+    fn append(&mut self, response: u32, acks: Acks, batches: Vec<(i32, ValidatedBatch)>) {
         let items = batches
             .into_iter()
             .map(|(partition, batch)| AppendItem {
@@ -109,7 +109,7 @@ impl World {
             origin: AppendOrigin::Leader,
             acks,
             deadline_ms: self.now_ms + 100,
-            answer,
+            response,
         };
         self.core.on_command(command, now);
     }
@@ -132,23 +132,23 @@ impl World {
             Effect::HighWatermark { partition, high_watermark, .. } => {
                 format!("hw{}={high_watermark}", partition.partition)
             }
-            Effect::Answer { to, outcome: Outcome::Appended(results) } => {
+            Effect::Response { to, outcome: Outcome::Appended(results) } => {
                 let results = results.into_iter().map(|result| match result {
-                    Ok(answer) => answer.base_offset.to_string(),
+                    Ok(response) => response.base_offset.to_string(),
                     Err(ProduceError::Append(AppendError::DirectoryFailed(_))) => "failed".into(),
                     Err(ProduceError::DirectoryFailed(_)) => "failed".into(),
                     Err(error) => error.to_string(),
                 });
                 format!("{to}:[{}]", results.collect::<Vec<_>>().join(","))
             }
-            Effect::Answer { to, outcome: Outcome::RecordsDeleted(Ok(start)) } => {
+            Effect::Response { to, outcome: Outcome::RecordsDeleted(Ok(start)) } => {
                 format!("{to}:start={start}")
             }
             // Responses to commands that the test setup sends itself.
-            Effect::Answer { to: 0, .. }
+            Effect::Response { to: 0, .. }
             | Effect::RoleChanged { .. }
             | Effect::LogStartAdvanced { .. } => String::new(),
-            Effect::Answer { to, .. } => format!("{to}:done"),
+            Effect::Response { to, .. } => format!("{to}:done"),
             Effect::Opened { partition } => format!("opened{}", partition.partition),
             Effect::Closed { partition } => format!("closed{}", partition.partition),
             Effect::Configured { partition, .. } => format!("configured{}", partition.partition),
@@ -158,8 +158,8 @@ impl World {
     }
 }
 
-fn world() -> World {
-    let mut world = World::open(SimDisk::new(1));
+fn world() -> TestShard {
+    let mut world = TestShard::open(SimDisk::new(1));
     world.create(0, LogConfig::default());
     world.create(1, LogConfig::default());
     world
@@ -189,7 +189,7 @@ fn what_is_appended_during_a_commit_waits_for_the_next() {
 }
 
 #[test]
-fn with_write_caching_it_is_answered_at_once() {
+fn with_write_caching_it_is_acknowledged_at_once() {
     let mut world = world();
     world.create(2, LogConfig { write_caching: true, ..LogConfig::default() });
     world.append(7, Acks::All, vec![(2, batch(1))]);
@@ -197,7 +197,7 @@ fn with_write_caching_it_is_answered_at_once() {
 }
 
 #[test]
-fn a_request_is_answered_at_its_timeout() {
+fn a_request_gets_a_response_at_its_timeout() {
     let mut world = world();
     world.append(7, Acks::All, vec![(0, batch(1)), (9, batch(1))]);
     world.now_ms = 99;
@@ -234,7 +234,7 @@ fn deleting_a_partition_fails_pending_requests() {
     let mut world = world();
     world.append(7, Acks::All, vec![(0, batch(1))]);
     let now = world.now();
-    world.core.on_command(Command::Delete { partitions: vec![tp(0), tp(5)], answer: 8 }, now);
+    world.core.on_command(Command::Delete { partitions: vec![tp(0), tp(5)], response: 8 }, now);
     assert_eq!(world.output(), "closed0 7:[the partition was deleted] 8:done");
     world.commit();
     assert_eq!(world.output(), "");
@@ -247,11 +247,11 @@ fn records_are_deleted_up_to_the_high_watermark() {
     world.commit();
     world.output();
     world.append(8, Acks::All, vec![(0, batch(5))]);
-    let delete = |before: Option<i64>, answer| Command::DeleteRecords {
+    let delete = |before: Option<i64>, response| Command::DeleteRecords {
         partition: tp(0),
         before: before.map(Offset),
         deadline_ms: 10_000,
-        answer,
+        response,
     };
     let now = world.now();
     world.core.on_command(delete(Some(3), 1), now);
@@ -289,7 +289,7 @@ fn acknowledged_records_survive_a_power_failure() {
                     break;
                 }
             }
-            let reopened = World::open(world.disk.after_power_cut(seed));
+            let reopened = TestShard::open(world.disk.after_power_cut(seed));
             for (partition, acknowledged) in [0, 1].into_iter().zip(acknowledged) {
                 let log_end = match reopened.core.reader(&tp(partition)) {
                     Some(reader) => reader.log_end().0,
@@ -306,7 +306,7 @@ fn after_a_restart_everything_recovered_is_committed() {
     let mut world = world();
     world.append(7, Acks::All, vec![(0, batch(3))]);
     world.commit();
-    let mut world = World::open(world.disk.after_kill());
+    let mut world = TestShard::open(world.disk.after_kill());
     assert_eq!(world.output(), "opened0 opened1 configured0 configured1 hw0=3");
     world.append(7, Acks::All, vec![(0, batch(3))]);
     world.commit();
@@ -330,19 +330,19 @@ fn a_lost_log_continues_after_its_offsets() {
     for lost in dirs.filter(|name| name.ends_with("-0")) {
         disk.remove(&format!("p/{lost}")).unwrap();
     }
-    let mut world = World::open(disk);
+    let mut world = TestShard::open(disk);
     world.output();
     world.append(7, Acks::All, vec![(0, batch(1)), (1, batch(1))]);
     world.commit();
     assert_eq!(world.output(), "hw0=6 hw1=1 7:[5,0]");
-    let mut world = World::open(world.disk.after_power_cut(1));
+    let mut world = TestShard::open(world.disk.after_power_cut(1));
     world.output();
     let reader = world.core.reader(&tp(0)).unwrap();
     let read = |offset| reader.read(Offset(offset), 1, Offset(6), true).map(|it| it.next_offset);
     assert!(matches!(read(4), Err(varve_storage::ReadError::Corrupt(_))));
     assert_eq!(read(5).unwrap(), Offset(6));
     let (partition, before, now) = (tp(0), Some(Offset(5)), world.now());
-    let delete = Command::DeleteRecords { partition, before, deadline_ms: 10_000, answer: 8 };
+    let delete = Command::DeleteRecords { partition, before, deadline_ms: 10_000, response: 8 };
     world.core.on_command(delete, now);
     assert_eq!(world.output(), "8:start=5");
     world.append(9, Acks::All, vec![(0, batch(1))]);
@@ -353,7 +353,7 @@ fn a_lost_log_continues_after_its_offsets() {
 /// Maintenance skips idle partitions until their records expire.
 #[test]
 fn the_records_of_an_idle_partition_expire() {
-    let mut world = World::open(SimDisk::new(1));
+    let mut world = TestShard::open(SimDisk::new(1));
     let retention_ms = 1_000_000;
     world.create(0, LogConfig { retention_ms, retention_check_ms: 1_000, ..LogConfig::default() });
     world.append(7, Acks::All, vec![(0, batch(3))]);
@@ -378,7 +378,7 @@ fn the_records_of_an_idle_partition_expire() {
 #[test]
 fn batches_after_one_that_was_rejected_for_lack_of_space_get_the_same_error() {
     let mut world = world();
-    let append = |world: &mut World, sequence: i32| {
+    let append = |world: &mut TestShard, sequence: i32| {
         world.append(7, Acks::Leader, vec![(0, batch_at(sequence))]);
         world.output()
     };
@@ -388,14 +388,14 @@ fn batches_after_one_that_was_rejected_for_lack_of_space_get_the_same_error() {
     let _ = guard.open(&world.disk, limits).unwrap();
     world.disk.set_capacity(Some(world.disk.bytes_used()));
     let _ = guard.measure(&world.disk).unwrap();
-    let refused = format!("7:[{}]", AppendError::SpaceLow);
+    let rejected = format!("7:[{}]", AppendError::SpaceLow);
     for sequence in [1, 2, 3] {
-        assert_eq!(append(&mut world, sequence), refused, "{sequence}");
+        assert_eq!(append(&mut world, sequence), rejected, "{sequence}");
     }
     assert_eq!(append(&mut world, 0), "7:[0]");
     world.disk.set_capacity(None);
     let _ = guard.measure(&world.disk).unwrap();
-    assert_eq!(append(&mut world, 2), refused);
+    assert_eq!(append(&mut world, 2), rejected);
     assert_eq!(append(&mut world, 1), "7:[1]");
     assert_eq!(append(&mut world, 2), "7:[2]");
 }

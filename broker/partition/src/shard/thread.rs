@@ -35,7 +35,7 @@ use super::commit_history::{CommitHistory, CommitTime};
 use super::core::{Now, ShardCore};
 use super::handle::ShardQueue;
 use super::handle::{PartitionHandle, Partitions};
-use super::message::{AnswerTo, Message};
+use super::message::{Message, Responder};
 use super::observer::{Replicas, ShardObserver};
 use super::queue_capacity::QueueCapacity;
 use super::replica::{
@@ -58,7 +58,7 @@ const COMPACTION_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The state of the shard thread.
 pub(super) struct ShardThread {
     pub(super) number: usize,
-    pub(super) core: ShardCore<AnyDisk, AnswerTo>,
+    pub(super) core: ShardCore<AnyDisk, Responder>,
     pub(super) queue: mpsc::Receiver<Message>,
     /// Cloned for the threads that send results to this shard.
     pub(super) own_queue: mpsc::Sender<Message>,
@@ -141,7 +141,7 @@ impl ShardThread {
         }
     }
 
-    fn on_command(&mut self, command: Command<AnswerTo>, now: Now) {
+    fn on_command(&mut self, command: Command<Responder>, now: Now) {
         if matches!(command, Command::ReportComplete) {
             self.core.on_command(command, now);
             // Until the next checkpoint, a power failure would put every new log in doubt.
@@ -161,7 +161,7 @@ impl ShardThread {
         self.metrics.storage.append_duration.observe(clock::since(began));
     }
 
-    fn on_append(&mut self, command: Command<AnswerTo>, stamps: &AppendStamps, now: Now) {
+    fn on_append(&mut self, command: Command<Responder>, stamps: &AppendStamps, now: Now) {
         let taken = clock::now();
         self.core.on_command(command, now);
         let appended = clock::now();
@@ -279,7 +279,7 @@ impl ShardThread {
         let effects: Vec<_> = self.core.take_effects().collect();
         // Responses to the fetchers, which are tasks of this thread and need no event.
         let mut fetched = Vec::new();
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         let mut grown: Vec<PartitionHandle> = Vec::new();
         let mut replication = ReplicationEvents::default();
         for effect in effects {
@@ -290,13 +290,13 @@ impl ShardThread {
                         moved.push(handle.clone());
                     }
                 }
-                Effect::Answer { to, outcome } => {
-                    let answer = Response::Answer(to, outcome);
-                    if let Response::Answer(_, Outcome::ReplicaAppended(results)) = &answer {
+                Effect::Response { to, outcome } => {
+                    let response = Response::Outcome(to, outcome);
+                    if let Response::Outcome(_, Outcome::ReplicaAppended(results)) = &response {
                         self.count_corrupt(results);
-                        fetched.push(answer);
+                        fetched.push(response);
                     } else {
-                        answers.push(answer);
+                        responses.push(response);
                     }
                 }
                 Effect::Opened { partition } => self.open(partition),
@@ -344,7 +344,7 @@ impl ShardThread {
         let watched = moved.drain(..).filter(PartitionHandle::is_watched);
         let watched = watched.filter(|_| !sabotage::is_on(Sabotage::WakeNoReaders));
         let changed = watched.map(Response::Changed);
-        let responses = answers.into_iter().chain(changed);
+        let responses = responses.into_iter().chain(changed);
         match &self.responses {
             Some(sender) => sender.send(responses),
             None => responses.for_each(Response::deliver),

@@ -1,6 +1,6 @@
 //! Reports changes of partitions to the tasks that wait for them.
 //!
-//! A task can watch any number of partitions. It identifies each of them by a number, its place. A
+//! A task can watch any number of partitions. It identifies each of them by a number, its slot. A
 //! watch reports only the next change. Watch a partition before you read it, so that no later change
 //! is missed.
 
@@ -12,14 +12,14 @@ use tokio::sync::Notify;
 /// A task that waits for changes.
 #[derive(Debug, Default)]
 pub struct Waiter {
-    /// Guards the places of the partitions that have changed. Bounded by the number of watched
+    /// Guards the slots of the partitions that have changed. Bounded by the number of watched
     /// partitions.
     changed: Mutex<Vec<u64>>,
     notify: Notify,
 }
 
 impl Waiter {
-    /// Returns the places of the partitions that have changed since the last call.
+    /// Returns the slots of the partitions that have changed since the last call.
     pub fn take_changed(&self) -> Vec<u64> {
         std::mem::take(&mut *self.changed.lock())
     }
@@ -30,8 +30,8 @@ impl Waiter {
         self.notify.notified().await;
     }
 
-    fn wake(&self, place: u64) {
-        self.changed.lock().push(place);
+    fn wake(&self, slot: u64) {
+        self.changed.lock().push(slot);
         self.notify.notify_one();
     }
 }
@@ -52,14 +52,14 @@ struct Waiters {
 }
 
 impl Watch {
-    /// Reports `place` to `waiter` at the next change. Dropping the result cancels this.
-    pub(crate) fn add(&self, waiter: &Arc<Waiter>, place: u64) -> WatchGuard {
+    /// Reports `slot` to `waiter` at the next change. Dropping the result cancels this.
+    pub(crate) fn add(&self, waiter: &Arc<Waiter>, slot: u64) -> WatchGuard {
         let mut waiters = self.waiters.lock();
         let key = waiters.free.pop().unwrap_or_else(|| {
             waiters.by_key.push(None);
             waiters.by_key.len() - 1
         });
-        waiters.by_key[key] = Some((Arc::clone(waiter), place));
+        waiters.by_key[key] = Some((Arc::clone(waiter), slot));
         WatchGuard { waiters: Arc::clone(&self.waiters), key }
     }
 
@@ -70,8 +70,8 @@ impl Watch {
 
     /// Wakes all waiters. Publish the new state before this call.
     pub(crate) fn wake(&self) {
-        for (waiter, place) in self.waiters.lock().by_key.iter_mut().filter_map(Option::take) {
-            waiter.wake(place);
+        for (waiter, slot) in self.waiters.lock().by_key.iter_mut().filter_map(Option::take) {
+            waiter.wake(slot);
         }
     }
 }

@@ -124,7 +124,7 @@ impl<W> MemoryReservations<W> {
         true
     }
 
-    /// Queues a request that [`Self::grow`] has refused. [`Self::grant`] returns `waker` when there
+    /// Queues a request that [`Self::grow`] has rejected. [`Self::grant`] returns `waker` when there
     /// is room.
     pub(super) fn wait(&mut self, age: u64, target: u64, waker: W) {
         self.waiting.insert(age, (target, waker));

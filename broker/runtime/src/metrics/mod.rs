@@ -132,7 +132,6 @@ pub struct StorageMetrics {
     pub set_aside_bytes: Gauge,
     /// Segments deleted by retention or DeleteRecords.
     pub segments_deleted: Counter,
-    /// Compaction runs.
     pub compaction_runs: Counter,
     /// Bytes that compaction has freed.
     pub compaction_bytes_reclaimed: Counter,
@@ -247,13 +246,9 @@ pub struct Metrics {
     pub storage: StorageMetrics,
     /// The recovery at start.
     pub recovery: RecoveryProgress,
-    /// Consumer groups.
     pub groups: GroupMetrics,
-    /// Transactions.
     pub transactions: TransactionMetrics,
-    /// Replicas.
     pub replicas: ReplicaMetrics,
-    /// The runtime.
     pub runtime: RuntimeMetrics,
 }
 

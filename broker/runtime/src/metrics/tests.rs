@@ -41,7 +41,7 @@ fn topics_come_and_go() {
     let metrics = Metrics::new();
     let topic = metrics.topics.topic("a\"b");
     topic.appended(100, 3);
-    topic.refused(10);
+    topic.rejected(10);
     let text = scrape(&metrics);
     assert!(text.contains("varve_topic_records_in_total{topic=\"a\\\"b\"} 3\n"), "{text}");
     assert!(

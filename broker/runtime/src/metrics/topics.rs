@@ -17,7 +17,6 @@ pub struct TopicMetrics {
     pub bytes_in: Counter,
     /// Bytes of record batches sent to consumers.
     pub bytes_out: Counter,
-    /// Records appended.
     pub records_in: Counter,
     /// Record batches appended.
     pub batches_in: Counter,
@@ -45,7 +44,7 @@ impl TopicMetrics {
     }
 
     /// Counts a batch that was rejected.
-    pub fn refused(&self, error: i16) {
+    pub fn rejected(&self, error: i16) {
         let slot = usize::try_from(i32::from(error) + 1).unwrap_or(0).min(ERRORS_MAX);
         self.produce_errors[slot].increment();
     }

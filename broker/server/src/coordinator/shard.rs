@@ -191,10 +191,10 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
                 return;
             }
             tokio::select! {
-            biased;
-                            () = turned => {}
-                            () = &mut over => return,
-                        }
+                biased;
+                () = turned => {}
+                () = &mut over => return,
+            }
         }
     }
 
@@ -287,15 +287,15 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
                 running_append = self.start_append();
             }
             tokio::select! {
-            biased;
-                            results = append_results(&mut running_append) => {
-                                if let Some(append) = running_append.take() {
-                                    self.on_appended(&append.ids, &results);
-                                }
-                            }
-                            () = self.wake.notified() => {}
-                            () = sleep_until(deadline) => {}
-                        }
+                biased;
+                results = append_results(&mut running_append) => {
+                    if let Some(append) = running_append.take() {
+                        self.on_appended(&append.ids, &results);
+                    }
+                }
+                () = self.wake.notified() => {}
+                () = sleep_until(deadline) => {}
+            }
         }
     }
 
@@ -341,10 +341,10 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         let mut retry = std::pin::pin!(tokio::time::sleep(LOAD_RETRY));
         while !is_over() {
             tokio::select! {
-            biased;
-                            () = self.wake.notified() => {}
-                            () = retry.as_mut() => return,
-                        }
+                biased;
+                () = self.wake.notified() => {}
+                () = retry.as_mut() => return,
+            }
         }
     }
 
@@ -408,10 +408,10 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
                 return Some(handle);
             }
             tokio::select! {
-            biased;
-                            () = waiter.woken() => {}
-                            () = tokio::time::sleep(LOG_RETRY) => {}
-                        }
+                biased;
+                () = waiter.woken() => {}
+                () = tokio::time::sleep(LOG_RETRY) => {}
+            }
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use varve_net::listener::{LaterReply, Peer, PeerCertificate, Reply, Response, Service};
+use varve_net::listener::{Handled, Peer, PeerCertificate, Response, ResponseFuture, Service};
 use varve_protocol::messages::{self, ApiVersionsRequest, ForwardRequest, ProduceRequest};
 use varve_protocol::wire::{ApiKey, EncodedFrame, Message, Reader, RequestHeader, encode_response};
 use varve_runtime::clock;
@@ -55,13 +55,13 @@ impl Dispatcher {
 }
 
 impl Service for Dispatcher {
-    type Session = ClientState;
+    type State = ClientState;
 
     fn open(&self, _: &Peer, certificate: PeerCertificate) -> ClientState {
         ClientState { principal: Principal::of_certificate(certificate.as_ref()), software: None }
     }
 
-    fn call(&self, peer: &Peer, session: &mut ClientState, frame: Bytes) -> Reply {
+    fn call(&self, peer: &Peer, session: &mut ClientState, frame: Bytes) -> Handled {
         let principal = session.principal.clone();
         self.dispatch(peer, principal, Some(session), frame)
     }
@@ -86,7 +86,7 @@ impl Dispatcher {
         client: &Peer,
         principal: Principal,
         frame: Bytes,
-    ) -> Reply {
+    ) -> Handled {
         self.dispatch(client, principal, None, frame)
     }
 
@@ -97,25 +97,25 @@ impl Dispatcher {
         principal: Principal,
         session: Option<&mut ClientState>,
         frame: Bytes,
-    ) -> Reply {
+    ) -> Handled {
         let size = frame.len();
         let mut body = Reader::new(frame.clone()).with_memory_max(DECODED_BYTES_MAX);
         let header = match RequestHeader::decode(&mut body) {
             Ok(header) => header,
-            Err(error) => return Reply::Close(format!("invalid request header: {error}")),
+            Err(error) => return Handled::Close(format!("invalid request header: {error}")),
         };
         let RequestHeader { api_key, api_version, correlation_id, client_id } = header;
         let Some(api) = ApiKey::from_code(api_key) else {
-            return Reply::Close(format!("unknown API key {api_key}"));
+            return Handled::Close(format!("unknown API key {api_key}"));
         };
         // There is no error after which every client asks another broker.
         if matches!(api, ApiKey::Metadata | ApiKey::FindCoordinator) && self.broker.must_hand_over()
         {
-            return Reply::Close("the data directory has failed".to_owned());
+            return Handled::Close("the data directory has failed".to_owned());
         }
         self.broker.metrics.requests.observe_size(api_key, size);
         let Some(route) = route(api) else {
-            return Reply::Close(format!("{} is not supported", api.name()));
+            return Handled::Close(format!("{} is not supported", api.name()));
         };
         let forwarder = self.broker.forwarder.as_ref();
         let forwarder = forwarder.filter(|_| session.is_some() && self.must_forward(route));
@@ -130,7 +130,7 @@ impl Dispatcher {
             return self.respond_now(incoming, 0, &api_versions::unsupported_version());
         }
         if !is_announced || !api.codec_versions().contains(&api_version) {
-            return Reply::Close(format!("{} v{api_version} is not supported", api.name()));
+            return Handled::Close(format!("{} v{api_version} is not supported", api.name()));
         }
         match forwarded {
             Some((forwarder, client_id)) => {
@@ -162,10 +162,10 @@ impl Dispatcher {
         request: ForwardRequest,
         route: Route,
         incoming: IncomingRequest,
-    ) -> Reply {
+    ) -> Handled {
         let forwarder = Arc::clone(forwarder);
         let dispatcher = Dispatcher::new(Arc::clone(&self.broker));
-        Reply::Later(Box::pin(async move {
+        Handled::Later(Box::pin(async move {
             let queued = clock::since(incoming.began);
             let forwarded = forwarder.forward(&request);
             let forwarded = async {
@@ -194,9 +194,9 @@ impl Dispatcher {
                         "failed to forward request to the controller, handling it here"
                     );
                     match (route.serve)(&dispatcher, incoming) {
-                        Reply::Ready(response) => Some(Response::from(response)),
-                        Reply::Later(response) | Reply::Blocking(response) => response.await,
-                        Reply::NoResponse | Reply::Close(_) => None,
+                        Handled::Ready(response) => Some(Response::from(response)),
+                        Handled::Later(response) | Handled::Blocking(response) => response.await,
+                        Handled::NoResponse | Handled::Close(_) => None,
                     }
                 }
             }
@@ -208,7 +208,7 @@ impl Dispatcher {
 #[derive(Clone, Copy)]
 struct Route {
     handled_by: HandledBy,
-    serve: fn(&Dispatcher, IncomingRequest) -> Reply,
+    serve: fn(&Dispatcher, IncomingRequest) -> Handled,
 }
 
 impl Route {
@@ -251,7 +251,7 @@ macro_rules! routes {
 varve_protocol::with_apis!(routes);
 
 impl Dispatcher {
-    fn serve<R, M>(&self, mut incoming: IncomingRequest) -> Reply
+    fn serve<R, M>(&self, mut incoming: IncomingRequest) -> Handled
     where
         R: Handler<M> + Send + 'static,
         M: Message + 'static,
@@ -267,7 +267,7 @@ impl Dispatcher {
         let broker = Arc::clone(&self.broker);
         let decoded = self.hold_decoded(&incoming.body);
         let IncomingRequest { api, correlation_id, context, began, .. } = incoming;
-        Reply::Later(Box::pin(async move {
+        Handled::Later(Box::pin(async move {
             let _decoded = decoded;
             // Requests of a connection are handled in order, so the time until now was spent in the
             // queue.
@@ -284,8 +284,8 @@ impl Dispatcher {
         &self,
         context: &RequestContext,
         accesses: impl Iterator<Item = Access<'a>>,
-    ) -> Result<(), Reply> {
-        authorize(&*self.broker.authorizer, &context.principal, accesses).map_err(Reply::Close)
+    ) -> Result<(), Handled> {
+        authorize(&*self.broker.authorizer, &context.principal, accesses).map_err(Handled::Close)
     }
 
     /// Counts the memory for the decoded request and for handling it.
@@ -298,7 +298,7 @@ impl Dispatcher {
         &self,
         session: Option<&mut ClientState>,
         mut incoming: IncomingRequest,
-    ) -> Reply {
+    ) -> Handled {
         let version = incoming.context.api_version;
         let request: ApiVersionsRequest = match Message::decode(&mut incoming.body, version) {
             Ok(request) => request,
@@ -316,7 +316,7 @@ impl Dispatcher {
 
     /// Sends the batches to their shards before the next request of the connection is read, which keeps their
     /// order. Only the acknowledgements are awaited later.
-    fn produce(&self, mut incoming: IncomingRequest) -> Reply {
+    fn produce(&self, mut incoming: IncomingRequest) -> Handled {
         let version = incoming.context.api_version;
         let request: ProduceRequest = match Message::decode(&mut incoming.body, version) {
             Ok(request) => request,
@@ -332,7 +332,7 @@ impl Dispatcher {
         let started = produce::start(&self.broker, &context, request);
         let is_blocked = started.is_blocked();
         let broker = Arc::clone(&self.broker);
-        let reply: LaterReply = Box::pin(async move {
+        let handled: ResponseFuture = Box::pin(async move {
             let _decoded = decoded;
             let mut response = started.finish(&broker, &context).await;
             let request = CompletedRequest { api, correlation_id, context: &context, began };
@@ -345,7 +345,7 @@ impl Dispatcher {
             let nothing = || Response { frame, mute: context.throttle_time() };
             (context.first_error() == 0).then(nothing)
         });
-        if is_blocked { Reply::Blocking(reply) } else { Reply::Later(reply) }
+        if is_blocked { Handled::Blocking(handled) } else { Handled::Later(handled) }
     }
 
     fn respond_now<M: Message>(
@@ -353,13 +353,13 @@ impl Dispatcher {
         incoming: IncomingRequest,
         version: i16,
         response: &M,
-    ) -> Reply {
+    ) -> Handled {
         let IncomingRequest { api, correlation_id, context, began, .. } = incoming;
         let request = CompletedRequest { api, correlation_id, context: &context, began };
         request.observe(&self.broker);
         match request.encode_frame(version, response) {
-            Some(frame) => Reply::Ready(frame),
-            None => Reply::Close(format!("failed to encode the response to {}", api.name())),
+            Some(frame) => Handled::Ready(frame),
+            None => Handled::Close(format!("failed to encode the response to {}", api.name())),
         }
     }
 }
@@ -411,6 +411,6 @@ impl CompletedRequest<'_> {
     }
 }
 
-fn malformed(api: ApiKey, version: i16, error: &varve_protocol::wire::DecodeError) -> Reply {
-    Reply::Close(format!("{} v{version}: {error}", api.name()))
+fn malformed(api: ApiKey, version: i16, error: &varve_protocol::wire::DecodeError) -> Handled {
+    Handled::Close(format!("{} v{version}: {error}", api.name()))
 }

@@ -9,52 +9,52 @@ use axum::response::Response;
 use serde_json::{Value, json};
 use varve_runtime::spawn;
 
-use super::monitored_broker::{MonitoredBroker, Shown};
-use super::response::json_answer;
+use super::monitored_broker::{BrokerState, MonitoredBroker};
+use super::response::json_response;
 use crate::overview::{BrokerOverview, ClusterOverview, PartitionOverview, PartitionState};
 
 /// Creates a response from this broker's view of the cluster, on a thread that may block.
 async fn with_overview(
     observed: Arc<dyn MonitoredBroker>,
-    answer: impl FnOnce(&mut ClusterOverview) -> Response + Send + 'static,
+    respond: impl FnOnce(&mut ClusterOverview) -> Response + Send + 'static,
 ) -> Response {
     spawn::blocking(move || match observed.overview() {
-        Some(mut overview) => answer(&mut overview),
+        Some(mut overview) => respond(&mut overview),
         None => {
             let body = json!({"error": "this broker is starting and has not joined a cluster yet"});
-            json_answer(StatusCode::SERVICE_UNAVAILABLE, &body)
+            json_response(StatusCode::SERVICE_UNAVAILABLE, &body)
         }
     })
     .await
 }
 
 /// Returns 200 if the cluster is healthy, otherwise 503.
-pub(super) async fn health(State(observed): Shown) -> Response {
+pub(super) async fn health(State(observed): BrokerState) -> Response {
     with_overview(Arc::clone(&observed), move |overview| {
         observed.add_warnings(overview);
         let health = overview.health();
         let status =
             if health.is_healthy() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-        json_answer(status, &health.json())
+        json_response(status, &health.json())
     })
     .await
 }
 
 /// Returns 200 if the broker can be stopped safely, otherwise 409.
-pub(super) async fn safe_to_stop(State(observed): Shown, Path(id): Path<i32>) -> Response {
+pub(super) async fn safe_to_stop(State(observed): BrokerState, Path(id): Path<i32>) -> Response {
     with_overview(observed, move |overview| match overview.safe_to_stop(id) {
-        Some(verdict) if verdict.is_safe() => json_answer(StatusCode::OK, &verdict.json()),
-        Some(verdict) => json_answer(StatusCode::CONFLICT, &verdict.json()),
+        Some(verdict) if verdict.is_safe() => json_response(StatusCode::OK, &verdict.json()),
+        Some(verdict) => json_response(StatusCode::CONFLICT, &verdict.json()),
         None => {
             let body = json!({"error": format!("broker {id} is not registered")});
-            json_answer(StatusCode::NOT_FOUND, &body)
+            json_response(StatusCode::NOT_FOUND, &body)
         }
     })
     .await
 }
 
 /// Returns all brokers with their states.
-pub(super) async fn brokers(State(observed): Shown) -> Response {
+pub(super) async fn brokers(State(observed): BrokerState) -> Response {
     with_overview(observed, |overview| {
         let broker = |broker: &BrokerOverview| {
             let holds = |one: &&PartitionOverview| one.replicas.contains(&broker.id);
@@ -70,13 +70,16 @@ pub(super) async fn brokers(State(observed): Shown) -> Response {
                 "leads": overview.partitions.iter().filter(leads).count(),
             })
         };
-        json_answer(StatusCode::OK, &overview.brokers.iter().map(broker).collect())
+        json_response(StatusCode::OK, &overview.brokers.iter().map(broker).collect())
     })
     .await
 }
 
 /// Returns all partitions, or only those in the state given by `?state=`.
-pub(super) async fn partitions(State(observed): Shown, RawQuery(query): RawQuery) -> Response {
+pub(super) async fn partitions(
+    State(observed): BrokerState,
+    RawQuery(query): RawQuery,
+) -> Response {
     let words = query.unwrap_or_default();
     let wanted = words.split('&').find_map(|word| word.strip_prefix("state="));
     let state = match wanted {
@@ -86,12 +89,12 @@ pub(super) async fn partitions(State(observed): Shown, RawQuery(query): RawQuery
             let Some((state, _)) = known else {
                 let names: Vec<_> = PartitionState::ALL.iter().map(|(_, name)| *name).collect();
                 let body = json!({"error": format!("unknown state {name}"), "states": names});
-                return json_answer(StatusCode::BAD_REQUEST, &body);
+                return json_response(StatusCode::BAD_REQUEST, &body);
             };
             Some(*state)
         }
     };
-    with_overview(observed, move |overview| json_answer(StatusCode::OK, &listed(overview, state)))
+    with_overview(observed, move |overview| json_response(StatusCode::OK, &listed(overview, state)))
         .await
 }
 

@@ -18,7 +18,6 @@ pub struct Health {
 /// One condition of readiness.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Check {
-    /// Its name.
     pub name: &'static str,
     /// Whether it holds.
     pub passed: bool,

@@ -32,9 +32,9 @@ pub use gauges::{
     CommittedGauge, FollowerGauge, Gauges, GroupGauges, PartitionGauges, write_cluster, write_disk,
 };
 pub use health::{Check, Health};
-use monitored_broker::Shown;
+use monitored_broker::BrokerState;
 pub use monitored_broker::{Detail, MonitoredBroker};
-use response::{exposition, json_answer};
+use response::{exposition, json_response};
 
 use varve_runtime::metrics::Exposition;
 use varve_runtime::spawn;
@@ -101,7 +101,7 @@ async fn index() -> &'static str {
      /v1/partitions[?state=S]   partitions, all or by state: leaderless, under_replicated, …\n"
 }
 
-async fn livez(State(observed): Shown) -> Response {
+async fn livez(State(observed): BrokerState) -> Response {
     let last = observed.metrics().runtime.runtime_heartbeat_ms.value();
     let silent_ms = observed.monotonic_ms().saturating_sub(last);
     // Before the first heartbeat the broker is still starting, which `/startupz` reports.
@@ -112,7 +112,7 @@ async fn livez(State(observed): Shown) -> Response {
     (StatusCode::OK, "ok\n").into_response()
 }
 
-async fn readyz(State(observed): Shown, RawQuery(query): RawQuery) -> Response {
+async fn readyz(State(observed): BrokerState, RawQuery(query): RawQuery) -> Response {
     let checks = observed.health().checks(observed.metrics(), observed.fenced());
     let is_ready = checks.iter().all(|check| check.passed);
     let status = if is_ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
@@ -123,7 +123,7 @@ async fn readyz(State(observed): Shown, RawQuery(query): RawQuery) -> Response {
             .iter()
             .map(|check| json!({"check": check.name, "passed": check.passed, "reason": check.reason}))
             .collect();
-        return json_answer(status, &json!({"ready": is_ready, "checks": list}));
+        return json_response(status, &json!({"ready": is_ready, "checks": list}));
     }
     if is_ready {
         return (status, "ready\n").into_response();
@@ -135,7 +135,7 @@ async fn readyz(State(observed): Shown, RawQuery(query): RawQuery) -> Response {
     (status, text).into_response()
 }
 
-async fn startupz(State(observed): Shown) -> Response {
+async fn startupz(State(observed): BrokerState) -> Response {
     let recovery = &observed.metrics().recovery;
     let is_finished = recovery.is_finished();
     let status = if is_finished { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
@@ -144,10 +144,10 @@ async fn startupz(State(observed): Shown) -> Response {
         "segments_done": recovery.done.value(),
         "total": recovery.total.value(),
     });
-    json_answer(status, &body)
+    json_response(status, &body)
 }
 
-async fn metrics(State(observed): Shown) -> Response {
+async fn metrics(State(observed): BrokerState) -> Response {
     spawn::blocking(move || {
         let mut out = Exposition::default();
         observed.metrics().write(&mut out);
@@ -157,6 +157,6 @@ async fn metrics(State(observed): Shown) -> Response {
     .await
 }
 
-async fn partition_metrics(State(observed): Shown) -> Response {
+async fn partition_metrics(State(observed): BrokerState) -> Response {
     spawn::blocking(move || exposition(observed.gauges(Detail::Partitions))).await
 }

@@ -44,4 +44,4 @@ pub trait MonitoredBroker: Send + Sync + 'static {
 }
 
 /// The broker, as an argument of a request handler.
-pub(super) type Shown = State<Arc<dyn MonitoredBroker>>;
+pub(super) type BrokerState = State<Arc<dyn MonitoredBroker>>;

@@ -69,10 +69,10 @@ fn ask(address: SocketAddr, path: &str) -> (u16, String) {
     stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a time that is not zero");
     let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).expect("sent");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("answered");
-    let status = answer.split(' ').nth(1).expect("a status").parse().expect("a number");
-    (status, answer.split_once("\r\n\r\n").expect("a body").1.to_owned())
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("a response");
+    let status = response.split(' ').nth(1).expect("a status").parse().expect("a number");
+    (status, response.split_once("\r\n\r\n").expect("a body").1.to_owned())
 }
 
 /// Serves `node` while `test` runs.

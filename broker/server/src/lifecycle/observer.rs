@@ -54,7 +54,8 @@ impl MonitoredBroker for BrokerMonitor {
         let silent_ms = broker.lease.silent_ms(clock::monotonic_ms());
         let is_silent =
             broker.forwarder.is_some() && silent_ms.is_none_or(|ms| ms > HEARTBEAT_SILENCE_MS_MAX);
-        is_silent.then_some("no controller answers this broker's heartbeats, so it may be fenced")
+        is_silent
+            .then_some("no controller responds to this broker's heartbeats, so it may be fenced")
     }
 
     fn overview(&self) -> Option<ClusterOverview> {

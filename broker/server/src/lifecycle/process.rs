@@ -119,7 +119,7 @@ impl HttpPort {
 }
 
 /// By default, there is one network worker for each processor, but at least two. The workers also
-/// send and answer the heartbeats of brokers. With one worker, a single long request or many TLS
+/// send and handle the heartbeats of brokers. With one worker, a single long request or many TLS
 /// handshakes at once could delay them for longer than the lease.
 fn worker_count(configured: u16, processors: usize) -> usize {
     match configured {

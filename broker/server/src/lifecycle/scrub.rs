@@ -34,10 +34,10 @@ pub(super) async fn scrub(broker: Arc<Broker>, mut stopped: watch::Receiver<bool
         }
     };
     tokio::select! {
-    biased;
-            _ = stopped.wait_for(|stopped| *stopped) => {}
-            () = scrubbing => {}
-        }
+        biased;
+        _ = stopped.wait_for(|stopped| *stopped) => {}
+        () = scrubbing => {}
+    }
 }
 
 /// The minimum pause between two passes over all partitions, even if the interval is shorter.

@@ -19,7 +19,7 @@ use crate::http::Health;
 use crate::membership::{Membership, until_true};
 
 /// The interval of attempts to create logs that could not be created before.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const RETRY_BACKOFF: Duration = Duration::from_secs(5);
 /// The interval at which a task on the network workers records that they are running.
 const RUNTIME_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a shutdown waits for the metadata publisher before it closes the logs.
@@ -111,7 +111,7 @@ async fn retry_logs(broker: Arc<Broker>, mut stopped: watch::Receiver<bool>) {
         tokio::select! {
             biased;
             _ = stopped.wait_for(|stopped| *stopped) => return,
-            () = tokio::time::sleep(RETRY_PAUSE) => broker.metadata.retry_logs(),
+            () = tokio::time::sleep(RETRY_BACKOFF) => broker.metadata.retry_logs(),
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::broker::Broker;
 
 /// The interval of the measurements. It limits how long producers are rejected after space was
 /// freed.
-const MEASURE_PAUSE: Duration = Duration::from_millis(500);
+const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Watches the free space until the broker shuts down.
 pub(super) async fn monitor_disk_space(
@@ -52,21 +52,21 @@ pub(super) async fn monitor_disk_space(
         match measured {
             Ok(space) => {
                 has_failed = false;
-                let refuses = disk.space_guard().refuses(AppendOrigin::Leader);
-                note(&broker.metrics.storage, space, free_bytes_min, refuses);
+                let rejects = disk.space_guard().refuses(AppendOrigin::Leader);
+                note(&broker.metrics.storage, space, free_bytes_min, rejects);
                 let free_bytes = space.free_bytes;
-                if refuses && !is_low {
+                if rejects && !is_low {
                     tracing::warn!(
                         free_bytes,
                         free_bytes_min,
                         "disk space low, rejecting records; delete topics or records, or lower \
                          retention"
                     );
-                } else if is_low && !refuses {
+                } else if is_low && !rejects {
                     tracing::info!(free_bytes, "disk space available again, accepting records");
                     broker.metadata.retry_logs();
                 }
-                is_low = refuses;
+                is_low = rejects;
             }
             Err(error) if !has_failed => {
                 has_failed = true;
@@ -77,23 +77,23 @@ pub(super) async fn monitor_disk_space(
         tokio::select! {
             biased;
             _ = stopped.wait_for(|stopped| *stopped) => return,
-            () = tokio::time::sleep(MEASURE_PAUSE) => {}
+            () = tokio::time::sleep(MEASURE_INTERVAL) => {}
         }
     }
 }
 
-fn note(metrics: &StorageMetrics, space: DiskSpace, free_bytes_min: u64, refuses: bool) {
+fn note(metrics: &StorageMetrics, space: DiskSpace, free_bytes_min: u64, rejects: bool) {
     metrics.disk_free_bytes.set(space.free_bytes);
     metrics.disk_total_bytes.set(space.total_bytes);
-    metrics.disk_space_alert.set(space_alert(space, free_bytes_min, refuses));
+    metrics.disk_space_alert.set(space_alert(space, free_bytes_min, rejects));
 }
 
 /// The value of the alert metric: 2 while records are rejected, 1 while less than 5 % of the disk
 /// or less than twice the configured minimum is free, and 0 otherwise.
-fn space_alert(space: DiskSpace, free_bytes_min: u64, refuses: bool) -> u64 {
+fn space_alert(space: DiskSpace, free_bytes_min: u64, rejects: bool) -> u64 {
     let DiskSpace { free_bytes, total_bytes } = space;
     let is_low = free_bytes < (total_bytes / 20).max(free_bytes_min.saturating_mul(2));
-    if refuses { 2 } else { u64::from(is_low) }
+    if rejects { 2 } else { u64::from(is_low) }
 }
 
 #[cfg(test)]
@@ -103,8 +103,8 @@ mod tests {
     #[test]
     fn a_disk_that_fills_raises_an_alert() {
         const GIB: u64 = 1 << 30;
-        let alert = |free_bytes, total_bytes, refuses| {
-            space_alert(DiskSpace { free_bytes, total_bytes }, GIB / 16, refuses)
+        let alert = |free_bytes, total_bytes, rejects| {
+            space_alert(DiskSpace { free_bytes, total_bytes }, GIB / 16, rejects)
         };
         assert_eq!(alert(100 * GIB, 1_000 * GIB, false), 0);
         assert_eq!(alert(40 * GIB, 1_000 * GIB, false), 1);

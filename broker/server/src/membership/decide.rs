@@ -52,9 +52,9 @@ pub(crate) async fn register(
     };
     match metadata.submit(RegisterMember(registration)).await {
         Ok(Ok(epoch)) => response.broker_epoch = epoch,
-        Ok(Err(refused)) => {
+        Ok(Err(rejected)) => {
             response.error_code = ErrorCode::DuplicateBrokerRegistration.code();
-            response.error_message = Some(refused.to_string());
+            response.error_message = Some(rejected.to_string());
         }
         Err(error) => response.error_code = error.code().code(),
     }
@@ -74,11 +74,11 @@ pub(crate) async fn heartbeat(
         wants_shutdown: request.want_shut_down,
     };
     match metadata.heartbeat(heartbeat).await {
-        Ok(answer) => BrokerHeartbeatResponse {
-            error_code: answer.code.code(),
-            is_caught_up: answer.is_caught_up,
-            is_fenced: answer.is_fenced,
-            should_shut_down: answer.may_end,
+        Ok(response) => BrokerHeartbeatResponse {
+            error_code: response.code.code(),
+            is_caught_up: response.is_caught_up,
+            is_fenced: response.is_fenced,
+            should_shut_down: response.may_end,
             cluster_time_ms: cluster_time_ms(metadata, request, now_ms),
             ..BrokerHeartbeatResponse::default()
         },

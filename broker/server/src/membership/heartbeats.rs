@@ -54,12 +54,12 @@ pub(super) async fn send_heartbeats(
             broker.lease.give_up();
         }
         let sent_ms = clock::monotonic_ms();
-        let answer = send_heartbeat(metadata, &peers, must_hand_over).await;
-        let Some(answer) = answer.filter(|answer| answer.error_code == 0) else { continue };
-        let cluster_time = time_in_message(answer.cluster_time_ms);
+        let response = send_heartbeat(metadata, &peers, must_hand_over).await;
+        let Some(response) = response.filter(|response| response.error_code == 0) else { continue };
+        let cluster_time = time_in_message(response.cluster_time_ms);
         metadata.clock().on_response(cluster_time, clock::monotonic_ms());
         is_clock_wrong = log_clock_change(metadata.clock(), is_clock_wrong);
-        is_fenced = answer.is_fenced;
+        is_fenced = response.is_fenced;
         if !is_fenced {
             broker.lease.on_heartbeat_response(sent_ms);
         }

@@ -1,10 +1,10 @@
-//! A request from another broker, and the possible replies.
+//! A request from another broker, and the possible responses.
 
 use std::future::Future;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use varve_net::listener::{Reply, Response};
+use varve_net::listener::{Handled, Response};
 use varve_net::peers::PeerIdentity;
 use varve_protocol::wire::{
     ApiKey, DecodeError, EncodedFrame, Message, Reader, Request, encode_response,
@@ -28,9 +28,11 @@ impl IncomingRequest {
 }
 
 /// A response that is prepared from now on, even while earlier ones are pending.
-pub(crate) fn later(answer: impl Future<Output = Option<EncodedFrame>> + Send + 'static) -> Reply {
-    let started = spawn::started(answer);
-    Reply::Later(Box::pin(async move { started.await.flatten().map(Response::from) }))
+pub(crate) fn later(
+    response: impl Future<Output = Option<EncodedFrame>> + Send + 'static,
+) -> Handled {
+    let started = spawn::started(response);
+    Handled::Later(Box::pin(async move { started.await.flatten().map(Response::from) }))
 }
 
 /// Waits for a part of the broker that is still starting; none after the timeout.
@@ -40,7 +42,7 @@ pub(crate) async fn started<T: Clone>(mut part: watch::Receiver<Option<T>>) -> O
 }
 
 /// Encodes a response. If that fails, it is logged and the result is none.
-pub(crate) fn answer<R: Request>(
+pub(crate) fn respond<R: Request>(
     correlation_id: i32,
     response: &R::Response,
 ) -> Option<EncodedFrame> {
@@ -55,11 +57,11 @@ pub(crate) fn answer<R: Request>(
 }
 
 /// Closes a connection whose request cannot be decoded.
-pub(crate) fn malformed(api: ApiKey, error: &DecodeError) -> Reply {
-    Reply::Close(format!("{}: {error}", api.name()))
+pub(crate) fn malformed(api: ApiKey, error: &DecodeError) -> Handled {
+    Handled::Close(format!("{}: {error}", api.name()))
 }
 
 /// Closes a connection that sent a request on behalf of another broker.
-pub(crate) fn close_for_wrong_sender(peer: PeerIdentity, other: i32) -> Reply {
-    Reply::Close(format!("broker {} sent a request in the name of broker {other}", peer.broker))
+pub(crate) fn close_for_wrong_sender(peer: PeerIdentity, other: i32) -> Handled {
+    Handled::Close(format!("broker {} sent a request in the name of broker {other}", peer.broker))
 }

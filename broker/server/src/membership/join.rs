@@ -12,11 +12,11 @@ use super::member::Membership;
 use super::registration::{REQUEST_TIMEOUT, ask_registration, registration_request};
 use crate::start_error::JoinError;
 
-/// The pause before another attempt to register.
-const REGISTER_PAUSE: Duration = Duration::from_millis(50);
+/// The backoff before another attempt to register.
+const REGISTER_BACKOFF: Duration = Duration::from_millis(50);
 /// The start fails if other brokers reject this one for this long, and none is connected. A shorter
 /// rejection can come from a broker that is still connected to the previous process.
-const REFUSED_MS_MAX: i64 = 3_000;
+const REJECTED_MS_MAX: i64 = 3_000;
 /// The start fails if the controller reports a duplicate for this long. A new controller cannot
 /// distinguish a running process from a dead one before it has missed its heartbeats.
 const DUPLICATE_MS_MAX: i64 = 10_000;
@@ -26,7 +26,7 @@ const WAITING_LOG_INTERVAL_MS: i64 = 5_000;
 
 impl Membership {
     /// Registers this broker, and returns once its own metadata contains the registration. A broker
-    /// that does not vote receives the metadata only after that; any voter can answer whether the
+    /// that does not vote receives the metadata only after that; any voter ca response whether the
     /// registration is possible.
     pub(crate) async fn register(
         &self,
@@ -42,16 +42,16 @@ impl Membership {
                 logged_ms = waited_ms;
                 self.log_missing_brokers();
             }
-            let rejection = self.peers.refusals().into_iter().next();
+            let rejection = self.peers.rejections().into_iter().next();
             let rejection = rejection.filter(|_| self.peers.connected_count() == 0);
             rejected_since_ms = rejection.as_ref().map(|_| rejected_since_ms.unwrap_or(waited_ms));
             if let Some((rejection, since_ms)) = rejection.zip(rejected_since_ms)
-                && waited_ms - since_ms > REFUSED_MS_MAX
+                && waited_ms - since_ms > REJECTED_MS_MAX
             {
-                return Err(JoinError::Refused(rejection.to_string()));
+                return Err(JoinError::Rejected(rejection.to_string()));
             }
             let Some(cluster_id) = self.cluster_id() else {
-                tokio::time::sleep(REGISTER_PAUSE).await;
+                tokio::time::sleep(REGISTER_BACKOFF).await;
                 continue;
             };
             let request = registration_request(registration, &cluster_id);
@@ -63,7 +63,7 @@ impl Membership {
                 _ if duplicate_since_ms
                     .is_some_and(|since| waited_ms - since < DUPLICATE_MS_MAX) =>
                 {
-                    tokio::time::sleep(REGISTER_PAUSE).await;
+                    tokio::time::sleep(REGISTER_BACKOFF).await;
                 }
                 (Some(ErrorCode::None), Some(response)) => {
                     let registered = self.wait_until_registered(response.broker_epoch);
@@ -72,17 +72,17 @@ impl Membership {
                         return Ok(());
                     }
                     // The metadata is late, a delayed registration of an earlier process replaced
-                    // this one, or a broker with old metadata has answered.
-                    tokio::time::sleep(REGISTER_PAUSE).await;
+                    // this one, or a broker with old metadata has responded.
+                    tokio::time::sleep(REGISTER_BACKOFF).await;
                 }
                 (
                     Some(ErrorCode::DuplicateBrokerRegistration | ErrorCode::InconsistentClusterId),
                     Some(response),
                 ) => {
                     let words = response.error_message.unwrap_or_default();
-                    return Err(JoinError::Refused(words));
+                    return Err(JoinError::Rejected(words));
                 }
-                _ => tokio::time::sleep(REGISTER_PAUSE).await,
+                _ => tokio::time::sleep(REGISTER_BACKOFF).await,
             }
         }
     }

@@ -1,19 +1,16 @@
 //! This broker's membership in its cluster, from its start to its controlled shutdown.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use varve_config::BrokerConfig;
 use varve_controller::BrokerRegistration;
 use varve_metadata::{Endpoint, MetadataImage};
 use varve_net::listener::ServeOptions;
-use varve_net::listener::{self, ServerLimits, ServerMemory};
-use varve_net::peers::{LocalIdentity, PeerHost, Peers, PeersOptions};
+use varve_net::listener::{self};
+use varve_net::peers::{PeerHost, Peers, PeersOptions};
 use varve_partition::replica_fetch::{PendingProposals, ReplicaFetcherManager, propose};
 use varve_partition::shard::Partitions;
-use varve_protocol::vocabulary::BrokerId;
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
 use varve_runtime::spawn;
@@ -151,7 +148,7 @@ impl Membership {
                 }
                 self.metadata.wait_applied(seen + 1).await;
             }
-            // The lease lets this broker answer the first clients with current data.
+            // The lease lets this broker serve the first clients with current data.
             let broker = self.broker.borrow().clone();
             if let Some(broker) = broker {
                 broker.lease.wait_for_renewal().await;
@@ -173,8 +170,8 @@ impl Membership {
         }
         let transferred = async {
             loop {
-                let answer = send_heartbeat(&self.metadata, &self.peers, true).await;
-                if answer.is_some_and(|answer| answer.should_shut_down) {
+                let response = send_heartbeat(&self.metadata, &self.peers, true).await;
+                if response.is_some_and(|response| response.should_shut_down) {
                     return;
                 }
                 tokio::time::sleep(TRANSFER_CHECK_INTERVAL).await;

@@ -4,8 +4,8 @@
 //! - `member`: starts and stops all of this. `join`: registers this broker, with a
 //!   request of `registration`.  `heartbeats`: sends
 //!   heartbeats. `host`: events from connections to other brokers.
-//! - `service`: answers the requests on the internal listener; `incoming`: such a request. `decide`: how the
-//!   controller answers brokers. `transaction_requests`: how leaders and coordinators answer each other.
+//! - `service`: handles the requests on the internal listener; `incoming`: such a request. `decide`: how the
+//!   controller responds to brokers. `transaction_requests`: how leaders and coordinators respond to each other.
 //! - `controller`: sends the requests of partition leaders to the controller.
 //!
 //! | task | what it does | ends |

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use varve_config::PeerNames;
 use varve_controller::AllocateProducerIds;
-use varve_net::listener::{Peer, PeerCertificate, Reply, Response, ServerLimits, Service};
+use varve_net::listener::{Handled, Peer, PeerCertificate, Response, ServerLimits, Service};
 use varve_net::peers::{
-    HelloRefused, Lane, LocalIdentity, LogExtent, PeerHost, PeerIdentity, check_certificate,
+    HelloError, Lane, LocalIdentity, LogExtent, PeerHost, PeerIdentity, check_certificate,
 };
 use varve_partition::replica_fetch::{FetchLimits, LeaderSession, ReplicationThrottle};
 use varve_partition::shard::{FollowerProgress, Partitions};
@@ -30,7 +30,9 @@ use varve_protocol::wire::{ApiKey, Reader, RequestHeader, encode_response};
 use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::{Executor, clock};
 
-use super::incoming::{IncomingRequest, answer, close_for_wrong_sender, later, malformed, started};
+use super::incoming::{
+    IncomingRequest, close_for_wrong_sender, later, malformed, respond, started,
+};
 use super::{decide, transaction_requests};
 use crate::broker::Broker;
 use crate::forward;
@@ -53,13 +55,12 @@ pub(crate) struct InternalService {
     parts: StartedParts,
     throttle: Arc<ReplicationThrottle>,
     /// A rejected broker connects again several times per second.
-    rejection_log_limit: LogRateLimit<HelloRefused>,
+    rejection_log_limit: LogRateLimit<HelloError>,
 }
 
 /// Parts of the broker that exist only once it has started.
 #[derive(Clone, Debug)]
 pub(crate) struct StartedParts {
-    /// Its logs.
     pub(crate) partitions: watch::Receiver<Option<Partitions>>,
     /// The whole broker.
     pub(crate) broker: watch::Receiver<Option<Arc<Broker>>>,
@@ -70,8 +71,8 @@ pub(crate) struct StartedParts {
 pub(crate) struct PeerSession {
     peer: Option<PeerIdentity>,
     /// Its hello was rejected.
-    is_refused: bool,
-    shown: PeerCertificate,
+    is_rejected: bool,
+    certificate: PeerCertificate,
     fetches: Arc<LeaderSession>,
 }
 
@@ -108,7 +109,7 @@ impl InternalService {
         remote: &Peer,
         session: &mut PeerSession,
         incoming: IncomingRequest,
-    ) -> Reply {
+    ) -> Handled {
         let (version, correlation_id) = (incoming.version, incoming.correlation_id);
         let hello: PeerHelloRequest = match incoming.decode() {
             Ok(hello) => hello,
@@ -116,18 +117,18 @@ impl InternalService {
         };
         let image = self.host.image();
         let log = self.host.log();
-        let judged = self
+        let checked = self
             .check_certificate(&hello, session)
             .and_then(|()| self.identity.check_hello(&image, &log, &hello));
-        let judged = judged.and_then(|peer| {
+        let checked = checked.and_then(|peer| {
             // Two processes with the same number would vote twice.
             match self.host.has_other_incarnation(peer.broker, peer.incarnation) {
-                true => Err(HelloRefused::SameId(peer.broker)),
+                true => Err(HelloError::SameId(peer.broker)),
                 false => Ok(peer),
             }
         });
-        let mut answer = self.identity.answer(&image, &log, judged.as_ref().err());
-        match judged {
+        let mut response = self.identity.respond(&image, &log, checked.as_ref().err());
+        match checked {
             Ok(peer) => {
                 session.peer = Some(peer);
                 if peer.lane == Lane::Control {
@@ -142,28 +143,28 @@ impl InternalService {
                 // least one learns the other's address.
                 let known = self.host.learned_addresses().into_iter();
                 let known = known.map(|(id, address)| KnownPeer { broker_id: id.0, address });
-                answer.known = known.collect();
+                response.known = known.collect();
             }
-            Err(refused) => {
-                session.is_refused = true;
+            Err(rejected) => {
+                session.is_rejected = true;
                 // This broker tried an address that used to belong to another one, and reached
                 // itself.
                 if hello.incarnation.0 != self.identity.incarnation {
-                    self.log_rejection(remote, &refused);
+                    self.log_rejection(remote, &rejected);
                 }
             }
         }
-        match encode_response(ApiKey::PeerHello, version, correlation_id, &answer) {
-            Ok(frame) => Reply::Ready(frame),
-            Err(error) => Reply::Close(error.to_string()),
+        match encode_response(ApiKey::PeerHello, version, correlation_id, &response) {
+            Ok(frame) => Handled::Ready(frame),
+            Err(error) => Handled::Close(error.to_string()),
         }
     }
 
-    fn log_rejection(&self, remote: &Peer, refused: &HelloRefused) {
-        let suppressed = self.rejection_log_limit.check(refused, clock::monotonic_ms());
+    fn log_rejection(&self, remote: &Peer, rejected: &HelloError) {
+        let suppressed = self.rejection_log_limit.check(rejected, clock::monotonic_ms());
         if let Some(suppressed) = suppressed {
             tracing::warn!(
-                remote_addr = %remote.remote, reason = %refused, suppressed,
+                remote_addr = %remote.remote, reason = %rejected, suppressed,
                 "rejected connection from broker"
             );
         }
@@ -173,16 +174,16 @@ impl InternalService {
         &self,
         hello: &PeerHelloRequest,
         session: &PeerSession,
-    ) -> Result<(), HelloRefused> {
+    ) -> Result<(), HelloError> {
         match &self.names {
             Some(names) => {
-                check_certificate(names, BrokerId(hello.broker_id), session.shown.as_ref())
+                check_certificate(names, BrokerId(hello.broker_id), session.certificate.as_ref())
             }
             None => Ok(()),
         }
     }
 
-    fn on_quorum(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Reply {
+    fn on_quorum(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Handled {
         let request: QuorumMessagesRequest = match incoming.decode() {
             Ok(request) => request,
             Err(error) => return malformed(ApiKey::QuorumMessages, &error),
@@ -191,7 +192,7 @@ impl InternalService {
             return close_for_wrong_sender(peer, request.from);
         }
         self.host.on_quorum_messages(peer.broker, request.messages);
-        Reply::NoResponse
+        Handled::NoResponse
     }
 
     fn on_fetch(
@@ -199,7 +200,7 @@ impl InternalService {
         peer: PeerIdentity,
         session: &PeerSession,
         incoming: IncomingRequest,
-    ) -> Reply {
+    ) -> Handled {
         let correlation_id = incoming.correlation_id;
         let request: ReplicaFetchRequest = match incoming.decode() {
             Ok(request) => request,
@@ -211,21 +212,21 @@ impl InternalService {
         let partitions = self.parts.partitions.clone();
         let (own, image) = (self.identity.broker, self.host.image());
         let limits = FetchLimits::of(&self.throttle, image, own, peer.broker);
-        Reply::Later(Box::pin(async move {
+        Handled::Later(Box::pin(async move {
             let response = match code {
                 ErrorCode::None => {
                     fetches.fetch(&started(partitions).await?, request, limits).await
                 }
                 code => {
-                    fetches.on_refused();
+                    fetches.on_rejected();
                     ReplicaFetchResponse { error_code: code.code(), partitions: Vec::new() }
                 }
             };
-            answer::<ReplicaFetchRequest>(correlation_id, &response).map(Response::from)
+            respond::<ReplicaFetchRequest>(correlation_id, &response).map(Response::from)
         }))
     }
 
-    fn on_progress(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Reply {
+    fn on_progress(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Handled {
         let request: ReplicaProgressRequest = match incoming.decode() {
             Ok(request) => request,
             Err(error) => return malformed(ApiKey::ReplicaProgress, &error),
@@ -249,11 +250,11 @@ impl InternalService {
             });
             partitions.follower_progress(peer.broker, request.broker_epoch, progress.collect());
         }
-        Reply::NoResponse
+        Handled::NoResponse
     }
 
     /// Starts at once, whatever else the connection waits for.
-    fn on_forward(&self, peer: PeerIdentity, remote: &Peer, incoming: IncomingRequest) -> Reply {
+    fn on_forward(&self, peer: PeerIdentity, remote: &Peer, incoming: IncomingRequest) -> Handled {
         let correlation_id = incoming.correlation_id;
         let request: ForwardRequest = match incoming.decode() {
             Ok(request) => request,
@@ -261,7 +262,7 @@ impl InternalService {
         };
         // A broker that is not registered has no clients.
         if self.host.image().broker(peer.broker).is_none() {
-            return Reply::Close(format!("broker {} is not registered", peer.broker));
+            return Handled::Close(format!("broker {} is not registered", peer.broker));
         }
         let broker = self.parts.broker.clone();
         // Used only in the log; the connection belongs to the forwarding broker.
@@ -273,23 +274,23 @@ impl InternalService {
             let is_ours = broker.metadata.is_controller() || forward::is_for_any_broker(&request);
             let response = if is_ours {
                 let metadata = broker.metadata.clone();
-                let reply =
+                let handled =
                     Dispatcher::new(broker).call_forwarded(&client, principal, request.frame);
-                let response = match reply {
-                    Reply::Ready(frame) => Some(Response::from(frame)),
-                    Reply::Later(reply) | Reply::Blocking(reply) => reply.await,
-                    Reply::NoResponse | Reply::Close(_) => None,
+                let response = match handled {
+                    Handled::Ready(frame) => Some(Response::from(frame)),
+                    Handled::Later(handled) | Handled::Blocking(handled) => handled.await,
+                    Handled::NoResponse | Handled::Close(_) => None,
                 };
                 // Read after the change, so that the index includes it.
-                forward::answer(metadata.applied_index(), response.as_ref())
+                forward::respond(metadata.applied_index(), response.as_ref())
             } else {
                 forward::not_controller()
             };
-            answer::<ForwardRequest>(correlation_id, &response)
+            respond::<ForwardRequest>(correlation_id, &response)
         })
     }
 
-    fn on_allocate(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Reply {
+    fn on_allocate(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Handled {
         let correlation_id = incoming.correlation_id;
         let request: AllocateProducerIdsRequest = match incoming.decode() {
             Ok(request) => request,
@@ -322,11 +323,11 @@ impl InternalService {
                 }
                 Err(code) => response.error_code = code.code(),
             }
-            answer::<AllocateProducerIdsRequest>(correlation_id, &response)
+            respond::<AllocateProducerIdsRequest>(correlation_id, &response)
         })
     }
 
-    fn on_registration(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Reply {
+    fn on_registration(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Handled {
         let correlation_id = incoming.correlation_id;
         let request: BrokerRegistrationRequest = match incoming.decode() {
             Ok(request) => request,
@@ -336,15 +337,15 @@ impl InternalService {
             return close_for_wrong_sender(peer, request.broker_id);
         }
         let Some(metadata) = self.metadata.clone() else {
-            return Reply::Close("this broker has no metadata quorum".to_owned());
+            return Handled::Close("this broker has no metadata quorum".to_owned());
         };
         later(async move {
             let response = decide::register(&metadata, request).await;
-            answer::<BrokerRegistrationRequest>(correlation_id, &response)
+            respond::<BrokerRegistrationRequest>(correlation_id, &response)
         })
     }
 
-    fn on_heartbeat(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Reply {
+    fn on_heartbeat(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Handled {
         let correlation_id = incoming.correlation_id;
         let request: BrokerHeartbeatRequest = match incoming.decode() {
             Ok(request) => request,
@@ -354,16 +355,16 @@ impl InternalService {
             return close_for_wrong_sender(peer, request.broker_id);
         }
         let Some(metadata) = self.metadata.clone() else {
-            return Reply::Close("this broker has no metadata quorum".to_owned());
+            return Handled::Close("this broker has no metadata quorum".to_owned());
         };
         later(async move {
             let response =
                 decide::heartbeat(&metadata, &request, varve_runtime::clock::monotonic_ms()).await;
-            answer::<BrokerHeartbeatRequest>(correlation_id, &response)
+            respond::<BrokerHeartbeatRequest>(correlation_id, &response)
         })
     }
 
-    fn on_alter_partition(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Reply {
+    fn on_alter_partition(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Handled {
         let correlation_id = incoming.correlation_id;
         let request: AlterPartitionRequest = match incoming.decode() {
             Ok(request) => request,
@@ -373,11 +374,11 @@ impl InternalService {
             return close_for_wrong_sender(peer, request.broker_id);
         }
         let Some(metadata) = self.metadata.clone() else {
-            return Reply::Close("this broker has no metadata quorum".to_owned());
+            return Handled::Close("this broker has no metadata quorum".to_owned());
         };
         later(async move {
             let response = decide::alter_partition(&metadata, request).await;
-            answer::<AlterPartitionRequest>(correlation_id, &response)
+            respond::<AlterPartitionRequest>(correlation_id, &response)
         })
     }
 
@@ -392,10 +393,10 @@ impl InternalService {
 }
 
 impl Service for InternalService {
-    type Session = PeerSession;
+    type State = PeerSession;
 
-    fn open(&self, _: &Peer, shown: PeerCertificate) -> PeerSession {
-        PeerSession { shown, ..PeerSession::default() }
+    fn open(&self, _: &Peer, certificate: PeerCertificate) -> PeerSession {
+        PeerSession { certificate, ..PeerSession::default() }
     }
 
     /// Identified connections may be idle, as most lanes usually are. The transport detects an
@@ -412,33 +413,34 @@ impl Service for InternalService {
         Some(partitions.as_ref()?.shard_executor(shard).clone())
     }
 
-    fn call(&self, remote: &Peer, session: &mut PeerSession, frame: Bytes) -> Reply {
+    fn call(&self, remote: &Peer, session: &mut PeerSession, frame: Bytes) -> Handled {
         let mut body = Reader::new(frame);
         let header = match RequestHeader::decode(&mut body) {
             Ok(header) => header,
-            Err(error) => return Reply::Close(format!("invalid request header: {error}")),
+            Err(error) => return Handled::Close(format!("invalid request header: {error}")),
         };
         let RequestHeader { api_key, api_version: version, correlation_id, .. } = header;
-        let is_spoken = |api: &ApiKey| api.is_sent_by_brokers() && version == api.broker_version();
-        let Some(api) = ApiKey::from_code(api_key).filter(is_spoken) else {
-            return Reply::Close(format!(
+        let is_supported =
+            |api: &ApiKey| api.is_sent_by_brokers() && version == api.broker_version();
+        let Some(api) = ApiKey::from_code(api_key).filter(is_supported) else {
+            return Handled::Close(format!(
                 "API key {api_key} v{version} is not supported on the internal listener; clients \
                  connect to listeners.kafka"
             ));
         };
         let incoming = IncomingRequest { version, correlation_id, body };
         let Some(peer) = session.peer else {
-            if session.is_refused {
-                return Reply::Close("not a broker of this cluster".to_owned());
+            if session.is_rejected {
+                return Handled::Close("not a broker of this cluster".to_owned());
             }
             if api == ApiKey::PeerHello {
                 return self.on_hello(remote, session, incoming);
             }
-            return Reply::Close(format!("{} before the broker handshake", api.name()));
+            return Handled::Close(format!("{} before the broker handshake", api.name()));
         };
         match api {
-            ApiKey::PeerHello => Reply::Close("a second broker handshake".to_owned()),
-            _ if peer.lane == Lane::Watch => Reply::Close(format!(
+            ApiKey::PeerHello => Handled::Close("a second broker handshake".to_owned()),
+            _ if peer.lane == Lane::Watch => Handled::Close(format!(
                 "{} on a connection that does not accept requests",
                 api.name()
             )),
@@ -453,7 +455,7 @@ impl Service for InternalService {
             ApiKey::AddPartitionsToTxn | ApiKey::WriteTxnMarkers
                 if self.host.image().broker(peer.broker).is_none() =>
             {
-                Reply::Close(format!("broker {} is not registered", peer.broker))
+                Handled::Close(format!("broker {} is not registered", peer.broker))
             }
             ApiKey::AddPartitionsToTxn => {
                 transaction_requests::on_add_partitions(self.parts.broker.clone(), incoming)
@@ -461,7 +463,7 @@ impl Service for InternalService {
             ApiKey::WriteTxnMarkers => {
                 transaction_requests::on_write_markers(self.parts.broker.clone(), incoming)
             }
-            other => Reply::Close(format!("{} is not supported", other.name())),
+            other => Handled::Close(format!("{} is not supported", other.name())),
         }
     }
 }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use varve_net::listener::Reply;
+use varve_net::listener::Handled;
 use varve_protocol::messages::{AddPartitionsToTxnRequest, WriteTxnMarkersRequest};
 use varve_protocol::wire::ApiKey;
 
-use super::incoming::{IncomingRequest, answer, later, malformed, started};
+use super::incoming::{IncomingRequest, later, malformed, respond, started};
 use crate::broker::Broker;
 use crate::handlers::transactions::{add_partitions_to_txn, write_txn_markers};
 
@@ -15,7 +15,7 @@ use crate::handlers::transactions::{add_partitions_to_txn, write_txn_markers};
 pub(super) fn on_add_partitions(
     broker: watch::Receiver<Option<Arc<Broker>>>,
     incoming: IncomingRequest,
-) -> Reply {
+) -> Handled {
     let correlation_id = incoming.correlation_id;
     let request: AddPartitionsToTxnRequest = match incoming.decode() {
         Ok(request) => request,
@@ -24,7 +24,7 @@ pub(super) fn on_add_partitions(
     later(async move {
         let broker = started(broker).await?;
         let response = add_partitions_to_txn::handle_broker(&broker, request).await;
-        answer::<AddPartitionsToTxnRequest>(correlation_id, &response)
+        respond::<AddPartitionsToTxnRequest>(correlation_id, &response)
     })
 }
 
@@ -32,7 +32,7 @@ pub(super) fn on_add_partitions(
 pub(super) fn on_write_markers(
     broker: watch::Receiver<Option<Arc<Broker>>>,
     incoming: IncomingRequest,
-) -> Reply {
+) -> Handled {
     let correlation_id = incoming.correlation_id;
     let request: WriteTxnMarkersRequest = match incoming.decode() {
         Ok(request) => request,
@@ -41,6 +41,6 @@ pub(super) fn on_write_markers(
     later(async move {
         let broker = started(broker).await?;
         let response = write_txn_markers::write(&broker.marker_writer, request).await;
-        answer::<WriteTxnMarkersRequest>(correlation_id, &response)
+        respond::<WriteTxnMarkersRequest>(correlation_id, &response)
     })
 }

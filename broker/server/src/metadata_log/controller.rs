@@ -120,10 +120,10 @@ impl MetadataHandle {
     /// # Errors
     /// [`ChangeError::ShuttingDown`].
     pub async fn heartbeat(&self, heartbeat: Heartbeat) -> Result<HeartbeatOutcome, ChangeError> {
-        let (answer, answered) = oneshot::channel();
-        let sent = self.commands.send(Command::Heartbeat(heartbeat, answer)).await;
+        let (response, responded) = oneshot::channel();
+        let sent = self.commands.send(Command::Heartbeat(heartbeat, response)).await;
         sent.map_err(|_| ChangeError::ShuttingDown)?;
-        answered.await.map_err(|_| ChangeError::ShuttingDown)
+        responded.await.map_err(|_| ChangeError::ShuttingDown)
     }
 
     /// Transfers the quorum's leadership to the live voter with the most of the log, if this broker

@@ -9,7 +9,6 @@ use varve_partition::shard::HostFuture;
 /// Sends this broker's own requests to a controller that is another broker. Each returns once this
 /// broker's image contains the change.
 pub trait ControllerGateway: Debug + Send + Sync + 'static {
-    /// Creates topics.
     fn create_topics(
         &self,
         topics: Vec<NewTopic>,

@@ -38,13 +38,13 @@ pub(super) const CHANGES_MAX: usize = 1_024;
 /// Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct MetadataHandle {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<MetadataState>,
     pub(super) commands: mpsc::Sender<Command>,
 }
 
 /// What the handle, the writer and the publisher share.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct MetadataState {
     pub(super) image: ArcSwap<MetadataImage>,
     /// Invariant: never older than `image`.
     pub(super) committed: ArcSwap<MetadataImage>,
@@ -71,9 +71,7 @@ pub(super) struct Shared {
 /// A new image, and its difference from the previous one.
 #[derive(Debug)]
 pub struct MetadataUpdate {
-    /// The image.
     pub image: Arc<MetadataImage>,
-    /// Its differences.
     pub delta: Delta,
 }
 
@@ -174,13 +172,13 @@ impl MetadataHandle {
         controller: watch::Receiver<Option<BrokerId>>,
         status: watch::Receiver<Arc<QuorumStatus>>,
         metrics: Arc<QuorumMetrics>,
-    ) -> (Self, mpsc::Receiver<Command>, Arc<Shared>) {
+    ) -> (Self, mpsc::Receiver<Command>, Arc<MetadataState>) {
         let (commands, receiver) = mpsc::channel(CHANGES_MAX);
         let (updates, _) = broadcast::channel(UPDATES_MAX);
         let (committed, image) = (ArcSwap::new(Arc::clone(&image)), ArcSwap::new(image));
         let gateway = OnceLock::new();
         let applied = watch::Sender::new(0);
-        let shared = Shared {
+        let shared = MetadataState {
             image,
             committed,
             updates,
@@ -235,7 +233,6 @@ impl MetadataHandle {
         &self.shared.clock
     }
 
-    /// This broker.
     #[must_use]
     pub fn broker_id(&self) -> BrokerId {
         self.shared.broker_id
@@ -267,10 +264,10 @@ impl MetadataHandle {
     /// [`ChangeError`] when the whole request failed; what is wrong with its items is in the
     /// outcome. After [`ChangeError::StoreFailed`] it may show up after a restart.
     pub async fn submit<C: Change>(&self, change: C) -> Result<C::Outcome, ChangeError> {
-        let (change, answered) = queued(change);
+        let (change, responded) = queued(change);
         let sent = self.commands.send(Command::Change(change)).await;
         sent.map_err(|_| ChangeError::ShuttingDown)?;
-        answered.await.map_err(|_| ChangeError::ShuttingDown)?
+        responded.await.map_err(|_| ChangeError::ShuttingDown)?
     }
 
     /// Creates topics, also if another broker is the controller.

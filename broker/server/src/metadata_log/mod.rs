@@ -4,7 +4,7 @@
 //!
 //! - [`store`]: the log on disk. `node`: this broker's member of the quorum. `planner`: plans
 //!   changes on the controller. `writer`: the thread that runs them.
-//! - `publisher`: creates logs, publishes the image and answers requests once changes are
+//! - `publisher`: creates logs, publishes the image and responds to requests once changes are
 //!   committed. `reconcile`: makes logs and image agree when the broker starts.
 //! - [`handle`]: access for the rest of the broker. [`start`]: opens the metadata and starts it.
 //!

@@ -2,7 +2,7 @@
 //! the log.
 //!
 //! The quorum's leader is the controller. Its [`Planner`] turns each change into one log entry. The
-//! change is answered when the entry is committed and the publisher is done with it. All members
+//! change gets its response when the entry is committed and the publisher is done with it. All members
 //! apply committed entries in the same way.
 //!
 //! It accesses its own disk. Everything else, including the time, is passed in.
@@ -313,7 +313,7 @@ impl Node {
     }
 
     fn plan_waiting(&mut self, committed: &mut Committed) {
-        let refusal = match &self.log_state {
+        let rejection = match &self.log_state {
             LogState::Failed(failure) => failure.clone(),
             LogState::Full(_) => ChangeError::DiskFull,
             LogState::Writable if !self.quorum.role().is_leader => ChangeError::NotController,
@@ -328,7 +328,7 @@ impl Node {
                 return;
             }
         };
-        self.planner.refuse_waiting(&refusal);
+        self.planner.reject_waiting(&rejection);
     }
 
     /// The data of a quorum step is durable: its messages can be sent and its entries applied.

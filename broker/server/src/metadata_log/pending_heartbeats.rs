@@ -50,14 +50,14 @@ impl PendingHeartbeats {
     /// that grant no lease (errors, fenced brokers, shutdowns) are sent at once.
     pub(crate) fn push(
         &mut self,
-        answer: HeartbeatOutcome,
+        response: HeartbeatOutcome,
         wants_shutdown: bool,
         to: ResponseSender,
     ) {
-        if answer.code != ErrorCode::None || answer.is_fenced || wants_shutdown {
-            send(to, answer);
+        if response.code != ErrorCode::None || response.is_fenced || wants_shutdown {
+            send(to, response);
         } else if self.waiting.len() < WAITING_MAX {
-            self.waiting.push_back((self.begun + 1, answer, to));
+            self.waiting.push_back((self.begun + 1, response, to));
         } else {
             send(to, HeartbeatOutcome::rejected(ErrorCode::NotController));
         }
@@ -74,17 +74,17 @@ impl PendingHeartbeats {
     }
 
     /// Sends the responses that wait for rounds up to `confirmed`.
-    pub(crate) fn answer(&mut self, confirmed: u64) {
+    pub(crate) fn respond(&mut self, confirmed: u64) {
         self.done = self.done.max(confirmed);
-        while let Some((_, answer, to)) =
+        while let Some((_, response, to)) =
             self.waiting.pop_front_if(|(round, ..)| *round <= confirmed)
         {
-            send(to, answer);
+            send(to, response);
         }
     }
 
     /// Another broker is the controller, or none is.
-    pub(crate) fn refuse(&mut self) {
+    pub(crate) fn reject(&mut self) {
         self.done = self.begun;
         self.is_new = true;
         for (_, _, to) in self.waiting.drain(..) {
@@ -93,9 +93,9 @@ impl PendingHeartbeats {
     }
 }
 
-fn send(to: ResponseSender, answer: HeartbeatOutcome) {
+fn send(to: ResponseSender, response: HeartbeatOutcome) {
     // The receiver may be gone.
-    let _ = to.send(answer);
+    let _ = to.send(response);
 }
 
 #[cfg(test)]
@@ -108,9 +108,9 @@ mod tests {
     }
 
     fn ask(pending_heartbeats: &mut PendingHeartbeats) -> oneshot::Receiver<HeartbeatOutcome> {
-        let (to, answered) = oneshot::channel();
+        let (to, responded) = oneshot::channel();
         pending_heartbeats.push(good(), false, to);
-        answered
+        responded
     }
 
     #[test]
@@ -120,13 +120,13 @@ mod tests {
         assert_eq!(pending_heartbeats.next_round(), Some(Round { number: 1, is_urgent: true }));
         let mut second = ask(&mut pending_heartbeats);
         assert_eq!(pending_heartbeats.next_round(), None);
-        pending_heartbeats.answer(0);
+        pending_heartbeats.respond(0);
         assert!(first.try_recv().is_err());
-        pending_heartbeats.answer(1);
+        pending_heartbeats.respond(1);
         assert_eq!(first.try_recv(), Ok(good()));
         assert!(second.try_recv().is_err(), "the round was begun before it asked");
         assert_eq!(pending_heartbeats.next_round(), Some(Round { number: 2, is_urgent: false }));
-        pending_heartbeats.answer(2);
+        pending_heartbeats.respond(2);
         assert_eq!(second.try_recv(), Ok(good()));
         assert_eq!(pending_heartbeats.next_round(), None);
     }
@@ -136,25 +136,25 @@ mod tests {
         let mut pending_heartbeats = PendingHeartbeats::default();
         let mut first = ask(&mut pending_heartbeats);
         assert_eq!(pending_heartbeats.next_round(), Some(Round { number: 1, is_urgent: true }));
-        pending_heartbeats.refuse();
-        assert_eq!(first.try_recv().map(|answer| answer.code), Ok(ErrorCode::NotController));
+        pending_heartbeats.reject();
+        assert_eq!(first.try_recv().map(|response| response.code), Ok(ErrorCode::NotController));
         // The broker is elected again. Confirmations of the earlier round do not count for the new
         // term.
         let mut second = ask(&mut pending_heartbeats);
         assert_eq!(pending_heartbeats.next_round(), Some(Round { number: 2, is_urgent: true }));
-        pending_heartbeats.answer(1);
+        pending_heartbeats.respond(1);
         assert!(second.try_recv().is_err());
     }
 
     #[test]
     fn responses_that_grant_no_lease_are_sent_at_once() {
         let mut pending_heartbeats = PendingHeartbeats::default();
-        let refused = HeartbeatOutcome::rejected(ErrorCode::StaleBrokerEpoch);
+        let rejected = HeartbeatOutcome::rejected(ErrorCode::StaleBrokerEpoch);
         let fenced = HeartbeatOutcome { is_fenced: true, ..good() };
-        for (answer, wants_shutdown) in [(refused, false), (fenced, false), (good(), true)] {
-            let (to, mut answered) = oneshot::channel();
-            pending_heartbeats.push(answer, wants_shutdown, to);
-            assert_eq!(answered.try_recv(), Ok(answer));
+        for (response, wants_shutdown) in [(rejected, false), (fenced, false), (good(), true)] {
+            let (to, mut responded) = oneshot::channel();
+            pending_heartbeats.push(response, wants_shutdown, to);
+            assert_eq!(responded.try_recv(), Ok(response));
         }
         assert_eq!(pending_heartbeats.next_round(), None);
     }

@@ -86,7 +86,7 @@ impl Planner {
             if self.waiting.len() < WAITING_MAX {
                 self.waiting.push(change);
             } else {
-                change.refuse(ChangeError::Busy);
+                change.reject(ChangeError::Busy);
             }
         }
     }
@@ -112,14 +112,14 @@ impl Planner {
         self.image = None;
         self.reports = LogReports::default();
         for pending in self.pending.drain(..) {
-            pending.change.refuse(error.clone());
+            pending.change.reject(error.clone());
         }
     }
 
     /// Waiting changes fail with `error`.
-    pub(super) fn refuse_waiting(&mut self, error: &ChangeError) {
+    pub(super) fn reject_waiting(&mut self, error: &ChangeError) {
         for change in self.waiting.drain(..) {
-            change.refuse(error.clone());
+            change.reject(error.clone());
         }
     }
 
@@ -141,7 +141,7 @@ impl Planner {
         let mut waiting = std::mem::take(&mut self.waiting).into_iter();
         while let Some(change) = waiting.next() {
             if self.pending.len() >= PENDING_MAX {
-                change.refuse(ChangeError::Busy);
+                change.reject(ChangeError::Busy);
                 continue;
             }
             let mut planning = Planning {
@@ -160,16 +160,16 @@ impl Planner {
             let Planning { records, membership, .. } = planning;
             match propose(&records, membership, quorum, log) {
                 Ok(proposed) => {
-                    // A change without effect is answered after the entry that it was planned on.
+                    // A change without effect gets its response after the entry that it was planned on.
                     let last = || self.pending.back().map(|last| last.proposed);
                     match proposed.or_else(last) {
                         Some(proposed) => self.pending.push_back(Pending { proposed, change }),
                         None => complete.push(change),
                     }
                 }
-                Err(error) if records.is_empty() => change.refuse(error),
+                Err(error) if records.is_empty() => change.reject(error),
                 Err(error) => {
-                    change.refuse(error.clone());
+                    change.reject(error.clone());
                     self.waiting = waiting.collect();
                     // The image contains the rejected records. The other changes must be planned on
                     // the accepted state, at once if nothing is pending. This broker stays the
@@ -193,7 +193,7 @@ impl Planner {
             if proposed.index < entry.index || proposed.term == entry.term {
                 complete.push(change);
             } else {
-                change.refuse(ChangeError::NotController);
+                change.reject(ChangeError::NotController);
             }
         }
         complete

@@ -1,4 +1,4 @@
-//! Completes committed changes: creates and deletes logs, publishes the image, and answers
+//! Completes committed changes: creates and deletes logs, publishes the image, and responds to
 //! requests.
 //!
 //! New logs are created before the image is published, so that clients never see a partition that
@@ -16,7 +16,7 @@ use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 use varve_runtime::clock;
 use varve_storage::LogConfig;
 
-use super::handle::{MetadataHandle, MetadataUpdate, Shared};
+use super::handle::{MetadataHandle, MetadataState, MetadataUpdate};
 use super::hosted::{hosted_logs, hosted_partitions, is_hosted, missing_logs};
 use super::node::Batch;
 use super::reconcile::{ReconcileError, Reconciled, reconcile};
@@ -29,7 +29,7 @@ const LOGS_AT_ONCE_MAX: usize = 256;
 /// The publisher; its owner calls [`Self::run`] on a task of its own.
 pub struct MetadataPublisher {
     pub(super) batches: mpsc::Receiver<Batch>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<MetadataState>,
 }
 
 /// Logs can be created from now on.
@@ -107,7 +107,7 @@ impl MetadataPublisher {
 /// publisher tries again with every change of the metadata, and from time to time.
 async fn finish(
     batch: Batch,
-    shared: &Shared,
+    shared: &MetadataState,
     host: &dyn PartitionHost,
     unmade: &mut BTreeSet<TopicIdPartition>,
 ) {
@@ -124,7 +124,11 @@ async fn finish(
 }
 
 /// Tries again to create the logs in `unmade`.
-async fn retry(shared: &Shared, host: &dyn PartitionHost, unmade: &mut BTreeSet<TopicIdPartition>) {
+async fn retry(
+    shared: &MetadataState,
+    host: &dyn PartitionHost,
+    unmade: &mut BTreeSet<TopicIdPartition>,
+) {
     let image = shared.image.load_full();
     let partitions_changed = unmade.clone();
     let mut delta = Delta { partitions_changed, ..Delta::default() };
@@ -138,15 +142,15 @@ async fn retry(shared: &Shared, host: &dyn PartitionHost, unmade: &mut BTreeSet<
 }
 
 /// Replaces the image that the rest of the broker reads.
-fn show(shared: &Shared, image: &Arc<MetadataImage>, delta: &Delta) {
+fn show(shared: &MetadataState, image: &Arc<MetadataImage>, delta: &Delta) {
     if !delta.brokers.is_empty() {
         shared.fenced_since.lock().on_image(image, clock::monotonic_ms());
     }
     shared.image.store(Arc::clone(image));
 }
 
-/// Notifies subscribers, and answers the requests.
-fn publish(batch: Batch, shared: &Shared, failed: &FailedLogs) {
+/// Notifies subscribers, and responds to the requests.
+fn publish(batch: Batch, shared: &MetadataState, failed: &FailedLogs) {
     let Batch { image, delta, index, complete } = batch;
     show(shared, &image, &delta);
     if !delta.is_empty() {
@@ -163,7 +167,7 @@ async fn create_logs(
     previous: &MetadataImage,
     image: &MetadataImage,
     delta: &Delta,
-    shared: &Shared,
+    shared: &MetadataState,
     host: &dyn PartitionHost,
     unmade: &mut BTreeSet<TopicIdPartition>,
 ) -> FailedLogs {
@@ -205,7 +209,7 @@ async fn create_logs(
 async fn set_roles(
     image: &MetadataImage,
     delta: &Delta,
-    shared: &Shared,
+    shared: &MetadataState,
     host: &dyn PartitionHost,
 ) {
     let roles = changed_roles(image, delta, shared.broker_id, &shared.fixed);
@@ -256,7 +260,7 @@ async fn change_configs(
     previous: &MetadataImage,
     image: &MetadataImage,
     delta: &Delta,
-    shared: &Shared,
+    shared: &MetadataState,
     host: &dyn PartitionHost,
 ) {
     let changed = changed_configs(previous, image, delta, shared);
@@ -278,7 +282,7 @@ fn changed_configs(
     previous: &MetadataImage,
     image: &MetadataImage,
     delta: &Delta,
-    shared: &Shared,
+    shared: &MetadataState,
 ) -> Vec<(TopicIdPartition, LogConfig)> {
     let topics: Vec<_> = if delta.broker_configs_changed {
         image.topics().collect()

@@ -12,7 +12,7 @@ pub(crate) trait QueuedChange: Debug + Send {
     fn plan(self: Box<Self>, planning: &mut Planning<'_>) -> Option<Box<dyn PlannedChange>>;
 
     /// Sends an error to the requester.
-    fn refuse(self: Box<Self>, error: ChangeError);
+    fn reject(self: Box<Self>, error: ChangeError);
 }
 
 /// A change that waits until its log entry is committed.
@@ -21,16 +21,16 @@ pub(crate) trait PlannedChange: Debug + Send {
     fn complete(self: Box<Self>, failed: &FailedLogs);
 
     /// Sends an error to the requester.
-    fn refuse(self: Box<Self>, error: ChangeError);
+    fn reject(self: Box<Self>, error: ChangeError);
 }
 
-type Answer<C> = oneshot::Sender<Result<<C as Change>::Outcome, ChangeError>>;
-type Answered<C> = oneshot::Receiver<Result<<C as Change>::Outcome, ChangeError>>;
+type OutcomeSender<C> = oneshot::Sender<Result<<C as Change>::Outcome, ChangeError>>;
+type OutcomeReceiver<C> = oneshot::Receiver<Result<<C as Change>::Outcome, ChangeError>>;
 
 /// A change for the queue, and the receiver of its result.
-pub(crate) fn queued<C: Change>(change: C) -> (Box<dyn QueuedChange>, Answered<C>) {
-    let (answer, answered) = oneshot::channel();
-    (Box::new(Queued { change, answer }), answered)
+pub(crate) fn queued<C: Change>(change: C) -> (Box<dyn QueuedChange>, OutcomeReceiver<C>) {
+    let (response, responded) = oneshot::channel();
+    (Box::new(Queued { change, response }), responded)
 }
 
 /// A change that the controller makes by itself. Nobody receives the result.
@@ -41,41 +41,41 @@ pub(crate) fn queued_by_controller(change: impl Change) -> Box<dyn QueuedChange>
 #[derive(Debug)]
 struct Queued<C: Change> {
     change: C,
-    answer: Answer<C>,
+    response: OutcomeSender<C>,
 }
 
 #[derive(Debug)]
 struct Planned<C: Change> {
     outcome: C::Outcome,
-    answer: Answer<C>,
+    response: OutcomeSender<C>,
 }
 
-// The receiver of an answer may be gone: dropping a request does not cancel its change.
+// The receiver of a response may be gone: dropping a request does not cancel its change.
 
 impl<C: Change> QueuedChange for Queued<C> {
     fn plan(self: Box<Self>, planning: &mut Planning<'_>) -> Option<Box<dyn PlannedChange>> {
-        let Self { change, answer } = *self;
+        let Self { change, response } = *self;
         match change.plan(planning) {
-            Ok(outcome) => Some(Box::new(Planned::<C> { outcome, answer })),
+            Ok(outcome) => Some(Box::new(Planned::<C> { outcome, response })),
             Err(error) => {
-                let _ = answer.send(Err(error));
+                let _ = response.send(Err(error));
                 None
             }
         }
     }
 
-    fn refuse(self: Box<Self>, error: ChangeError) {
-        let _ = self.answer.send(Err(error));
+    fn reject(self: Box<Self>, error: ChangeError) {
+        let _ = self.response.send(Err(error));
     }
 }
 
 impl<C: Change> PlannedChange for Planned<C> {
     fn complete(mut self: Box<Self>, failed: &FailedLogs) {
         C::report_failed_logs(&mut self.outcome, failed);
-        let _ = self.answer.send(Ok(self.outcome));
+        let _ = self.response.send(Ok(self.outcome));
     }
 
-    fn refuse(self: Box<Self>, error: ChangeError) {
-        let _ = self.answer.send(Err(error));
+    fn reject(self: Box<Self>, error: ChangeError) {
+        let _ = self.response.send(Err(error));
     }
 }

@@ -16,7 +16,7 @@ pub(super) struct QuorumMetrics {
     pub(super) leader_changes: Counter,
     /// Writing and syncing entries and votes.
     pub(super) append_duration: Histogram,
-    /// Any write with its sync; shown among the storage's series.
+    /// Any write with its sync; listed among the storage's series.
     pub(super) fsync_duration: Arc<Histogram>,
 }
 

@@ -84,7 +84,7 @@ fn role(
     partition: &PartitionImage,
     rule: MinInSync,
 ) -> PartitionRole {
-    let place = |id: &BrokerId| ReplicaRack {
+    let replica = |id: &BrokerId| ReplicaRack {
         id: *id,
         rack: image.broker(*id).and_then(|broker| broker.rack.as_deref()).map(Arc::from),
     };
@@ -93,7 +93,7 @@ fn role(
         leader: partition.leader,
         leader_epoch: partition.leader_epoch,
         partition_epoch: partition.partition_epoch,
-        replicas: partition.replicas.iter().map(place).collect(),
+        replicas: partition.replicas.iter().map(replica).collect(),
         isr: partition.isr.clone(),
         elr: partition.elr.clone(),
         recovery: partition.recovery,
@@ -153,7 +153,8 @@ mod tests {
         let roles = restart("elsewhere", 100);
         let reported: Vec<_> = roles.iter().map(|role| role.partition.partition.0).collect();
         assert_eq!(reported, [0], "only what it holds");
-        let racks: Vec<_> = roles[0].replicas.iter().map(|place| place.rack.as_deref()).collect();
+        let racks: Vec<_> =
+            roles[0].replicas.iter().map(|replica| replica.rack.as_deref()).collect();
         assert_eq!(racks, [Some("r1"), Some("elsewhere")]);
         assert_eq!(restart("elsewhere", 101), []);
     }

@@ -73,7 +73,7 @@ pub struct MetadataOptions {
     pub settings: PlanSettings,
     /// The settings of the quorum.
     pub quorum: QuorumOptions,
-    /// The configured cluster id. A new cluster gets it; the broker refuses to join another one.
+    /// The configured cluster id. A new cluster gets it; the broker rejects to join another one.
     pub cluster_id: Option<String>,
     /// The configuration has no other voters: this broker is a cluster by itself.
     pub is_alone: bool,
@@ -174,7 +174,7 @@ impl OpenedMetadata {
         Ok(Self::new(log, recovered, options))
     }
 
-    /// Where the brokers listen for each other, by entries that may not be shown yet.
+    /// Where the brokers listen for each other, by entries that may not be published yet.
     #[must_use]
     pub fn addresses(&self) -> &BTreeMap<BrokerId, String> {
         &self.addresses
@@ -287,12 +287,12 @@ fn check_cluster(
 fn change_at_start<C: Change>(node: &mut Node, change: C) -> Result<C::Outcome, ChangeError> {
     // The log's own entries come first.
     node.step(&NoTransport);
-    let (change, mut answered) = queued(change);
+    let (change, mut responded) = queued(change);
     node.on_changes(vec![change]);
     for change in node.step(&NoTransport).into_iter().flat_map(|batch| batch.complete) {
         change.complete(&FailedLogs::new());
     }
-    answered.try_recv().unwrap_or(Err(ChangeError::NotController))
+    responded.try_recv().unwrap_or(Err(ChangeError::NotController))
 }
 
 /// The transport of a cluster with one broker, which sends no messages.

@@ -80,7 +80,6 @@ pub trait QuorumLog: Send {
 /// The owner of a metadata log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogOwner {
-    /// The broker.
     pub broker: BrokerId,
     /// The id of the data directory, chosen when it was created.
     pub directory: u128,
@@ -131,18 +130,18 @@ pub enum OpenError {
     #[error("failed to open the metadata log: {0}")]
     Log(#[from] EntryLogError),
     /// A snapshot or an entry has bytes that this version does not understand.
-    #[error("failed to decode the metadata log at {place}: {reason}")]
+    #[error("failed to decode the metadata log at {location}: {reason}")]
     Decode {
         /// Which snapshot or entry.
-        place: Place,
+        location: Location,
         /// What is wrong with it.
         reason: DecodeError,
     },
     /// A snapshot, an entry or the vote is not one that this version wrote.
-    #[error("failed to decode the metadata log at {place}: {reason}")]
+    #[error("failed to decode the metadata log at {location}: {reason}")]
     Entry {
         /// Which snapshot, entry or vote.
-        place: Place,
+        location: Location,
         /// What is wrong with it.
         reason: MalformedBytes,
     },
@@ -187,26 +186,23 @@ pub enum OpenError {
         "the data directory belongs to a cluster with the brokers {found:?}, but cluster.voters \
          has no other broker; restore cluster.voters"
     )]
-    NotAlone {
-        /// The brokers.
-        found: Vec<i32>,
-    },
+    NotAlone { found: Vec<i32> },
     /// A snapshot or an entry contradicts what comes before it.
     #[error(
-        "the metadata log is corrupt at {place}, although its checksums match: {reason}. Restore \
+        "the metadata log is corrupt at {location}, although its checksums match: {reason}. Restore \
          the directory '{METADATA_DIRECTORY}' from a backup, and run 'varve storage mark-restored'"
     )]
     Apply {
         /// Which snapshot or entry.
-        place: Place,
+        location: Location,
         /// What is wrong with it.
         reason: ApplyError,
     },
 }
 
-/// A place in the metadata log.
+/// A location in the metadata log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum Location {
     /// The snapshot that replaces all entries up to this index.
     Snapshot(u64),
     /// The entry of this index.
@@ -215,7 +211,7 @@ pub enum Place {
     HardState,
 }
 
-impl std::fmt::Display for Place {
+impl std::fmt::Display for Location {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Snapshot(index) => write!(f, "snapshot at index {index}"),
@@ -302,7 +298,7 @@ impl<D: Disk> MetadataStore<D> {
 impl<D: Disk> QuorumLog for MetadataStore<D> {
     fn reserve(&mut self, entry_bytes: usize) -> Result<(), AppendError> {
         // The vote is written beside it.
-        self.log.reserve(2, entry_bytes + VOTE_BYTES_MAX).map_err(refused)
+        self.log.reserve(2, entry_bytes + VOTE_BYTES_MAX).map_err(rejected)
     }
 
     fn persist(&mut self, persist: &Persist) -> Result<(), AppendError> {
@@ -310,14 +306,14 @@ impl<D: Disk> QuorumLog for MetadataStore<D> {
             self.install(snapshot)?;
         }
         if let Some(first) = persist.entries.first() {
-            self.log.truncate_from(first.index).map_err(refused)?;
+            self.log.truncate_from(first.index).map_err(rejected)?;
             let entry = |entry: &LogEntry| Entry {
                 index: entry.index,
                 term: entry.term,
                 data: entry.payload.encode(),
             };
             let entries: Vec<Entry> = persist.entries.iter().map(entry).collect();
-            self.log.append(&entries).map_err(refused)?;
+            self.log.append(&entries).map_err(rejected)?;
         }
         if let Some(state) = &persist.hard_state {
             // The leader sends the commit index again after a restart. It is therefore written only
@@ -332,17 +328,17 @@ impl<D: Disk> QuorumLog for MetadataStore<D> {
             if sabotage::is_on(Sabotage::ForgetVote) {
                 kept.vote = None;
             }
-            self.log.set_hard_state(&encode_vote(&kept, &self.owner)).map_err(refused)?;
+            self.log.set_hard_state(&encode_vote(&kept, &self.owner)).map_err(rejected)?;
             self.hard_state = *state;
         }
-        self.log.sync().map_err(refused)
+        self.log.sync().map_err(rejected)
     }
 
     fn adopt_voters(&mut self, voters: &[BrokerId], state: &HardState) -> Result<(), AppendError> {
         self.owner.voters = voters.to_vec();
         self.hard_state = *state;
-        self.log.set_hard_state(&encode_vote(state, &self.owner)).map_err(refused)?;
-        self.log.sync().map_err(refused)
+        self.log.set_hard_state(&encode_vote(state, &self.owner)).map_err(rejected)?;
+        self.log.sync().map_err(rejected)
     }
 
     fn discard(&mut self, state: &HardState) -> Result<(), AppendError> {
@@ -351,10 +347,10 @@ impl<D: Disk> QuorumLog for MetadataStore<D> {
         let item = set_aside_shards(disk, SetAsideReason::Diverged, now).and_then(|()| {
             SetAside::create(disk, SetAsideReason::Diverged, METADATA_DIRECTORY, now)
         });
-        let item = item.map_err(io_error).map_err(refused)?;
+        let item = item.map_err(io_error).map_err(rejected)?;
         let hard_state = Some(encode_vote(state, &self.owner));
         let content = RecoveredEntries { hard_state, ..RecoveredEntries::default() };
-        self.log = EntryLog::replace(disk, METADATA_DIRECTORY, content, item).map_err(refused)?;
+        self.log = EntryLog::replace(disk, METADATA_DIRECTORY, content, item).map_err(rejected)?;
         self.hard_state = *state;
         self.snapshot_due_bytes = self.options.snapshot_bytes_min;
         Ok(())
@@ -380,7 +376,7 @@ impl<D: Disk> MetadataStore<D> {
     fn install(&mut self, snapshot: &QuorumSnapshot) -> Result<(), AppendError> {
         let data = snapshot.encode_data();
         let installed = self.log.install_snapshot(snapshot.index, snapshot.term, &data);
-        installed.map_err(refused)?;
+        installed.map_err(rejected)?;
         self.snapshot_due_bytes = self.options.snapshot_bytes_min.max(data.len() as u64);
         Ok(())
     }
@@ -407,7 +403,8 @@ impl<D: Disk> FoundLog<D> {
     fn read(disk: &D) -> Result<Self, OpenError> {
         let decode = |bytes: Option<&Bytes>| {
             let vote = bytes.map(decode_vote).transpose();
-            let vote = vote.map_err(|reason| OpenError::Entry { place: Place::HardState, reason });
+            let vote =
+                vote.map_err(|reason| OpenError::Entry { location: Location::HardState, reason });
             vote.map(Option::unzip)
         };
         let names = disk.list(METADATA_DIRECTORY).unwrap_or_default();
@@ -519,22 +516,23 @@ fn decode_log(
     let mut image = MetadataImage::default();
     let mut snapshot = None;
     if let Some(stored) = content.snapshot.clone() {
-        let place = Place::Snapshot(stored.index);
+        let location = Location::Snapshot(stored.index);
         let decoded = QuorumSnapshot::decode(stored.index, stored.term, stored.data);
-        let decoded = decoded.map_err(|reason| OpenError::Entry { place, reason })?;
-        replay(&mut image, &decoded.data, place)?;
+        let decoded = decoded.map_err(|reason| OpenError::Entry { location, reason })?;
+        replay(&mut image, &decoded.data, location)?;
         snapshot = Some(decoded);
     }
     let mut cluster_id = Some(image.cluster_id().to_owned()).filter(|id| !id.is_empty());
     let mut addresses = BTreeMap::new();
     let mut entries = Vec::new();
     for Entry { index, term, data } in content.entries.iter().cloned() {
-        let place = Place::Entry(index);
-        let payload = Payload::decode(data).map_err(|reason| OpenError::Entry { place, reason })?;
+        let location = Location::Entry(index);
+        let payload =
+            Payload::decode(data).map_err(|reason| OpenError::Entry { location, reason })?;
         // An entry that cannot be decoded is rejected now, not when it is committed.
         if let Payload::Data(data) = &payload {
             let records = decode_batch(data);
-            let records = records.map_err(|reason| OpenError::Decode { place, reason })?;
+            let records = records.map_err(|reason| OpenError::Decode { location, reason })?;
             for record in records {
                 match record {
                     MetadataRecord::ClusterId(ClusterIdRecord { id })
@@ -578,10 +576,10 @@ fn check_alone(quorum: &RecoveredQuorum, own: BrokerId) -> Result<(), OpenError>
     Err(OpenError::NotAlone { found: others.iter().map(|id| id.0).collect() })
 }
 
-fn replay(image: &mut MetadataImage, data: &[u8], place: Place) -> Result<(), OpenError> {
-    let records = decode_batch(data).map_err(|reason| OpenError::Decode { place, reason })?;
+fn replay(image: &mut MetadataImage, data: &[u8], location: Location) -> Result<(), OpenError> {
+    let records = decode_batch(data).map_err(|reason| OpenError::Decode { location, reason })?;
     let applied = image.apply_all(&records);
-    applied.map(drop).map_err(|reason| OpenError::Apply { place, reason })
+    applied.map(drop).map_err(|reason| OpenError::Apply { location, reason })
 }
 
 /// With five voters, the vote has 66 bytes.
@@ -628,7 +626,7 @@ fn check_owner(found: LogOwner, expected: &LogOwner) -> Result<LogOwner, OpenErr
     Ok(found)
 }
 
-fn refused(error: EntryLogError) -> AppendError {
+fn rejected(error: EntryLogError) -> AppendError {
     match error {
         EntryLogError::DiskFull => AppendError::Full,
         // The planner bounds a batch far below the largest entry, and indexes follow each other:

@@ -20,7 +20,7 @@ use varve_protocol::vocabulary::BrokerId;
 use varve_replication::quorum::QuorumStatus;
 use varve_runtime::{clock, with_environment};
 
-use super::handle::{Command, Shared};
+use super::handle::{Command, MetadataState};
 use super::node::{Batch, Node, QuorumTransport};
 use super::pending_heartbeats::PendingHeartbeats;
 use super::queued_change::{QueuedChange, queued_by_controller};
@@ -44,7 +44,6 @@ pub struct MetadataWriter {
     pub(super) backlog: VecDeque<Batch>,
     pub(super) node: Node,
     pub(super) transport: Arc<dyn QuorumTransport>,
-    /// The controller.
     pub(super) controller: watch::Sender<Option<BrokerId>>,
     pub(super) status: watch::Sender<Arc<QuorumStatus>>,
     pub(super) liveness: Liveness,
@@ -57,7 +56,7 @@ pub struct MetadataWriter {
     pub(super) lost: BTreeMap<BrokerId, i64>,
     /// When the last tick was seen.
     pub(super) ticked_ms: i64,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<MetadataState>,
 }
 
 impl MetadataWriter {
@@ -102,7 +101,7 @@ impl MetadataWriter {
         }
         self.publish();
         self.follow_role(now_ms);
-        self.pending_heartbeats.answer(self.node.confirmed());
+        self.pending_heartbeats.respond(self.node.confirmed());
         true
     }
 
@@ -127,12 +126,12 @@ impl MetadataWriter {
                 Command::Change(change) => changes.push(change),
                 Command::Wake => {}
                 Command::Messages(from, messages) => self.node.on_messages(from, messages),
-                Command::Heartbeat(heartbeat, answer) => {
+                Command::Heartbeat(heartbeat, response) => {
                     self.lost.remove(&heartbeat.broker);
                     let wants_shutdown = heartbeat.wants_shutdown;
-                    let (answered, change) = self.on_heartbeat(heartbeat, now_ms);
+                    let (responded, change) = self.on_heartbeat(heartbeat, now_ms);
                     own_changes.extend(change.map(queued_by_controller));
-                    self.pending_heartbeats.push(answered, wants_shutdown, answer);
+                    self.pending_heartbeats.push(responded, wants_shutdown, response);
                 }
                 Command::TransferLeadership(to) => self.node.transfer_leadership(to),
                 Command::ResignLeadership => self.node.resign_leadership(),
@@ -185,7 +184,7 @@ impl MetadataWriter {
             self.liveness.on_resigned();
         }
         if !leads {
-            self.pending_heartbeats.refuse();
+            self.pending_heartbeats.reject();
         }
         self.is_controller = leads;
     }

@@ -20,7 +20,7 @@ fn requested(fetch_offset: i64) -> RequestedPartition {
 }
 
 /// A client and the session cache of a broker. Each partition has records up to its high watermark.
-struct World {
+struct TestCache {
     cache: SessionCache,
     high_watermarks: BTreeMap<i32, i64>,
     errors: BTreeMap<i32, ErrorCode>,
@@ -32,7 +32,7 @@ struct World {
     next_id: i32,
 }
 
-impl World {
+impl TestCache {
     fn new(sessions_max: usize) -> Self {
         Self {
             cache: SessionCache::new(sessions_max, MemoryBudget::new(10 * PARTITION_BYTES)),
@@ -59,7 +59,7 @@ impl World {
 
     fn read(&mut self, session: &RequestSession, marked: &MarkedPartition) -> PartitionData {
         let watch = self.watches.entry(marked.key.partition).or_default();
-        session.keep_watch(marked.place, watch.add(session.waiter(), marked.place));
+        session.keep_watch(marked.slot, watch.add(session.waiter(), marked.slot));
         self.read.push(marked.key.partition);
         self.data(&marked.key, marked.requested)
     }
@@ -120,7 +120,7 @@ impl World {
 
 #[test]
 fn only_changed_partitions_are_returned() {
-    let mut world = World::new(10);
+    let mut world = TestCache::new(10);
     assert_eq!(world.fetch(0, 0, &[(0, 0), (1, 0), (2, 0)], &[]), Ok((1, vec![0, 1, 2])));
     assert_eq!(world.fetch(1, 1, &[], &[]), Ok((1, vec![])));
     world.advance(1, 5);
@@ -132,7 +132,7 @@ fn only_changed_partitions_are_returned() {
 
 #[test]
 fn partitions_just_returned_go_last() {
-    let mut world = World::new(10);
+    let mut world = TestCache::new(10);
     world.fetch(0, 0, &[(0, 0), (1, 0), (2, 0)], &[]).unwrap();
     for partition in 0..3 {
         world.advance(partition, 5);
@@ -144,7 +144,7 @@ fn partitions_just_returned_go_last() {
 
 #[test]
 fn an_error_and_its_end_are_reported() {
-    let mut world = World::new(10);
+    let mut world = TestCache::new(10);
     world.high_watermarks.insert(0, 5);
     world.fetch(0, 0, &[(0, 5)], &[]).unwrap();
     world.errors.insert(0, ErrorCode::NotLeaderOrFollower);
@@ -159,7 +159,7 @@ fn an_error_and_its_end_are_reported() {
 /// Otherwise each fetch would cost time for all partitions of its session.
 #[test]
 fn only_marked_partitions_are_read() {
-    let mut world = World::new(10);
+    let mut world = TestCache::new(10);
     world.fetch(0, 0, &[(0, 0), (1, 0), (2, 0)], &[]).unwrap();
     assert_eq!(world.read, [0, 1, 2]);
     world.fetch(1, 1, &[], &[]).unwrap();
@@ -179,7 +179,7 @@ fn only_marked_partitions_are_read() {
 
 #[test]
 fn a_change_during_a_fetch_is_not_lost() {
-    let mut world = World::new(10);
+    let mut world = TestCache::new(10);
     world.fetch(0, 0, &[(0, 0), (1, 0)], &[]).unwrap();
     let request = |epoch, partitions| SessionRequest {
         id: 1,
@@ -229,7 +229,7 @@ fn a_partition_is_idle_only_without_anything_to_return() {
 
 #[test]
 fn ids_and_epochs_are_checked() {
-    let mut world = World::new(10);
+    let mut world = TestCache::new(10);
     world.fetch(0, 0, &[(0, 0)], &[]).unwrap();
     assert_eq!(world.fetch(9, 1, &[], &[]), Err(ErrorCode::FetchSessionIdNotFound));
     assert_eq!(world.fetch(1, 2, &[], &[]), Err(ErrorCode::InvalidFetchSessionEpoch));
@@ -243,13 +243,13 @@ fn ids_and_epochs_are_checked() {
         partitions: Vec::new(),
         forgotten: Vec::new(),
     };
-    let refused = world.cache.resolve(by_id, 0).map(|_| ());
-    assert_eq!(refused, Err(ErrorCode::FetchSessionTopicIdError));
+    let rejected = world.cache.resolve(by_id, 0).map(|_| ());
+    assert_eq!(rejected, Err(ErrorCode::FetchSessionTopicIdError));
 }
 
 #[test]
 fn the_final_epoch_and_the_last_partition_end_a_session() {
-    let mut world = World::new(10);
+    let mut world = TestCache::new(10);
     world.fetch(0, 0, &[(0, 0)], &[]).unwrap();
     assert_eq!(world.fetch(1, -1, &[(0, 0)], &[]), Ok((0, vec![0])));
     assert_eq!(world.fetch(1, 1, &[], &[]), Err(ErrorCode::FetchSessionIdNotFound));
@@ -264,7 +264,7 @@ fn the_final_epoch_and_the_last_partition_end_a_session() {
 
 #[test]
 fn a_full_cache_evicts_only_idle_or_small_and_old_sessions() {
-    let mut world = World::new(2);
+    let mut world = TestCache::new(2);
     world.fetch(0, 0, &[(0, 0)], &[]).unwrap();
     world.fetch(0, 0, &[(0, 0), (1, 0)], &[]).unwrap();
     // Both sessions are too new to evict, so there is no new session.
@@ -287,7 +287,7 @@ fn a_full_cache_evicts_only_idle_or_small_and_old_sessions() {
 /// number of sessions was limited.
 #[test]
 fn session_size_is_bounded_by_memory() {
-    let mut world = World::new(100);
+    let mut world = TestCache::new(100);
     let all: Vec<(i32, i64)> = (0..8).map(|partition| (partition, 0)).collect();
     assert_eq!(world.fetch(0, 0, &all[..6], &[]).map(|(id, _)| id), Ok(1));
     assert_eq!(world.fetch(0, 0, &all[..5], &[]).map(|(id, _)| id), Ok(0));

@@ -5,19 +5,19 @@ use varve_storage::{Doubt, list_set_aside};
 
 use super::*;
 
-impl World {
+impl ShardCluster {
     /// All replicas have a committed record. Only broker 1 has two more.
     fn with_longer_log() -> Self {
-        let mut world = Self::new();
-        world.min_in_sync = 2;
-        world.produce(1, NOBODY, Acks::All, "a");
-        world.node(1).commit();
-        world.catch_up(2);
-        world.catch_up(3);
-        world.produce(1, NOBODY, Acks::All, "b");
-        world.produce(1, NOBODY, Acks::All, "c");
-        world.node(1).commit();
-        world
+        let mut cluster = Self::new();
+        cluster.min_in_sync = 2;
+        cluster.produce(1, NOBODY, Acks::All, "a");
+        cluster.node(1).commit();
+        cluster.catch_up(2);
+        cluster.catch_up(3);
+        cluster.produce(1, NOBODY, Acks::All, "b");
+        cluster.produce(1, NOBODY, Acks::All, "c");
+        cluster.node(1).commit();
+        cluster
     }
 
     /// Restarts a broker. It has no role afterwards.
@@ -34,7 +34,7 @@ impl World {
             (self.leader_epoch + 1, self.partition_epoch + 1);
         let (role, now_ms) = (PartitionRole { leader: None, ..self.role(&[]) }, self.now_ms);
         for node in self.nodes.values_mut() {
-            node.command(Command::SetRoles { roles: vec![role.clone()], answer: NOBODY }, now_ms);
+            node.command(Command::SetRoles { roles: vec![role.clone()], response: NOBODY }, now_ms);
         }
     }
 
@@ -62,52 +62,53 @@ impl World {
 
 #[test]
 fn replicas_report_their_logs_until_there_is_a_leader() {
-    let mut world = World::with_longer_log();
-    world.restart(2);
-    world.nodes.insert(3, Node::new(3, SimDisk::new(9)));
-    world.lose_leader();
-    assert_eq!(world.report(1), Some((LogState::KeptRunning, 3, 0)));
-    assert_eq!(world.report(2), Some((LogState::Intact, 1, 0)));
-    assert_eq!(world.report(3), Some((LogState::Damaged, 0, 0)));
-    world.tick(700);
-    assert_eq!(world.report(2), Some((LogState::Intact, 1, 700)));
-    world.elect(1, &[1]);
-    world.tick(700);
-    assert_eq!(world.report(2), None);
+    let mut cluster = ShardCluster::with_longer_log();
+    cluster.restart(2);
+    cluster.nodes.insert(3, Node::new(3, SimDisk::new(9)));
+    cluster.lose_leader();
+    assert_eq!(cluster.report(1), Some((LogState::KeptRunning, 3, 0)));
+    assert_eq!(cluster.report(2), Some((LogState::Intact, 1, 0)));
+    assert_eq!(cluster.report(3), Some((LogState::Damaged, 0, 0)));
+    cluster.tick(700);
+    assert_eq!(cluster.report(2), Some((LogState::Intact, 1, 700)));
+    cluster.elect(1, &[1]);
+    cluster.tick(700);
+    assert_eq!(cluster.report(2), None);
 }
 
 /// Raft's figure 8. Logs were ranked by their last records, so an old copy with an uncommitted
 /// record of epoch 2 beat the replicas that had committed records of epoch 1 in epoch 3.
 #[test]
 fn records_that_a_later_leader_commits_outrank_an_old_copy() {
-    let mut world = World::with_longer_log();
+    let mut cluster = ShardCluster::with_longer_log();
     // A checkpoint ends the doubt of the new logs.
-    world.nodes.values_mut().for_each(|node| node.maintain(0));
-    world.elect(2, &[1, 2, 3]);
-    world.produce(2, NOBODY, Acks::All, "uncommitted");
-    world.node(2).commit();
-    world.elect(1, &[1, 3]);
-    world.fetch(3);
-    world.deliver_progress(3);
-    while let Some(job) = world.node(3).core.poll_commit() {
-        world.node(3).drain();
-        assert!(world.node(3).progress.is_empty(), "the follower has not stored the epoch");
-        world.node(3).core.on_committed(job.run());
+    cluster.nodes.values_mut().for_each(|node| node.maintain(0));
+    cluster.elect(2, &[1, 2, 3]);
+    cluster.produce(2, NOBODY, Acks::All, "uncommitted");
+    cluster.node(2).commit();
+    cluster.elect(1, &[1, 3]);
+    cluster.fetch(3);
+    cluster.deliver_progress(3);
+    while let Some(job) = cluster.node(3).core.poll_commit() {
+        cluster.node(3).drain();
+        assert!(cluster.node(3).progress.is_empty(), "the follower has not stored the epoch");
+        cluster.node(3).core.on_committed(job.run());
     }
-    world.catch_up(3);
-    let high_watermark = |world: &mut World| world.node(1).core.high_watermark(&TIP).unwrap().0;
-    assert_eq!(high_watermark(&mut world), 1, "the leader has not stored the epoch");
-    world.node(1).commit();
-    assert_eq!(high_watermark(&mut world), 3);
+    cluster.catch_up(3);
+    let high_watermark =
+        |cluster: &mut ShardCluster| cluster.node(1).core.high_watermark(&TIP).unwrap().0;
+    assert_eq!(high_watermark(&mut cluster), 1, "the leader has not stored the epoch");
+    cluster.node(1).commit();
+    assert_eq!(high_watermark(&mut cluster), 3);
 
     // The first start reads the journal, the second one the checkpoint.
     for _ in 0..2 {
         for id in 1..=3 {
-            let disk = world.nodes.remove(&id).unwrap().disk;
-            world.nodes.insert(id, Node::new(id, disk));
+            let disk = cluster.nodes.remove(&id).unwrap().disk;
+            cluster.nodes.insert(id, Node::new(id, disk));
         }
-        world.lose_leader();
-        let [leader, old_copy, follower] = [1, 2, 3].map(|id| world.reported_end(id));
+        cluster.lose_leader();
+        let [leader, old_copy, follower] = [1, 2, 3].map(|id| cluster.reported_end(id));
         assert!(leader.is_after(old_copy));
         assert!(follower.is_after(old_copy));
     }
@@ -115,100 +116,100 @@ fn records_that_a_later_leader_commits_outrank_an_old_copy() {
 
 #[test]
 fn replicas_keep_their_rank_during_an_undecided_election() {
-    let mut world = World::with_longer_log();
-    world.elect_shorter_log();
-    world.node(2).commit();
-    world.catch_up(3);
-    let elected = world.recovery.unwrap().log_end.unwrap();
+    let mut cluster = ShardCluster::with_longer_log();
+    cluster.elect_shorter_log();
+    cluster.node(2).commit();
+    cluster.catch_up(3);
+    let elected = cluster.recovery.unwrap().log_end.unwrap();
     // A longer log takes over.
     let log_end = Some(LogEnd { offset: Offset(3), ..elected });
-    world.recovery = world.recovery.map(|recovery| Recovery { log_end, ..recovery });
-    world.lose_leader();
-    assert_eq!([2, 3].map(|id| world.reported_end(id)), [elected; 2]);
+    cluster.recovery = cluster.recovery.map(|recovery| Recovery { log_end, ..recovery });
+    cluster.lose_leader();
+    assert_eq!([2, 3].map(|id| cluster.reported_end(id)), [elected; 2]);
 }
 
 #[test]
 fn doubt_lasts_through_restarts_until_the_replica_is_in_sync() {
-    let mut world = World::with_longer_log();
-    let doubt = |world: &mut World| world.node(3).core.doubt(&TIP);
-    world.nodes.insert(3, Node::new(3, SimDisk::new(9)));
-    world.assign(&[1, 2]);
-    world.catch_up(3);
-    world.restart(3);
-    world.assign(&[1, 2]);
-    assert_eq!(doubt(&mut world), Some(Doubt::Damaged));
-    world.assign(&[1, 2, 3]);
-    assert_eq!(doubt(&mut world), None);
+    let mut cluster = ShardCluster::with_longer_log();
+    let doubt = |cluster: &mut ShardCluster| cluster.node(3).core.doubt(&TIP);
+    cluster.nodes.insert(3, Node::new(3, SimDisk::new(9)));
+    cluster.assign(&[1, 2]);
+    cluster.catch_up(3);
+    cluster.restart(3);
+    cluster.assign(&[1, 2]);
+    assert_eq!(doubt(&mut cluster), Some(Doubt::Damaged));
+    cluster.assign(&[1, 2, 3]);
+    assert_eq!(doubt(&mut cluster), None);
 }
 
 /// Regression: an old copy fetched a part of what it lacked, and later led as an intact replica.
 #[test]
 fn an_eligible_replica_that_lacks_committed_records_is_in_doubt() {
-    let mut world = World::with_longer_log();
-    world.nodes.values_mut().for_each(|node| node.maintain(0));
-    let old_copies = [2, 3].map(|id| world.node(id).disk.after_kill());
-    world.catch_up(2);
-    world.catch_up(3);
-    world.produce(1, NOBODY, Acks::All, "uncommitted");
-    world.node(1).commit();
-    let state_after_fetch = |world: &mut World, id| {
-        world.elect(1, &[1]);
-        world.fetch(id);
-        world.node(id).commit();
-        world.restart(id);
-        world.lose_leader();
-        world.report(id).unwrap().0
+    let mut cluster = ShardCluster::with_longer_log();
+    cluster.nodes.values_mut().for_each(|node| node.maintain(0));
+    let old_copies = [2, 3].map(|id| cluster.node(id).disk.after_kill());
+    cluster.catch_up(2);
+    cluster.catch_up(3);
+    cluster.produce(1, NOBODY, Acks::All, "uncommitted");
+    cluster.node(1).commit();
+    let state_after_fetch = |cluster: &mut ShardCluster, id| {
+        cluster.elect(1, &[1]);
+        cluster.fetch(id);
+        cluster.node(id).commit();
+        cluster.restart(id);
+        cluster.lose_leader();
+        cluster.report(id).unwrap().0
     };
-    (world.elr, world.fetch_bytes_max) = (vec![BrokerId(2)], 1);
-    world.restart(2);
-    assert_eq!(state_after_fetch(&mut world, 2), LogState::Intact);
+    (cluster.elr, cluster.fetch_bytes_max) = (vec![BrokerId(2)], 1);
+    cluster.restart(2);
+    assert_eq!(state_after_fetch(&mut cluster, 2), LogState::Intact);
     for (id, disk) in (2..).zip(old_copies) {
-        world.nodes.insert(id, Node::new(id, disk));
+        cluster.nodes.insert(id, Node::new(id, disk));
     }
-    assert_eq!(state_after_fetch(&mut world, 2), LogState::Damaged);
-    assert_eq!(state_after_fetch(&mut world, 3), LogState::Intact, "it was only behind");
+    assert_eq!(state_after_fetch(&mut cluster, 2), LogState::Damaged);
+    assert_eq!(state_after_fetch(&mut cluster, 3), LogState::Intact, "it was only behind");
 }
 
 #[test]
 fn a_better_log_that_missed_the_election_is_reported_and_not_truncated() {
-    let mut world = World::with_longer_log();
-    world.elect_shorter_log();
-    world.catch_up(1);
-    assert_eq!(world.node(1).log().len(), 3);
-    assert_eq!(world.report(1), Some((LogState::KeptRunning, 3, 0)));
-    assert_eq!(world.report(3), None);
+    let mut cluster = ShardCluster::with_longer_log();
+    cluster.elect_shorter_log();
+    cluster.catch_up(1);
+    assert_eq!(cluster.node(1).log().len(), 3);
+    assert_eq!(cluster.report(1), Some((LogState::KeptRunning, 3, 0)));
+    assert_eq!(cluster.report(3), None);
 
     // The partition can commit again, so the election is final.
-    world.recovery = world.recovery.map(|recovery| Recovery { log_end: None, ..recovery });
-    world.assign(&[2, 3]);
-    world.catch_up(1);
-    assert_eq!((world.node(1).log().len(), world.set_aside_count(1)), (1, 1));
+    cluster.recovery = cluster.recovery.map(|recovery| Recovery { log_end: None, ..recovery });
+    cluster.assign(&[2, 3]);
+    cluster.catch_up(1);
+    assert_eq!((cluster.node(1).log().len(), cluster.set_aside_count(1)), (1, 1));
 }
 
 #[test]
 fn records_after_an_undecided_election_do_not_make_a_log_better() {
-    let mut world = World::with_longer_log();
-    world.elect_shorter_log();
-    world.produce(2, NOBODY, Acks::Leader, "uncommitted");
-    world.lose_leader();
-    assert_eq!(world.report(2), Some((LogState::KeptRunning, 1, 0)));
+    let mut cluster = ShardCluster::with_longer_log();
+    cluster.elect_shorter_log();
+    cluster.produce(2, NOBODY, Acks::Leader, "uncommitted");
+    cluster.lose_leader();
+    assert_eq!(cluster.report(2), Some((LogState::KeptRunning, 1, 0)));
 }
 
 #[test]
 fn a_follower_keeps_committed_records_after_a_clean_election() {
-    let mut world = World::with_longer_log();
-    world.assign(&[1, 3]);
-    world.catch_up(3);
-    world.elect(2, &[2]);
-    world.catch_up(1);
-    assert_eq!(world.node(1).log().len(), 3);
-    assert!(world.output(1).contains("the leader lacks the committed records from offset 1"));
+    let mut cluster = ShardCluster::with_longer_log();
+    cluster.assign(&[1, 3]);
+    cluster.catch_up(3);
+    cluster.elect(2, &[2]);
+    cluster.catch_up(1);
+    assert_eq!(cluster.node(1).log().len(), 3);
+    assert!(cluster.output(1).contains("the leader lacks the committed records from offset 1"));
 }
 
 #[test]
 fn uncommitted_records_are_deleted_after_a_clean_election() {
-    let mut world = World::with_longer_log();
-    world.elect(2, &[2, 3]);
-    world.catch_up(1);
-    assert_eq!((world.node(1).log().len(), world.set_aside_count(1)), (1, 0));
+    let mut cluster = ShardCluster::with_longer_log();
+    cluster.elect(2, &[2, 3]);
+    cluster.catch_up(1);
+    assert_eq!((cluster.node(1).log().len(), cluster.set_aside_count(1)), (1, 0));
 }

@@ -6,31 +6,31 @@ use super::*;
 /// acknowledgements, and the follower fetches them again.
 #[test]
 fn a_follower_that_lost_its_tail_fetches_it_again() {
-    let mut world = World::new();
-    world.produce(1, 7, Acks::All, "one");
-    world.node(1).commit();
-    world.catch_up(2);
-    world.catch_up(3);
-    world.produce(1, 8, Acks::All, "two");
-    world.node(1).commit();
-    world.fetch(3);
-    assert_eq!(world.node(3).log().len(), 2);
-    let disk = world.node(3).disk.after_power_cut(1);
-    world.nodes.insert(3, Node::new(3, disk));
-    assert!(!world.node(3).log().is_empty());
-    world.assign(&[1, 2, 3]);
-    world.catch_up(3);
-    assert_eq!(world.node(3).log(), [(0, 1), (1, 1)]);
-    world.output(1);
-    world.catch_up(2);
-    assert_eq!(world.output(1), "hw=2 8:1");
+    let mut cluster = ShardCluster::new();
+    cluster.produce(1, 7, Acks::All, "one");
+    cluster.node(1).commit();
+    cluster.catch_up(2);
+    cluster.catch_up(3);
+    cluster.produce(1, 8, Acks::All, "two");
+    cluster.node(1).commit();
+    cluster.fetch(3);
+    assert_eq!(cluster.node(3).log().len(), 2);
+    let disk = cluster.node(3).disk.after_power_cut(1);
+    cluster.nodes.insert(3, Node::new(3, disk));
+    assert!(!cluster.node(3).log().is_empty());
+    cluster.assign(&[1, 2, 3]);
+    cluster.catch_up(3);
+    assert_eq!(cluster.node(3).log(), [(0, 1), (1, 1)]);
+    cluster.output(1);
+    cluster.catch_up(2);
+    assert_eq!(cluster.output(1), "hw=2 8:1");
 }
 
 #[test]
-fn corrupt_batches_are_refused() {
-    let mut world = World::new();
-    world.produce(1, 7, Acks::Leader, "one");
-    let mut records = BytesMut::from(&world.node(1).bytes(Offset(0))[..]);
+fn corrupt_batches_are_rejected() {
+    let mut cluster = ShardCluster::new();
+    cluster.produce(1, 7, Acks::Leader, "one");
+    let mut records = BytesMut::from(&cluster.node(1).bytes(Offset(0))[..]);
     let last = records.len() - 1;
     records[last] ^= 1;
     let fetched = Fetched::Records {
@@ -42,11 +42,11 @@ fn corrupt_batches_are_refused() {
     };
     let leader_epoch = LeaderEpoch(1);
     let append = ReplicaAppend { partition: TIP, leader_epoch, fetch_offset: Offset(0), fetched };
-    world.node(2).command(Command::ReplicaAppend { appends: vec![append], answer: 99 }, 0);
-    assert!(world.output(2).starts_with("corrupt records from the leader"));
-    assert!(world.node(2).log().is_empty());
-    world.catch_up(2);
-    assert_eq!(world.node(2).log(), [(0, 1)]);
+    cluster.node(2).command(Command::ReplicaAppend { appends: vec![append], response: 99 }, 0);
+    assert!(cluster.output(2).starts_with("corrupt records from the leader"));
+    assert!(cluster.node(2).log().is_empty());
+    cluster.catch_up(2);
+    assert_eq!(cluster.node(2).log(), [(0, 1)]);
 }
 
 #[test]
@@ -56,10 +56,10 @@ fn many_roles_come_in_one_command() {
     let config = Arc::new(LogConfig::default());
     let count = 300;
     let logs = (0..count).map(|index| NewLog { partition: tp(index), config: config.clone() });
-    node.command(Command::Create { logs: logs.collect(), answer: NOBODY }, 0);
+    node.command(Command::Create { logs: logs.collect(), response: NOBODY }, 0);
     let role = |index| PartitionRole::single_replica(tp(index), BrokerId(1), LeaderEpoch(0));
     let roles = (0..count).map(role).collect();
-    node.command(Command::SetRoles { roles, answer: NOBODY }, 0);
+    node.command(Command::SetRoles { roles, response: NOBODY }, 0);
     let is_led = |index| node.core.role(&tp(index)).unwrap().name == ReplicaRole::Leader;
     assert!((0..count).all(is_led));
 }
@@ -69,57 +69,57 @@ fn many_roles_come_in_one_command() {
 /// is not in the ISR.
 #[test]
 fn progress_reported_too_early_is_repeated() {
-    let mut world = World::new();
-    world.elect(1, &[1, 2]);
-    world.produce(1, 7, Acks::All, "one");
-    world.node(1).commit();
-    world.catch_up(2);
-    world.fetch(3);
-    world.node(3).commit();
-    world.fetch(3);
-    world.node(3).progress.clear();
-    assert_eq!(world.grant(), "", "what it said is lost");
-    world.tick(1_000);
-    assert!(world.node(2).progress.is_empty(), "who is in sync need not");
-    world.deliver_progress(3);
-    assert_eq!(world.grant(), "1,2,3");
+    let mut cluster = ShardCluster::new();
+    cluster.elect(1, &[1, 2]);
+    cluster.produce(1, 7, Acks::All, "one");
+    cluster.node(1).commit();
+    cluster.catch_up(2);
+    cluster.fetch(3);
+    cluster.node(3).commit();
+    cluster.fetch(3);
+    cluster.node(3).progress.clear();
+    assert_eq!(cluster.grant(), "", "what it said is lost");
+    cluster.tick(1_000);
+    assert!(cluster.node(2).progress.is_empty(), "who is in sync need not");
+    cluster.deliver_progress(3);
+    assert_eq!(cluster.grant(), "1,2,3");
 }
 
 /// The periodic checks skip partitions in which nothing can happen without a change.
 #[test]
 fn a_partition_that_was_idle_is_checked_after_a_change() {
-    let mut world = World::new();
-    world.produce(1, NOBODY, Acks::Leader, "one");
-    world.node(1).commit();
-    world.catch_up(2);
-    world.catch_up(3);
-    let unsettled = |world: &mut World| -> Vec<i32> {
-        (1..=3).filter(|id| !world.node(*id).core.unsettled().is_empty()).collect()
+    let mut cluster = ShardCluster::new();
+    cluster.produce(1, NOBODY, Acks::Leader, "one");
+    cluster.node(1).commit();
+    cluster.catch_up(2);
+    cluster.catch_up(3);
+    let unsettled = |cluster: &mut ShardCluster| -> Vec<i32> {
+        (1..=3).filter(|id| !cluster.node(*id).core.unsettled().is_empty()).collect()
     };
-    assert!(unsettled(&mut world).is_empty());
-    world.tick(10_000);
-    assert!(world.node(1).proposals.is_empty(), "idle followers stay in sync");
-    world.produce(1, NOBODY, Acks::Leader, "two");
-    world.node(1).commit();
-    world.catch_up(2);
-    world.tick(500);
-    assert_eq!(world.grant(), "1,2");
-    world.assign(&[1, 2]);
-    assert_eq!(unsettled(&mut world), [1, 3], "follower 3 may join again");
-    world.catch_up(3);
-    assert_eq!(world.grant(), "1,2,3");
-    world.assign(&[1, 2, 3]);
-    assert!(unsettled(&mut world).is_empty());
+    assert!(unsettled(&mut cluster).is_empty());
+    cluster.tick(10_000);
+    assert!(cluster.node(1).proposals.is_empty(), "idle followers stay in sync");
+    cluster.produce(1, NOBODY, Acks::Leader, "two");
+    cluster.node(1).commit();
+    cluster.catch_up(2);
+    cluster.tick(500);
+    assert_eq!(cluster.grant(), "1,2");
+    cluster.assign(&[1, 2]);
+    assert_eq!(unsettled(&mut cluster), [1, 3], "follower 3 may join again");
+    cluster.catch_up(3);
+    assert_eq!(cluster.grant(), "1,2,3");
+    cluster.assign(&[1, 2, 3]);
+    assert!(unsettled(&mut cluster).is_empty());
 }
 
 #[test]
 fn a_deleted_partition_is_not_checked() {
-    let mut world = World::new();
-    world.tick(500);
-    assert_eq!(world.node(1).core.unsettled(), [TIP], "no follower has fetched yet");
+    let mut cluster = ShardCluster::new();
+    cluster.tick(500);
+    assert_eq!(cluster.node(1).core.unsettled(), [TIP], "no follower has fetched yet");
     let partitions = vec![TIP];
-    world.node(1).command(Command::Delete { partitions, answer: NOBODY }, 500);
-    assert!(world.node(1).core.unsettled().is_empty());
-    world.tick(10_000);
-    assert!(world.node(1).proposals.is_empty());
+    cluster.node(1).command(Command::Delete { partitions, response: NOBODY }, 500);
+    assert!(cluster.node(1).core.unsettled().is_empty());
+    cluster.tick(10_000);
+    assert!(cluster.node(1).proposals.is_empty());
 }

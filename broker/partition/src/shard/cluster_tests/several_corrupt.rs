@@ -26,7 +26,7 @@ fn segment_path(disk: &SimDisk, base: i64) -> String {
 
 /// The replicas, and the part of the controller that changes the ISR.
 struct Cluster {
-    world: World,
+    cluster: ShardCluster,
     isr: Vec<i32>,
     /// The bytes of all batches.
     expected: Bytes,
@@ -37,19 +37,23 @@ impl Cluster {
     /// All replicas have all records, in segments of four batches. Two leaders wrote them.
     fn new(seed: u64) -> Self {
         let random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-        let mut it =
-            Self { world: World::new(), isr: vec![1, 2, 3], expected: Bytes::new(), random };
+        let mut it = Self {
+            cluster: ShardCluster::new(),
+            isr: vec![1, 2, 3],
+            expected: Bytes::new(),
+            random,
+        };
         it.configure();
         for number in 0..RECORDS {
             let leader = if number < 10 { 1 } else { 2 };
             if number == 10 {
-                it.world.elect(leader, &[1, 2, 3]);
+                it.cluster.elect(leader, &[1, 2, 3]);
             }
-            it.world.produce(leader, NOBODY, Acks::Leader, &format!("{number:05}").repeat(1_000));
-            it.world.node(leader).commit();
-            (1..=3).filter(|id| *id != leader).for_each(|id| it.world.catch_up(id));
+            it.cluster.produce(leader, NOBODY, Acks::Leader, &format!("{number:05}").repeat(1_000));
+            it.cluster.node(leader).commit();
+            (1..=3).filter(|id| *id != leader).for_each(|id| it.cluster.catch_up(id));
         }
-        it.expected = it.world.node(1).bytes(Offset(0));
+        it.expected = it.cluster.node(1).bytes(Offset(0));
         it
     }
 
@@ -62,16 +66,16 @@ impl Cluster {
 
     fn configure(&mut self) {
         let config = Arc::new(LogConfig { segment_bytes: 25_000, ..LogConfig::default() });
-        for node in self.world.nodes.values_mut() {
+        for node in self.cluster.nodes.values_mut() {
             let configs = vec![(TIP, Arc::clone(&config))];
-            node.command(Command::SetConfig { configs, answer: NOBODY }, 0);
+            node.command(Command::SetConfig { configs, response: NOBODY }, 0);
         }
     }
 
     /// Shuts all replicas down, corrupts their files, and starts them with one of them in the ISR.
     fn restart_with(&mut self, faults: &[Fault]) {
         let mut disks = BTreeMap::new();
-        for (id, mut node) in std::mem::take(&mut self.world.nodes) {
+        for (id, mut node) in std::mem::take(&mut self.cluster.nodes) {
             for round in 1..=3 {
                 let now = Now { wall: TimestampMs(2_000), monotonic_ms: round * 20_000 };
                 for job in node.core.poll_maintenance(now) {
@@ -101,11 +105,11 @@ impl Cluster {
             }
         }
         let start = |(id, disk): (i32, SimDisk)| (id, Node::new(id, disk));
-        self.world.nodes = disks.into_iter().map(start).collect();
+        self.cluster.nodes = disks.into_iter().map(start).collect();
         self.configure();
         let leader = i32::try_from(1 + self.below(3)).unwrap();
         self.elect(leader, vec![leader]);
-        self.world.fetch_bytes_max = 1 + self.below(20_000);
+        self.cluster.fetch_bytes_max = 1 + self.below(20_000);
     }
 
     fn inject(&self, disk: &SimDisk, base: i64, fault: Fault, number: usize) {
@@ -129,36 +133,36 @@ impl Cluster {
     }
 
     fn elect(&mut self, leader: i32, isr: Vec<i32>) {
-        self.world.elect(leader, &isr);
+        self.cluster.elect(leader, &isr);
         self.isr = isr;
     }
 
     /// Each replica reads a random batch, as the scrubber does, and fetches once.
     fn step(&mut self) {
-        self.world.tick(100);
+        self.cluster.tick(100);
         for id in 1..=3 {
             let offset = Offset(self.below(usize::try_from(RECORDS).unwrap()).try_into().unwrap());
-            let now_ms = self.world.now_ms;
-            let _ = self.world.node(id).read_and_report(offset, 1, now_ms);
-            self.world.node(id).maintain(now_ms);
-            if self.world.node(id).position.is_some() {
-                self.world.fetch(id);
+            let now_ms = self.cluster.now_ms;
+            let _ = self.cluster.node(id).read_and_report(offset, 1, now_ms);
+            self.cluster.node(id).maintain(now_ms);
+            if self.cluster.node(id).position.is_some() {
+                self.cluster.fetch(id);
             }
             assert_eq!(self.log_end(id), Offset(RECORDS), "a repair never truncates");
-            self.world.node(id).commit();
-            self.world.deliver_progress(id);
+            self.cluster.node(id).commit();
+            self.cluster.deliver_progress(id);
             self.decide(id);
         }
     }
 
     fn log_end(&mut self, id: i32) -> Offset {
-        self.world.node(id).core.reader(&TIP).unwrap().log_end()
+        self.cluster.node(id).core.reader(&TIP).unwrap().log_end()
     }
 
     /// Accepts the current ISR proposal of a replica.
     fn decide(&mut self, id: i32) {
-        let (leader, partition_epoch) = (self.world.leader, self.world.partition_epoch);
-        let proposals = std::mem::take(&mut self.world.node(id).proposals);
+        let (leader, partition_epoch) = (self.cluster.leader, self.cluster.partition_epoch);
+        let proposals = std::mem::take(&mut self.cluster.node(id).proposals);
         let can_lead = |it: &&ProposedIsr| !it.isr.is_empty();
         let Some(proposal) =
             proposals.iter().filter(can_lead).find(|it| it.partition_epoch == partition_epoch)
@@ -167,7 +171,7 @@ impl Cluster {
         };
         let isr: Vec<i32> = proposal.isr.keys().map(|id| id.0).collect();
         if isr.contains(&id) {
-            self.world.assign(&isr);
+            self.cluster.assign(&isr);
             self.isr = isr;
         } else {
             self.elect(if leader == id { isr[0] } else { leader }, isr);
@@ -177,7 +181,7 @@ impl Cluster {
     fn is_repaired(&self) -> bool {
         let has_all =
             |node: &Node| node.read(Offset(0), usize::MAX).is_ok_and(|all| all == self.expected);
-        self.isr.len() == 3 && self.world.nodes.values().all(has_all)
+        self.isr.len() == 3 && self.cluster.nodes.values().all(has_all)
     }
 
     /// Returns whether all replicas are repaired in time.

@@ -9,7 +9,7 @@ use super::*;
 const PRODUCER: ProducerId = ProducerId(5);
 const EPOCH: ProducerEpoch = ProducerEpoch(0);
 
-impl World {
+impl ShardCluster {
     /// Appends the first record of a transaction to the leader's log.
     fn begin_transaction(&mut self) {
         let mut builder = BatchBuilder::new(Compression::None);
@@ -45,7 +45,7 @@ impl World {
         let (leader, now_ms) = (self.leader, self.now_ms);
         let deadline_ms = now_ms + 10_000;
         let command =
-            Command::Append { items, origin, acks: Acks::Leader, deadline_ms, answer: NOBODY };
+            Command::Append { items, origin, acks: Acks::Leader, deadline_ms, response: NOBODY };
         self.node(leader).command(command, now_ms);
         self.node(leader).commit();
     }
@@ -69,55 +69,55 @@ impl World {
 /// A marker ends the transaction once it is committed. Another leader may not have it before.
 #[test]
 fn a_transaction_is_unstable_until_its_marker_is_committed() {
-    let mut world = World::new();
-    world.elect(1, &[1, 2]);
-    world.produce(1, NOBODY, Acks::Leader, "not transactional");
-    world.begin_transaction();
-    world.catch_up(2);
-    assert_eq!(world.stable(1), (1, 2));
-    world.abort_transaction();
-    assert_eq!(world.stable(1), (1, 2));
-    world.catch_up(2);
-    assert_eq!(world.stable(1), (3, 3));
-    assert_eq!(world.stable(2), (1, 2));
+    let mut cluster = ShardCluster::new();
+    cluster.elect(1, &[1, 2]);
+    cluster.produce(1, NOBODY, Acks::Leader, "not transactional");
+    cluster.begin_transaction();
+    cluster.catch_up(2);
+    assert_eq!(cluster.stable(1), (1, 2));
+    cluster.abort_transaction();
+    assert_eq!(cluster.stable(1), (1, 2));
+    cluster.catch_up(2);
+    assert_eq!(cluster.stable(1), (3, 3));
+    assert_eq!(cluster.stable(2), (1, 2));
     // The follower receives the new high watermark.
-    world.fetch(2);
-    assert_eq!(world.stable(2), (3, 3));
-    assert_eq!(world.aborted(1), [(PRODUCER.0, 1, 2)]);
-    assert_eq!(world.aborted(2), world.aborted(1));
+    cluster.fetch(2);
+    assert_eq!(cluster.stable(2), (3, 3));
+    assert_eq!(cluster.aborted(1), [(PRODUCER.0, 1, 2)]);
+    assert_eq!(cluster.aborted(2), cluster.aborted(1));
 }
 
 #[test]
 fn an_open_transaction_survives_a_restart() {
-    let mut world = World::new();
-    world.elect(1, &[1]);
-    world.produce(1, NOBODY, Acks::Leader, "not transactional");
-    world.begin_transaction();
-    assert_eq!(world.stable(1), (1, 2));
-    let disk = world.node(1).disk.after_kill();
-    world.nodes.insert(1, Node::new(1, disk));
-    world.assign(&[1]);
-    assert_eq!(world.stable(1), (1, 2));
+    let mut cluster = ShardCluster::new();
+    cluster.elect(1, &[1]);
+    cluster.produce(1, NOBODY, Acks::Leader, "not transactional");
+    cluster.begin_transaction();
+    assert_eq!(cluster.stable(1), (1, 2));
+    let disk = cluster.node(1).disk.after_kill();
+    cluster.nodes.insert(1, Node::new(1, disk));
+    cluster.assign(&[1]);
+    assert_eq!(cluster.stable(1), (1, 2));
 }
 
 /// Kafka deletes up to the high watermark, too.
 #[test]
 fn records_of_an_open_transaction_can_be_deleted() {
     for before in [None, Some(Offset(2))] {
-        let mut world = World::new();
-        world.elect(1, &[1]);
-        world.produce(1, NOBODY, Acks::Leader, "not transactional");
-        world.begin_transaction();
-        assert_eq!(world.stable(1), (1, 2));
-        world.output(1);
-        let now_ms = world.now_ms;
+        let mut cluster = ShardCluster::new();
+        cluster.elect(1, &[1]);
+        cluster.produce(1, NOBODY, Acks::Leader, "not transactional");
+        cluster.begin_transaction();
+        assert_eq!(cluster.stable(1), (1, 2));
+        cluster.output(1);
+        let now_ms = cluster.now_ms;
         let deadline_ms = now_ms + 10_000;
-        let command = Command::DeleteRecords { partition: TIP, before, deadline_ms, answer: 9 };
-        world.node(1).command(command, now_ms);
-        assert_eq!(world.output(1), "9:start=2");
-        assert_eq!(world.stable(1), (2, 2));
-        world.abort_transaction();
-        assert_eq!(world.stable(1), (3, 3));
-        assert_eq!(world.aborted(1), [(PRODUCER.0, 1, 2)]);
+        let command = Command::DeleteRecords { partition: TIP, before, deadline_ms, response: 9 };
+        cluster.node(1).command(command, now_ms);
+        assert_eq!(cluster.output(1), "9:start=2");
+        assert_eq!(cluster.stable(1), (2, 2));
+        cluster.abort_transaction();
+        assert_eq!(cluster.stable(1), (3, 3));
+        assert_eq!(cluster.aborted(1), [(PRODUCER.0, 1, 2)]);
     }
 }

@@ -15,17 +15,17 @@ impl<D: Disk, A> ShardCore<D, A> {
         tp: &TopicIdPartition,
         before: Option<Offset>,
         deadline_ms: i64,
-        answer: A,
+        response: A,
     ) {
         match self.delete_records(tp, before) {
             Ok((leader_epoch, log_start)) => {
                 let partition = *tp;
                 self.effects.push(Effect::LogStartAdvanced { partition });
                 let deletion =
-                    PendingDeletion { partition, leader_epoch, log_start, deadline_ms, answer };
+                    PendingDeletion { partition, leader_epoch, log_start, deadline_ms, response };
                 self.deletions.push(deletion);
             }
-            Err(error) => self.answer(answer, Outcome::RecordsDeleted(Err(error))),
+            Err(error) => self.respond(response, Outcome::RecordsDeleted(Err(error))),
         }
     }
 
@@ -56,8 +56,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         while let Some(deletion) = self.deletions.get(at) {
             match self.verdict(deletion, now_ms) {
                 Some(result) => {
-                    let answer = self.deletions.swap_remove(at).answer;
-                    self.answer(answer, Outcome::RecordsDeleted(result));
+                    let response = self.deletions.swap_remove(at).response;
+                    self.respond(response, Outcome::RecordsDeleted(result));
                 }
                 None => at += 1,
             }

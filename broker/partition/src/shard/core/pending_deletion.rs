@@ -9,5 +9,5 @@ pub(super) struct PendingDeletion<A> {
     pub(super) leader_epoch: LeaderEpoch,
     pub(super) log_start: Offset,
     pub(super) deadline_ms: i64,
-    pub(super) answer: A,
+    pub(super) response: A,
 }

@@ -22,9 +22,9 @@ use crate::shard::replica::{
 
 impl<D: Disk, A> ShardCore<D, A> {
     /// Applies the roles that the metadata assigns to partitions on this broker.
-    pub(super) fn on_set_roles(&mut self, roles: Vec<PartitionRole>, answer: A, now: Now) {
+    pub(super) fn on_set_roles(&mut self, roles: Vec<PartitionRole>, response: A, now: Now) {
         let results = roles.into_iter().map(|role| self.set_role(role, now)).collect();
-        self.answer(answer, Outcome::LogsChanged(results));
+        self.respond(response, Outcome::LogsChanged(results));
     }
 
     fn set_role(&mut self, role: PartitionRole, now: Now) -> Result<(), LogSetError> {
@@ -59,7 +59,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             }
         }
         if matches!(change, RoleChange::BecameFollower | RoleChange::NoLeader) {
-            self.answer_waiting(&tp, &ProduceError::NotLeader);
+            self.respond_to_waiting(&tp, &ProduceError::NotLeader);
         }
         if matches!(change, RoleChange::BecameFollower)
             && sabotage::is_on(Sabotage::CountUnreconciled)
@@ -100,9 +100,9 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     /// Applies what leaders returned for this broker's fetches.
-    pub(super) fn on_replica_append(&mut self, appends: Vec<ReplicaAppend>, answer: A, now: Now) {
+    pub(super) fn on_replica_append(&mut self, appends: Vec<ReplicaAppend>, response: A, now: Now) {
         let results = appends.into_iter().map(|append| self.replica_append(append, now)).collect();
-        self.answer(answer, Outcome::ReplicaAppended(results));
+        self.respond(response, Outcome::ReplicaAppended(results));
     }
 
     fn replica_append(
@@ -132,7 +132,7 @@ impl<D: Disk, A> ShardCore<D, A> {
                 return fetch_position(partition, log).ok_or(gone);
             }
             Err(error @ LeaderResponseError::InvalidTruncation { .. }) => {
-                return Err(ReplicaAppendError::Refused(error.to_string()));
+                return Err(ReplicaAppendError::Rejected(error.to_string()));
             }
             Ok(FollowerStep::TruncateTo(end)) => self.truncate_diverged(&tp, end, now)?,
             Ok(FollowerStep::ResetTo(log_start)) => {
@@ -304,8 +304,9 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     /// Processes the controller's decisions on ISR proposals.
-    pub(super) fn on_isr_responses(&mut self, answers: Vec<IsrResponse>, now: Now) {
-        for IsrResponse { partition: tp, leader_epoch, partition_epoch: asked, verdict } in answers
+    pub(super) fn on_isr_responses(&mut self, responses: Vec<IsrResponse>, now: Now) {
+        for IsrResponse { partition: tp, leader_epoch, partition_epoch: asked, verdict } in
+            responses
         {
             let Some(partition) = self.partitions.get_mut(&tp) else { continue };
             let Some(leader) = partition.leader_mut() else { continue };
@@ -322,8 +323,8 @@ impl<D: Disk, A> ShardCore<D, A> {
                 }
                 // The controller rejected an older proposal. The current one is still pending, and
                 // the replicas that it adds may still be committed.
-                IsrResult::Refused if asked != leader.isr().partition_epoch() => {}
-                IsrResult::Refused => leader.on_isr_rejected(now.monotonic_ms),
+                IsrResult::Rejected if asked != leader.isr().partition_epoch() => {}
+                IsrResult::Rejected => leader.on_isr_rejected(now.monotonic_ms),
                 IsrResult::Stale => {}
             }
             self.advance(&tp);
@@ -396,12 +397,12 @@ impl<D: Disk, A> ShardCore<D, A> {
         let is_short =
             |leader: &LeaderReplica| !leader.isr().is_pending() && leader.is_under_min_in_sync();
         if leader.is_some_and(is_short) {
-            self.answer_waiting(tp, &ProduceError::NotEnoughReplicasAfterAppend);
+            self.respond_to_waiting(tp, &ProduceError::NotEnoughReplicasAfterAppend);
         }
     }
 
     /// Fails all appends that wait for the high watermark of a partition.
-    pub(super) fn answer_waiting(&mut self, tp: &TopicIdPartition, error: &ProduceError) {
+    pub(super) fn respond_to_waiting(&mut self, tp: &TopicIdPartition, error: &ProduceError) {
         while let Some(partition) = self.partitions.get_mut(tp)
             && let Some(waiting) = partition.waiting.pop()
         {
@@ -451,7 +452,7 @@ impl From<AppendBatchesError> for ReplicaAppendError {
             corrupt @ AppendBatchesError::Batch { source: BatchError::Crc { .. }, .. } => {
                 Self::CorruptRecords(corrupt.to_string())
             }
-            other => Self::Refused(other.to_string()),
+            other => Self::Rejected(other.to_string()),
         }
     }
 }
@@ -461,7 +462,7 @@ impl From<TruncateError> for ReplicaAppendError {
         match error {
             TruncateError::DiskFull => Self::DiskFull,
             TruncateError::DirectoryFailed(failed) => failed.into(),
-            other => Self::Refused(other.to_string()),
+            other => Self::Rejected(other.to_string()),
         }
     }
 }

@@ -6,7 +6,7 @@
 //! watermark → response.
 
 mod candidacy;
-mod refusals;
+mod rejections;
 mod repair;
 mod waiting;
 
@@ -20,8 +20,8 @@ use varve_storage::config::LogConfig;
 use crate::shard::{PartitionRole, ReplicaRole, RoleView};
 
 pub(crate) use candidacy::{Candidacy, StoredLog};
-pub(crate) use refusals::Refusals;
-pub(crate) use refusals::is_retriable;
+pub(crate) use rejections::Rejections;
+pub(crate) use rejections::is_retriable;
 pub(crate) use repair::{CopyRequest, Repair};
 pub(crate) use waiting::{Waiting, WaitingAppend};
 
@@ -30,7 +30,7 @@ pub(crate) use waiting::{Waiting, WaitingAppend};
 pub struct Partition {
     replica: Replica,
     pub(crate) waiting: Waiting,
-    pub(crate) refusals: Refusals,
+    pub(crate) rejections: Rejections,
     pub(crate) candidacy: Candidacy,
     /// Present while the log has an unreadable range.
     pub(crate) repair: Option<Repair>,
@@ -84,7 +84,7 @@ impl Partition {
         Self {
             replica: Replica::new(settings, positions),
             waiting: Waiting::default(),
-            refusals: Refusals::default(),
+            rejections: Rejections::default(),
             candidacy: Candidacy::new(broker, log.newest_epoch),
             repair: None,
             leader: None,
@@ -244,7 +244,7 @@ fn assignment(role: PartitionRole) -> Assignment {
         leader: role.leader,
         leader_epoch: role.leader_epoch,
         partition_epoch: role.partition_epoch,
-        replicas: role.replicas.into_iter().map(|place| (place.id, place.rack)).collect(),
+        replicas: role.replicas.into_iter().map(|replica| (replica.id, replica.rack)).collect(),
         isr: role.isr.into_iter().collect(),
         rule: AckRule {
             replicas_min: role.min_insync_replicas,

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use varve_protocol::vocabulary::{BrokerId, Offset};
 
-/// The time for a response, and the pause after a round without a usable one.
+/// The time for a response, and the backoff after a round without a usable one.
 const RETRY_MS: i64 = 2_000;
 
 /// A request for the batches from an offset on.
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn the_replica_that_had_copies_is_asked_first_and_without_a_pause() {
+    fn the_replica_that_had_copies_is_asked_first_and_without_a_backoff() {
         check(
             "0 ->
              500 7 -> 2@7

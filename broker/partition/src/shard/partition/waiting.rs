@@ -14,12 +14,12 @@ pub(crate) struct WaitingAppend {
     pub(crate) request: u64,
     /// The index of the batch in that request.
     pub(crate) index: usize,
-    pub(crate) answer: AppendResponse,
+    pub(crate) response: AppendResponse,
 }
 
 /// Waiting batches, in the order of their offsets.
 ///
-/// Bounded by the requests that the shard has received and not answered yet.
+/// Bounded by the requests that the shard has received and not responded yet.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
     /// Invariant: `until` never decreases from front to back.
@@ -53,12 +53,12 @@ mod tests {
     fn a_duplicate_waits_in_its_place() {
         let mut waiting = Waiting::default();
         for (index, until) in [5, 9, 5].into_iter().enumerate() {
-            let answer = AppendResponse {
+            let response = AppendResponse {
                 base_offset: Offset(until - 1),
                 log_append_time: None,
                 log_start: Offset(0),
             };
-            waiting.push(WaitingAppend { until: Offset(until), request: 1, index, answer });
+            waiting.push(WaitingAppend { until: Offset(until), request: 1, index, response });
         }
         let mut reached = Vec::new();
         while let Some(append) = waiting.pop_reached(Offset(8)) {

@@ -109,7 +109,7 @@ impl GroupsOnDisk {
         let now_ms = 1_000_000;
         let mut shard = open(&disk, now_ms);
         let log = NewLog { partition: PARTITION, config: Arc::new(log_config()) };
-        shard.on_command(Command::Create { logs: vec![log], answer: Vec::new() }, at(now_ms));
+        shard.on_command(Command::Create { logs: vec![log], response: Vec::new() }, at(now_ms));
         lead(&mut shard, now_ms);
         shard.take_effects().for_each(drop);
         let mut world = Self {
@@ -270,7 +270,8 @@ impl GroupsOnDisk {
                 return;
             }
             for effect in outcomes {
-                if let shard::Effect::Answer { to, outcome: Outcome::Appended(results) } = effect {
+                if let shard::Effect::Response { to, outcome: Outcome::Appended(results) } = effect
+                {
                     self.in_flight = false;
                     let is_ok = results.iter().all(Result::is_ok);
                     let result = if is_ok { Ok(()) } else { Err(ErrorCode::KafkaStorageError) };
@@ -301,7 +302,7 @@ impl GroupsOnDisk {
             origin: batch.origin(),
             acks: Acks::All,
             deadline_ms: i64::MAX,
-            answer: batch.ids(),
+            response: batch.ids(),
         };
         self.shard.on_command(command, at(self.now_ms));
         if self.is_sabotaged && !self.disk.is_off() {
@@ -465,7 +466,7 @@ fn open(disk: &SimDisk, now_ms: i64) -> ShardCore<SimDisk, Vec<AppendId>> {
 
 fn lead(shard: &mut ShardCore<SimDisk, Vec<AppendId>>, now_ms: i64) {
     let roles = vec![PartitionRole::single_replica(PARTITION, BrokerId(1), LeaderEpoch(0))];
-    shard.on_command(Command::SetRoles { roles, answer: Vec::new() }, at(now_ms));
+    shard.on_command(Command::SetRoles { roles, response: Vec::new() }, at(now_ms));
 }
 
 /// The cases that a run has covered. A run that covers none proves nothing.

@@ -34,9 +34,9 @@ impl Broker {
         let settings = CoreSettings { broker: BrokerId(1), lag_ms_max: 30_000 };
         let mut shard = ShardCore::new(settings, logs);
         let logs = vec![NewLog { partition: PARTITION, config: LogConfig::default().into() }];
-        shard.on_command(Command::Create { logs, answer: Vec::new() }, SHARD_NOW);
+        shard.on_command(Command::Create { logs, response: Vec::new() }, SHARD_NOW);
         let roles = vec![PartitionRole::single_replica(PARTITION, BrokerId(1), epoch)];
-        shard.on_command(Command::SetRoles { roles, answer: Vec::new() }, SHARD_NOW);
+        shard.on_command(Command::SetRoles { roles, response: Vec::new() }, SHARD_NOW);
         shard.take_effects().for_each(drop);
         let mut broker = Self { disk, shard, core: CoordinatorCore::new(Counter::new()) };
         broker.elect(epoch);
@@ -77,7 +77,7 @@ impl Broker {
             origin: AppendOrigin::Coordinator,
             acks: Acks::All,
             deadline_ms: i64::MAX,
-            answer: ids.clone(),
+            response: ids.clone(),
         };
         self.shard.on_command(command, SHARD_NOW);
         ids
@@ -92,7 +92,7 @@ impl Broker {
     fn responses(&mut self) -> Vec<(u32, Total)> {
         let effects: Vec<_> = self.shard.take_effects().collect();
         for effect in effects {
-            if let Effect::Answer { to, outcome: Outcome::Appended(results) } = effect {
+            if let Effect::Response { to, outcome: Outcome::Appended(results) } = effect {
                 let is_ok = results.iter().all(Result::is_ok);
                 let result = if is_ok { Ok(()) } else { Err(ErrorCode::NotLeaderOrFollower) };
                 self.core.on_appended(NOW, &to, &[result]);

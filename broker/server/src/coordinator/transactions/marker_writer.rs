@@ -85,8 +85,8 @@ impl MarkerWriter {
         partitions: Vec<PartitionName>,
     ) -> Vec<(PartitionName, ErrorCode)> {
         if !marker.has_producer() {
-            let refused = partitions.into_iter();
-            return refused.map(|name| (name, ErrorCode::UnknownServerError)).collect();
+            let rejected = partitions.into_iter();
+            return rejected.map(|name| (name, ErrorCode::UnknownServerError)).collect();
         }
         let (offsets, records): (Vec<_>, Vec<_>) =
             partitions.into_iter().partition(|(topic, _)| topic == CONSUMER_OFFSETS);

@@ -100,7 +100,7 @@ impl Handler for FetchRequest {
             // does not know what its successor has appended, and a follower may lag. The client would
             // reset its position.
             if is_past_end(&data, &target) && !(leads(&target) && broker.is_up_to_date()) {
-                data = read::refused(ErrorCode::NotLeaderOrFollower);
+                data = read::rejected(ErrorCode::NotLeaderOrFollower);
             }
             if version < ZSTD_VERSION_MIN {
                 reject_zstd(&mut data);
@@ -144,7 +144,7 @@ fn find_targets(
 ) -> Vec<Target> {
     let image = broker.metadata.load();
     let target = |marked: MarkedPartition| {
-        let (key, place) = (&marked.key, marked.place);
+        let (key, slot) = (&marked.key, marked.slot);
         let partition = if is_replica {
             // Followers use a separate listener, so a replica ID on this listener is not trusted.
             Err(ErrorCode::ClusterAuthorizationFailed)
@@ -152,7 +152,7 @@ fn find_targets(
             find(&image, key).and_then(|name| hosted_partition(&image, &broker.partitions, &name))
         };
         if let Ok(handle) = &partition {
-            session.keep_watch(place, handle.watch(session.waiter(), place));
+            session.keep_watch(slot, handle.watch(session.waiter(), slot));
         }
         let nearest = partition.as_ref().ok().and_then(|handle| nearest(&image, handle, rack));
         Target { marked, partition, nearest }
@@ -219,7 +219,7 @@ fn reject(context: &RequestContext, version: i16, request: FetchRequest) -> Fetc
     context.note_error(code);
     let partition = |partition: FetchPartition| PartitionData {
         partition_index: partition.partition,
-        ..read::refused(code)
+        ..read::rejected(code)
     };
     let topic = |topic: FetchTopic| FetchableTopicResponse {
         topic: topic.topic,
@@ -266,8 +266,8 @@ async fn read_until(
     loop {
         let pass = read::read(find(partitions), bounds).await;
         for (target, data) in pass.partitions {
-            let (place, bytes) = (target.marked.place, data.records.len());
-            results.insert(place, ReadResult { target, data, bytes });
+            let (slot, bytes) = (target.marked.slot, data.records.len());
+            results.insert(slot, ReadResult { target, data, bytes });
         }
         let bytes = results.values().map(|result| result.bytes).sum::<usize>();
         is_over |= pass.has_error || bytes >= until.bytes_min;
@@ -286,7 +286,7 @@ async fn read_until(
         }
         let is_timeout = context.remotely(async {
             tokio::select! {
-            biased;
+                            biased;
                             () = &mut time_over => true,
             () = session.waiter().woken() => false,
                         }

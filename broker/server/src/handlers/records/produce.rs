@@ -191,7 +191,7 @@ impl StartedProduce {
                 TargetState::Rejected(rejection) => {
                     if target.partition.is_some() {
                         let series = broker.metrics.topics.topic(&names[target.topic]);
-                        series.refused(rejection.code.code());
+                        series.rejected(rejection.code.code());
                     }
                     rejected(target.index, rejection)
                 }
@@ -220,7 +220,7 @@ impl StartedProduce {
                     if response.error_code == 0 {
                         series.appended(bytes as u64, u64::try_from(records).unwrap_or(0));
                     } else {
-                        series.refused(response.error_code);
+                        series.rejected(response.error_code);
                     }
                     response
                 }
@@ -327,14 +327,14 @@ impl ProduceValidator<'_> {
         let handle = leader_partition(&image, &self.broker.partitions, &name, -1).map_err(
             |code| match code {
                 ErrorCode::NotLeaderOrFollower => {
-                    self.note_refusal(&name, records.as_deref());
+                    self.note_rejection(&name, records.as_deref());
                     PartitionError::new(code, "this broker does not lead the partition")
                 }
                 code => PartitionError::new(code, "unknown partition"),
             },
         )?;
         let config = handle.config().ok_or_else(|| {
-            self.note_refusal(&name, records.as_deref());
+            self.note_rejection(&name, records.as_deref());
             let message = "this broker is starting and has not loaded the topic's configuration \
                            yet";
             PartitionError::new(ErrorCode::NotLeaderOrFollower, message)
@@ -351,11 +351,11 @@ impl ProduceValidator<'_> {
 
     /// Reports a rejected batch to its shard. It is rejected because this broker does not lead the
     /// partition yet.
-    fn note_refusal(&self, partition: &TopicIdPartition, records: Option<&[u8]>) {
+    fn note_rejection(&self, partition: &TopicIdPartition, records: Option<&[u8]>) {
         if let Some(handle) = self.broker.partitions.get(partition)
             && let Some(Ok(header)) = records.map(BatchHeader::parse)
         {
-            handle.note_refusal(header, ProduceError::NotLeader);
+            handle.note_rejection(header, ProduceError::NotLeader);
         }
     }
 

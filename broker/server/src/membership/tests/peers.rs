@@ -11,7 +11,7 @@ use tokio::sync::{oneshot, watch};
 use varve_config::{MemoryConfig, Voter};
 use varve_metadata::MetadataImage;
 use varve_metadata::record::{ClusterIdRecord, MetadataRecord, RegisterBrokerRecord};
-use varve_net::listener::{self, FrameReader, Outgoing as _, ServerLimits, ServerMemory};
+use varve_net::listener::{self, FrameReader, Outgoing as _, ServerLimits};
 use varve_net::peers::*;
 use varve_protocol::messages::{
     ForwardRequest, PeerHelloRequest, QuorumMessagesRequest, ReplicaFetchRequest,
@@ -173,9 +173,9 @@ async fn a_stopped_peer_is_reported_lost_once_and_reconnects() {
     until_connected(&peers).await;
     drop(listening);
     ours.until(|seen| seen.lost == [2]).await;
-    let (request, patience) = (ForwardRequest::default(), Duration::from_millis(50));
-    let failed = peers.request(BrokerId(2), &request, patience).await;
-    assert_eq!(failed.unwrap_err(), PeerError::TimedOut(BrokerId(2), patience));
+    let (request, timeout) = (ForwardRequest::default(), Duration::from_millis(50));
+    let failed = peers.request(BrokerId(2), &request, timeout).await;
+    assert_eq!(failed.unwrap_err(), PeerError::TimedOut(BrokerId(2), timeout));
     let unknown = peers.request(BrokerId(9), &request, TEST_TIMEOUT).await;
     assert_eq!(unknown.unwrap_err(), PeerError::Unknown(BrokerId(9)));
     let listener = TcpListener::bind(address).await.unwrap();
@@ -213,7 +213,7 @@ async fn a_non_voter_discovers_a_cluster_created_later() {
 }
 
 #[tokio::test]
-async fn another_cluster_is_refused_by_both() {
+async fn another_cluster_is_rejected_by_both() {
     let (ours, theirs) = (Host::new("one"), Host::new("two"));
     let (address, _listening) = listen(2, &theirs).await;
     let options = PeersOptions {
@@ -226,9 +226,9 @@ async fn another_cluster_is_refused_by_both() {
     };
     let peers = Peers::start(options, Arc::clone(&ours) as _);
     let address = address.to_string();
-    let refused = dial(peers.dialer(), BrokerId(2), &address, Lane::Control).await.unwrap_err();
-    assert!(refused.to_string().contains("broker 1 belongs to cluster one"), "{refused}");
-    assert!(!refused.is_refused());
+    let rejected = dial(peers.dialer(), BrokerId(2), &address, Lane::Control).await.unwrap_err();
+    assert!(rejected.to_string().contains("broker 1 belongs to cluster one"), "{rejected}");
+    assert!(!rejected.is_refused());
 }
 
 #[tokio::test]
@@ -237,8 +237,8 @@ async fn an_address_of_another_broker_is_reported() {
     let (address, _listening) = listen(3, &host).await;
     let peers = links(&host, address);
     let address = address.to_string();
-    let refused = dial(peers.dialer(), BrokerId(2), &address, Lane::Control).await.unwrap_err();
-    let message = refused.to_string();
+    let rejected = dial(peers.dialer(), BrokerId(2), &address, Lane::Control).await.unwrap_err();
+    let message = rejected.to_string();
     assert!(message.contains("the address of broker 2 leads to broker 3"), "{message}");
 }
 
@@ -247,8 +247,8 @@ fn check_hello(change: impl FnOnce(&mut PeerHelloRequest), expected: &str) {
     let host = Host::new("one");
     let mut hello = identity(1).hello(&host.image(), &new_log(), Lane::Fetch);
     change(&mut hello);
-    let refused = identity(2).check_hello(&host.image(), &new_log(), &hello).unwrap_err();
-    assert!(refused.to_string().contains(expected), "{refused}");
+    let rejected = identity(2).check_hello(&host.image(), &new_log(), &hello).unwrap_err();
+    assert!(rejected.to_string().contains(expected), "{rejected}");
 }
 
 #[test]
@@ -286,7 +286,7 @@ fn a_newcomer_may_name_other_voters() {
 
 /// If a broker has registered again, the old epoch belongs to an earlier process or a copy.
 #[test]
-fn a_stale_epoch_is_refused() {
+fn a_stale_epoch_is_rejected() {
     let mut image = MetadataImage::default();
     let registered = RegisterBrokerRecord {
         id: BrokerId(1),
@@ -304,15 +304,15 @@ fn a_stale_epoch_is_refused() {
     let mut hello = identity(1).hello(&image, &new_log(), Lane::Control);
     assert!(identity(2).check_hello(&image, &new_log(), &hello).is_ok());
     hello.epoch = 4;
-    let refused = identity(2).check_hello(&image, &new_log(), &hello).unwrap_err();
-    assert!(refused.to_string().contains("the stale broker epoch 4, the current one is 5"));
+    let rejected = identity(2).check_hello(&image, &new_log(), &hello).unwrap_err();
+    assert!(rejected.to_string().contains("the stale broker epoch 4, the current one is 5"));
     // Without a leader, the epoch in this broker's metadata may be one that the cluster has lost.
     let leaderless = LogExtent { is_leaderless: true, ..new_log() };
     assert!(identity(2).check_hello(&image, &leaderless, &hello).is_ok());
 }
 
-/// Writes raw requests. Returns whether the listener answered the last one.
-async fn is_answered<R: Request>(hello: Option<PeerHelloRequest>, request: &R) -> bool {
+/// Writes raw requests. Returns whether the listener responded to the last one.
+async fn has_response<R: Request>(hello: Option<PeerHelloRequest>, request: &R) -> bool {
     let host = Host::new("one");
     let (address, _listening) = listen(2, &host).await;
     let stream = TcpStream::connect(address).await.unwrap();
@@ -320,8 +320,9 @@ async fn is_answered<R: Request>(hello: Option<PeerHelloRequest>, request: &R) -
     let mut reader = FrameReader::new(&stream, &budget, &limits(), &counter);
     if let Some(hello) = hello {
         (&stream).send(&encode(7, &hello).unwrap(), &counter).await.unwrap();
-        let (id, answer) = decode::<PeerHelloRequest>(reader.next().await.unwrap().bytes).unwrap();
-        assert_eq!((id, answer.error_code), (7, 0));
+        let (id, response) =
+            decode::<PeerHelloRequest>(reader.next().await.unwrap().bytes).unwrap();
+        assert_eq!((id, response.error_code), (7, 0));
     }
     (&stream).send(&encode(8, request).unwrap(), &counter).await.unwrap();
     reader.next().await.is_ok()
@@ -330,20 +331,20 @@ async fn is_answered<R: Request>(hello: Option<PeerHelloRequest>, request: &R) -
 #[tokio::test]
 async fn requests_need_a_hello_and_the_senders_own_id() {
     let hello = identity(1).hello(&Host::new("one").image(), &new_log(), Lane::Control);
-    assert!(!is_answered(None, &ReplicaFetchRequest::default()).await);
-    assert!(!is_answered(Some(hello.clone()), &hello).await);
+    assert!(!has_response(None, &ReplicaFetchRequest::default()).await);
+    assert!(!has_response(Some(hello.clone()), &hello).await);
     let forged = QuorumMessagesRequest { from: 3, messages: Vec::new() };
-    assert!(!is_answered(Some(hello.clone()), &forged).await);
+    assert!(!has_response(Some(hello.clone()), &forged).await);
     // The listener reads no requests of a broker that is not registered.
-    assert!(is_answered(Some(hello), &ReplicaFetchRequest::default()).await);
+    assert!(has_response(Some(hello), &ReplicaFetchRequest::default()).await);
 }
 
 /// The internal listener does not serve client requests, so its port exposes no data to clients.
 #[tokio::test]
-async fn clients_requests_are_refused() {
+async fn clients_requests_are_rejected() {
     let hello = identity(1).hello(&Host::new("one").image(), &new_log(), Lane::Control);
     let request = varve_protocol::messages::MetadataRequest::default();
-    assert!(!is_answered(Some(hello), &request).await);
+    assert!(!has_response(Some(hello), &request).await);
 }
 
 #[test]

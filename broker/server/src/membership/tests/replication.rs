@@ -16,7 +16,7 @@ use tokio::sync::{oneshot, watch};
 use varve_config::MemoryConfig;
 use varve_metadata::record::{MetadataRecord, RegisterBrokerRecord};
 use varve_metadata::{Endpoint, MetadataImage};
-use varve_net::listener::{self, ServerLimits, ServerMemory};
+use varve_net::listener::{self, ServerLimits};
 use varve_net::peers::{INTERNAL_LISTENER, LocalIdentity, PeerHost, Peers, PeersOptions};
 use varve_partition::replica_fetch::*;
 use varve_partition::shard::{
@@ -354,14 +354,14 @@ impl Node {
     }
 }
 
-struct World {
+struct ThreeBrokers {
     metadata: Arc<SharedMetadata>,
     folder: tempfile::TempDir,
 }
 
-impl World {
+impl ThreeBrokers {
     /// Broker 1 leads all partitions. No broker is running.
-    fn new() -> World {
+    fn new() -> ThreeBrokers {
         let metadata = Arc::new(SharedMetadata::default());
         let broker = |id| ReplicaRack { id: BrokerId(id), rack: None };
         for partition in 0..PARTITIONS {
@@ -379,7 +379,7 @@ impl World {
             };
             metadata.roles.lock().insert(tp(partition), role);
         }
-        World { metadata, folder: tempfile::tempdir().unwrap() }
+        ThreeBrokers { metadata, folder: tempfile::tempdir().unwrap() }
     }
 
     async fn start(&self, id: i32, epoch: i64) -> Node {
@@ -405,9 +405,10 @@ async fn until_durable(node: &Node, partition: i32, end: Offset) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_acknowledged_record_is_on_all_replicas() {
-    let world = World::new();
-    let nodes = [world.start(1, 11).await, world.start(2, 12).await, world.start(3, 13).await];
-    world.metadata.publish().await;
+    let cluster = ThreeBrokers::new();
+    let nodes =
+        [cluster.start(1, 11).await, cluster.start(2, 12).await, cluster.start(3, 13).await];
+    cluster.metadata.publish().await;
     for number in 0..30 {
         let partition = i32::try_from(number).unwrap() % PARTITIONS;
         let offset = nodes[0].append(partition, number, Acks::All).await;
@@ -423,18 +424,18 @@ async fn an_acknowledged_record_is_on_all_replicas() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_was_away_catches_up_and_is_in_sync_again() {
-    let world = World::new();
-    let one = world.start(1, 11).await;
-    let two = world.start(2, 12).await;
-    world.metadata.elect(1, &[1, 2]).await;
+    let cluster = ThreeBrokers::new();
+    let one = cluster.start(1, 11).await;
+    let two = cluster.start(2, 12).await;
+    cluster.metadata.elect(1, &[1, 2]).await;
     for number in 0..300 {
         one.append(number % PARTITIONS, number as usize, Acks::Leader).await;
     }
     one.append(0, 300, Acks::All).await;
     // The new follower must copy many batches.
-    let three = world.start(3, 13).await;
-    world.metadata.publish().await;
-    world.metadata.until_isr(&[1, 2, 3]).await;
+    let three = cluster.start(3, 13).await;
+    cluster.metadata.publish().await;
+    cluster.metadata.until_isr(&[1, 2, 3]).await;
     for partition in 0..PARTITIONS {
         one.append(partition, 301, Acks::All).await;
         assert_eq!(three.handle(partition).durable_end(), one.handle(partition).log_end());
@@ -442,11 +443,11 @@ async fn a_follower_that_was_away_catches_up_and_is_in_sync_again() {
     check_same(&[&one, &two, &three]);
     // The connections break, but the logs remain.
     three.stop().await;
-    world.metadata.elect(1, &[1, 2]).await;
+    cluster.metadata.elect(1, &[1, 2]).await;
     one.append(1, 302, Acks::All).await;
-    let three = world.start(3, 23).await;
-    world.metadata.publish().await;
-    world.metadata.until_isr(&[1, 2, 3]).await;
+    let three = cluster.start(3, 23).await;
+    cluster.metadata.publish().await;
+    cluster.metadata.until_isr(&[1, 2, 3]).await;
     one.append(1, 303, Acks::All).await;
     check_same(&[&one, &two, &three]);
     for node in [one, two, three] {
@@ -456,9 +457,9 @@ async fn a_follower_that_was_away_catches_up_and_is_in_sync_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_leader_truncates_records_that_only_it_had() {
-    let world = World::new();
-    let one = world.start(1, 11).await;
-    world.metadata.elect(1, &[1]).await;
+    let cluster = ThreeBrokers::new();
+    let one = cluster.start(1, 11).await;
+    cluster.metadata.elect(1, &[1]).await;
     for partition in 0..PARTITIONS {
         for number in 0..5 {
             one.append(partition, number, Acks::All).await;
@@ -467,15 +468,15 @@ async fn a_restarted_leader_truncates_records_that_only_it_had() {
     one.stop().await;
     // Brokers 2 and 3 have none of the records. The unclean election makes broker 1 truncate its
     // log.
-    let two = world.start(2, 12).await;
-    let three = world.start(3, 13).await;
-    world.metadata.elect(2, &[2, 3]).await;
+    let two = cluster.start(2, 12).await;
+    let three = cluster.start(3, 13).await;
+    cluster.metadata.elect(2, &[2, 3]).await;
     for partition in 0..PARTITIONS {
         two.append(partition, 100, Acks::All).await;
     }
-    let one = world.start(1, 21).await;
-    world.metadata.publish().await;
-    world.metadata.until_isr(&[1, 2, 3]).await;
+    let one = cluster.start(1, 21).await;
+    cluster.metadata.publish().await;
+    cluster.metadata.until_isr(&[1, 2, 3]).await;
     two.append(0, 101, Acks::All).await;
     until_durable(&one, 0, Offset(2)).await;
     check_same(&[&one, &two, &three]);
@@ -486,26 +487,26 @@ async fn a_restarted_leader_truncates_records_that_only_it_had() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_that_only_truncated_rejoins_the_isr() {
-    let world = World::new();
-    let one = world.start(1, 11).await;
-    let two = world.start(2, 12).await;
-    world.metadata.elect(1, &[1, 2]).await;
+    let cluster = ThreeBrokers::new();
+    let one = cluster.start(1, 11).await;
+    let two = cluster.start(2, 12).await;
+    cluster.metadata.elect(1, &[1, 2]).await;
     for partition in 0..PARTITIONS {
         one.append(partition, 1, Acks::All).await;
     }
     two.stop().await;
-    world.metadata.elect(1, &[1]).await;
+    cluster.metadata.elect(1, &[1]).await;
     for partition in 0..PARTITIONS {
         one.append(partition, 2, Acks::All).await;
     }
     one.stop().await;
     // An unclean election. After the truncation of the second records, there is nothing left to
     // fetch.
-    let two = world.start(2, 22).await;
-    world.metadata.elect(2, &[2]).await;
-    let one = world.start(1, 21).await;
-    world.metadata.publish().await;
-    world.metadata.until_isr(&[1, 2]).await;
+    let two = cluster.start(2, 22).await;
+    cluster.metadata.elect(2, &[2]).await;
+    let one = cluster.start(1, 21).await;
+    cluster.metadata.publish().await;
+    cluster.metadata.until_isr(&[1, 2]).await;
     check_same(&[&one, &two]);
     for node in [one, two] {
         node.stop().await;
@@ -516,10 +517,10 @@ async fn a_follower_that_only_truncated_rejoins_the_isr() {
 /// connection are always busy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn busy_partitions_do_not_delay_an_idle_one() {
-    let world = World::new();
-    let one = world.start(1, 11).await;
-    let two = world.start(2, 12).await;
-    world.metadata.elect(1, &[1, 2]).await;
+    let cluster = ThreeBrokers::new();
+    let one = cluster.start(1, 11).await;
+    let two = cluster.start(2, 12).await;
+    cluster.metadata.elect(1, &[1, 2]).await;
     // Two of the three partitions share a connection.
     for idle in 0..PARTITIONS {
         one.append(idle, 1, Acks::All).await;
@@ -547,12 +548,12 @@ async fn busy_partitions_do_not_delay_an_idle_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repeated_connection_resets_stall_no_partition() {
     const RESETS: usize = 200;
-    let world = World::new();
-    let one = world.start(1, 11).await;
-    let two = world.start(2, 12).await;
+    let cluster = ThreeBrokers::new();
+    let one = cluster.start(1, 11).await;
+    let two = cluster.start(2, 12).await;
     let relay = Relay::start(one.address).await;
-    world.metadata.register(1, 11, relay.address);
-    world.metadata.elect(1, &[1, 2]).await;
+    cluster.metadata.register(1, 11, relay.address);
+    cluster.metadata.elect(1, &[1, 2]).await;
     for round in 0..RESETS {
         let had = two.handle(0).durable_end();
         for number in 0..12 {
@@ -576,8 +577,8 @@ async fn repeated_connection_resets_stall_no_partition() {
 /// Receiving, appending and syncing fetched records then wakes no other thread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fetchers_run_on_the_thread_of_their_shard() {
-    let world = World::new();
-    let one = world.start(1, 11).await;
+    let cluster = ThreeBrokers::new();
+    let one = cluster.start(1, 11).await;
     for shard in 0..one.partitions.shard_count() {
         let (ran, has_run) = oneshot::channel();
         spawn::critical_on(&**one.partitions.shard_executor(shard), "test", async move {

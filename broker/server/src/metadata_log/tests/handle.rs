@@ -154,7 +154,7 @@ fn configs_reach_the_logs() {
 }
 
 #[test]
-fn concurrent_changes_share_syncs_and_are_each_answered() {
+fn concurrent_changes_share_syncs_and_each_get_a_response() {
     let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
     with_metadata(&log, &host, async |handle| {
         let create = |number: usize| {
@@ -227,7 +227,7 @@ fn a_controller_whose_directory_has_failed_resigns() {
     let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
     with_metadata(&log, &host, async |handle| {
         log.shared.lock().has_failed_directory = true;
-        // The second answer follows the step that has rejected the first change.
+        // The second response follows the step that has rejected the first change.
         for name in ["a", "b"] {
             let failed = handle.create_topics(vec![topic(name, 1)], false).await;
             assert!(matches!(failed, Err(ChangeError::StoreFailed(_))), "{failed:?}");
@@ -240,10 +240,10 @@ fn a_controller_whose_directory_has_failed_resigns() {
 fn a_log_that_cannot_be_created_is_created_at_the_next_start() {
     let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
     with_metadata(&log, &host, async |handle| {
-        *host.refuses.lock() = true;
+        *host.rejects.lock() = true;
         let results = handle.create_topics(vec![topic("a", 1)], false).await.unwrap();
         assert!(matches!(results[0], Err(TopicError::Storage(_))), "{results:?}");
-        *host.refuses.lock() = false;
+        *host.rejects.lock() = false;
     });
     with_metadata(&log, &host, async |handle| {
         let done = reconcile(&handle, &*host, &[].into()).await.unwrap();
@@ -253,9 +253,9 @@ fn a_log_that_cannot_be_created_is_created_at_the_next_start() {
     });
 }
 
-/// A controller that refuses a change because of a full disk or a leadership transfer stays the
+/// A controller that rejects a change because of a full disk or a leadership transfer stays the
 /// controller. If it briefly reported otherwise, its own broker would detect a new controller and
-/// send a heartbeat at once. The refusal of this heartbeat would start an endless loop.
+/// send a heartbeat at once. The rejection of this heartbeat would start an endless loop.
 #[test]
 fn a_rejected_change_does_not_depose_the_controller() {
     let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
@@ -264,8 +264,8 @@ fn a_rejected_change_does_not_depose_the_controller() {
         let mut controller = handle.watch_controller();
         controller.mark_unchanged();
         log.shared.lock().is_full = true;
-        let refused = handle.create_topics(vec![topic("b", 1)], false).await;
-        assert!(matches!(refused, Err(ChangeError::DiskFull)), "{refused:?}");
+        let rejected = handle.create_topics(vec![topic("b", 1)], false).await;
+        assert!(matches!(rejected, Err(ChangeError::DiskFull)), "{rejected:?}");
         log.shared.lock().is_full = false;
         handle.create_topics(vec![topic("c", 1)], false).await.unwrap();
         assert!(!controller.has_changed().unwrap());
@@ -296,12 +296,12 @@ fn changes_after_a_full_disk_are_planned_on_the_uncertain_ones() {
 fn a_log_that_cannot_be_created_is_created_with_the_next_change() {
     let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
     with_metadata(&log, &host, async |handle| {
-        *host.refuses.lock() = true;
+        *host.rejects.lock() = true;
         let results = handle.create_topics(vec![topic("a", 1)], false).await.unwrap();
         assert!(matches!(results[0], Err(TopicError::Storage(_))), "{results:?}");
         let results = handle.create_topics(vec![topic("b", 1)], false).await.unwrap();
         assert!(matches!(results[0], Err(TopicError::Storage(_))), "{results:?}");
-        *host.refuses.lock() = false;
+        *host.rejects.lock() = false;
         handle.create_topics(vec![topic("c", 1)], false).await.unwrap();
         assert_eq!(host.list().len(), 3);
         assert_eq!(host.led.lock().len(), 3, "they have their roles");
@@ -313,7 +313,7 @@ fn a_log_that_cannot_be_created_is_created_with_the_next_change() {
 fn a_log_that_cannot_be_created_is_created_once_there_is_space() {
     let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
     with_metadata(&log, &host, async |handle| {
-        *host.refuses.lock() = true;
+        *host.rejects.lock() = true;
         let results = handle.create_topics(vec![topic("a", 2)], false).await.unwrap();
         assert!(matches!(results[0], Err(TopicError::Storage(_))), "{results:?}");
         let retry = async || {
@@ -324,9 +324,9 @@ fn a_log_that_cannot_be_created_is_created_once_there_is_space() {
             (host.list().len(), host.led.lock().len())
         };
         assert_eq!(retry().await, (0, 0));
-        *host.refuses.lock() = false;
+        *host.rejects.lock() = false;
         assert_eq!(retry().await, (2, 2), "they have their roles");
-        *host.refuses.lock() = true;
+        *host.rejects.lock() = true;
         assert_eq!(retry().await, (2, 2), "nothing is tried again");
     });
 }
@@ -358,8 +358,8 @@ fn a_start_deletes_only_logs_whose_removal_it_has_seen() {
     // The metadata log is gone: the logs must stay.
     let lost = MemoryLog::default();
     with_metadata(&lost, &host, async |handle| {
-        let refused = reconcile(&handle, &*host, &[].into()).await;
-        assert!(matches!(refused, Err(ReconcileError::MetadataLost { logs: 1, .. })));
+        let rejected = reconcile(&handle, &*host, &[].into()).await;
+        assert!(matches!(rejected, Err(ReconcileError::MetadataLost { logs: 1, .. })));
         assert_eq!(host.list().len(), 1);
     });
 }

@@ -226,17 +226,17 @@ fn a_killed_process_finds_everything() {
 }
 
 #[test]
-fn a_full_disk_refuses_changes_until_there_is_room() {
+fn a_full_disk_rejects_changes_until_there_is_room() {
     let images = expected_images(STEPS);
     let disk = SimDisk::new(4);
     let acknowledged = {
         let (mut store, _) = Store::open_with(&disk, u64::MAX).unwrap();
         disk.set_capacity(Some(disk.bytes_used()));
-        let refused = (0..STEPS).find_map(|step| {
+        let rejected = (0..STEPS).find_map(|step| {
             let image = &images[usize::try_from(step).unwrap()];
             store.append(&[step_records(image, step)]).err().map(|error| (step, error))
         });
-        let (step, error) = refused.expect("the log outgrows what is allocated");
+        let (step, error) = rejected.expect("the log outgrows what is allocated");
         assert_eq!(error, AppendError::Full);
         disk.set_capacity(None);
         let image = &images[usize::try_from(step).unwrap()];
@@ -247,12 +247,12 @@ fn a_full_disk_refuses_changes_until_there_is_room() {
 }
 
 #[test]
-fn a_single_broker_refuses_a_log_that_lacks_entries() {
+fn a_single_broker_rejects_a_log_that_lacks_entries() {
     let images = expected_images(STEPS);
     let disk = SimDisk::new(5);
     live(&disk, STEPS, 0, &images);
     let files: Vec<DirEntry> = disk.list(METADATA_DIRECTORY).unwrap();
-    let mut refused = 0;
+    let mut rejected = 0;
     for file in &files {
         let path = format!("{METADATA_DIRECTORY}/{}", file.name);
         for position in [20, 4_096 + 40, 4_096 + 200] {
@@ -274,7 +274,7 @@ fn a_single_broker_refuses_a_log_that_lacks_entries() {
                         let (_, image) = Store::open_with(&disk, u64::MAX).unwrap();
                         assert_eq!(image, images[usize::try_from(readable).unwrap()]);
                     }
-                    refused += 1;
+                    rejected += 1;
                 }
                 Err(other) => panic!("{path} at {position}: {other}"),
                 // The bit was in padding, or in data that has a second copy.
@@ -282,7 +282,7 @@ fn a_single_broker_refuses_a_log_that_lacks_entries() {
             }
         }
     }
-    assert!(refused > 0);
+    assert!(rejected > 0);
 }
 
 #[test]
@@ -301,7 +301,7 @@ fn a_log_of_a_later_version_says_who_wrote_it() {
 }
 
 #[test]
-fn a_directory_of_another_broker_or_cluster_is_refused() {
+fn a_directory_of_another_broker_or_cluster_is_rejected() {
     let disk = SimDisk::new(9);
     let voters = vec![BrokerId(1), BrokerId(2), BrokerId(3)];
     let first = LogOwner { broker: BrokerId(1), directory: 5, voters };
@@ -310,22 +310,22 @@ fn a_directory_of_another_broker_or_cluster_is_refused() {
     let (store, _) = open(&disk, again, u64::MAX).unwrap();
     assert_eq!(store.owner(), &first, "the directory keeps its id and its first voters");
     let other = LogOwner { broker: BrokerId(2), ..first.clone() };
-    let refused = open(&disk, other, u64::MAX).unwrap_err().to_string();
-    assert!(refused.contains("belongs to broker 1, but node.id is 2"), "{refused}");
+    let rejected = open(&disk, other, u64::MAX).unwrap_err().to_string();
+    assert!(rejected.contains("belongs to broker 1, but node.id is 2"), "{rejected}");
     let alone = LogOwner { voters: vec![BrokerId(1)], ..first };
-    let refused = open(&disk, alone, u64::MAX).unwrap_err().to_string();
-    assert!(refused.contains("brokers [1, 2, 3]"), "{refused}");
+    let rejected = open(&disk, alone, u64::MAX).unwrap_err().to_string();
+    assert!(rejected.contains("brokers [1, 2, 3]"), "{rejected}");
 }
 
 #[test]
-fn a_log_that_lost_committed_entries_is_refused() {
+fn a_log_that_lost_committed_entries_is_rejected() {
     let disk = SimDisk::new(10);
     let (mut store, _) = open(&disk, owner(), u64::MAX).unwrap();
     let hard_state = Some(HardState { term: 3, commit: 9, ..HardState::default() });
     store.persist(&Persist { hard_state, ..Persist::default() }).unwrap();
     drop(store);
-    let refused = open(&disk, owner(), u64::MAX).unwrap_err().to_string();
-    assert!(refused.contains("ends at entry 0, but entry 9 was committed"), "{refused}");
+    let rejected = open(&disk, owner(), u64::MAX).unwrap_err().to_string();
+    assert!(rejected.contains("ends at entry 0, but entry 9 was committed"), "{rejected}");
 }
 
 fn voter(directory: u128) -> LogOwner {

@@ -19,7 +19,7 @@ use super::registration;
 use crate::metadata_log::store::{AppendError, QuorumLog, RecoveredMetadata};
 use crate::metadata_log::{MetadataHandle, MetadataOptions, NoTransport, OpenedMetadata};
 
-/// A log in memory. `fails` makes all later appends fail, and `is_full` refuses new entries.
+/// A log in memory. `fails` makes all later appends fail, and `is_full` rejects new entries.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MemoryLog {
     pub(crate) shared: Arc<Mutex<MemoryLogState>>,
@@ -93,11 +93,11 @@ impl QuorumLog for MemoryLog {
     }
 }
 
-/// A host that only records calls. `refuses` makes the creation of logs fail.
+/// A host that only records calls. `rejects` makes the creation of logs fail.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryHost {
     pub(crate) logs: Mutex<BTreeMap<TopicIdPartition, LogConfig>>,
-    pub(crate) refuses: Mutex<bool>,
+    pub(crate) rejects: Mutex<bool>,
     /// The logs that received a role.
     pub(crate) led: Mutex<BTreeSet<TopicIdPartition>>,
     pub(crate) set_aside: Mutex<Vec<TopicIdPartition>>,
@@ -118,7 +118,7 @@ impl PartitionHost for MemoryHost {
     fn create(&self, logs: Vec<HostedLog>) -> HostFuture<'_, Vec<Result<(), HostError>>> {
         self.note_call(logs.len());
         Box::pin(async move {
-            if *self.refuses.lock() {
+            if *self.rejects.lock() {
                 return logs.iter().map(|_| Err(HostError("no space left".to_owned()))).collect();
             }
             let insert = |log: HostedLog| {

@@ -10,14 +10,14 @@ use varve_protocol::vocabulary::BrokerId;
 use varve_runtime::memory::MemoryBudget;
 use varve_runtime::metrics::Counter;
 
-use super::hello::HelloRefused;
+use super::hello::HelloError;
 use super::host::PeerHost;
 use super::identity::{Lane, LocalIdentity, LogExtent};
 use crate::listener::ServerLimits;
 
 /// The state that all connections share.
 #[derive(Debug)]
-pub struct Shared {
+pub struct LinkContext {
     pub(super) identity: LocalIdentity,
     pub(super) host: Arc<dyn PeerHost>,
     pub(super) budget: MemoryBudget,
@@ -28,12 +28,12 @@ pub struct Shared {
     pub(super) voters: Vec<Voter>,
     pub(super) stop: watch::Sender<bool>,
     /// The last rejection by or of each peer. Guarded for a lookup.
-    pub(super) refusals: Mutex<BTreeMap<BrokerId, HelloRefused>>,
+    pub(super) rejections: Mutex<BTreeMap<BrokerId, HelloError>>,
     /// The cluster id that another broker reported.
     pub(super) cluster: OnceLock<String>,
 }
 
-impl Shared {
+impl LinkContext {
     /// Whether this broker knows its cluster, or is one of the voters that create it.
     pub(super) fn has_cluster_id(&self) -> bool {
         let own = self.identity.broker.0;
@@ -55,11 +55,11 @@ impl Shared {
     }
 
     /// The result of a connection attempt.
-    pub(super) fn on_connect_result(&self, peer: BrokerId, refused: Option<&HelloRefused>) {
-        let mut refusals = self.refusals.lock();
-        match refused {
-            Some(refused) => drop(refusals.insert(peer, refused.clone())),
-            None => drop(refusals.remove(&peer)),
+    pub(super) fn on_connect_result(&self, peer: BrokerId, rejected: Option<&HelloError>) {
+        let mut rejections = self.rejections.lock();
+        match rejected {
+            Some(rejected) => drop(rejections.insert(peer, rejected.clone())),
+            None => drop(rejections.remove(&peer)),
         }
     }
 

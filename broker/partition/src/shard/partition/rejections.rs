@@ -1,0 +1,219 @@
+//! Retriable rejections of batches from idempotent producers.
+//!
+//! A producer has several requests in flight. If one of its batches is rejected for a moment, the
+//! next ones must not be handled before it is repeated. A log that has forgotten a producer accepts
+//! an unknown one at any sequence, so the rejected batch would be missing and look like a duplicate
+//! later. Otherwise the next batch would get an out-of-order error. After that, librdkafka starts a
+//! new epoch and sends batches again that are already in the log.
+
+use std::collections::BTreeMap;
+
+use varve_protocol::records::BatchHeader;
+use varve_storage::AppendError;
+
+use crate::shard::ProduceError;
+use crate::shard::error_codes::produce_error;
+
+/// The number of producers whose rejections are remembered for one partition.
+const PRODUCERS_MAX: usize = 1_000;
+/// How long a rejection is remembered. Longer than the default of `delivery.timeout.ms`, after which
+/// a producer does not repeat the batch.
+const EXPIRY_MS: i64 = 150_000;
+
+/// The rejected batches of one partition, which their producers will send again.
+#[derive(Debug, Default)]
+pub(crate) struct Rejections {
+    /// By producer ID.
+    producers: BTreeMap<i64, Rejection>,
+}
+
+/// The rejected batches of one producer.
+#[derive(Debug)]
+struct Rejection {
+    epoch: i16,
+    /// The lowest rejected sequence.
+    first: i32,
+    /// The first sequence of the last rejected batch.
+    last: i32,
+    /// Why the batch at `first` was rejected.
+    error: ProduceError,
+    rejected_ms: i64,
+}
+
+impl Rejections {
+    /// The error for a batch that follows a rejected one.
+    pub(crate) fn error_for(&self, header: &BatchHeader, now_ms: i64) -> Option<&ProduceError> {
+        if self.producers.is_empty() || !has_sequence(header) {
+            return None;
+        }
+        let rejection = self.producers.get(&header.producer_id.0)?;
+        let is_later = rejection.epoch == header.producer_epoch.0
+            && is_after(header.base_sequence, rejection.first);
+        (is_later && !rejection.is_expired(now_ms)).then_some(&rejection.error)
+    }
+
+    /// A batch was rejected with a retriable error. `is_next` means that the log has all earlier
+    /// batches of the producer.
+    pub(crate) fn on_rejected(
+        &mut self,
+        header: &BatchHeader,
+        is_next: bool,
+        error: &ProduceError,
+        now_ms: i64,
+    ) {
+        if !has_sequence(header) {
+            return;
+        }
+        let (producer, epoch) = (header.producer_id.0, header.producer_epoch.0);
+        let first = header.base_sequence;
+        let mut last = first;
+        if let Some(known) = self.producers.get_mut(&producer) {
+            if known.epoch > epoch {
+                return;
+            }
+            if known.epoch == epoch && !known.is_expired(now_ms) {
+                if is_after(known.last, last) {
+                    last = known.last;
+                }
+                if is_after(first, known.first) && !is_next {
+                    known.last = last;
+                    return;
+                }
+            }
+        } else if self.producers.len() >= PRODUCERS_MAX {
+            self.remove_oldest();
+        }
+        let rejection = Rejection { epoch, first, last, error: error.clone(), rejected_ms: now_ms };
+        self.producers.insert(producer, rejection);
+    }
+
+    /// A batch was appended, was a duplicate, or got an error that is not retriable. If later
+    /// batches were rejected, the next one is now the lowest.
+    pub(crate) fn on_handled(&mut self, header: &BatchHeader, now_ms: i64) {
+        if self.producers.is_empty() || !has_sequence(header) {
+            return;
+        }
+        let (producer, epoch) = (header.producer_id.0, header.producer_epoch.0);
+        let Some(rejection) = self.producers.get_mut(&producer) else { return };
+        let handled = header.last_sequence();
+        if rejection.epoch > epoch
+            || (rejection.epoch == epoch && is_after(rejection.first, handled))
+        {
+            return;
+        }
+        if rejection.epoch == epoch && is_after(rejection.last, handled) {
+            rejection.first = handled.wrapping_add(1) & i32::MAX;
+            rejection.rejected_ms = now_ms;
+            return;
+        }
+        self.producers.remove(&producer);
+    }
+
+    fn remove_oldest(&mut self) {
+        let oldest = self.producers.iter().min_by_key(|(_, rejection)| rejection.rejected_ms);
+        if let Some(producer) = oldest.map(|(producer, _)| *producer) {
+            self.producers.remove(&producer);
+        }
+    }
+}
+
+impl Rejection {
+    fn is_expired(&self, now_ms: i64) -> bool {
+        now_ms.saturating_sub(self.rejected_ms) >= EXPIRY_MS
+    }
+}
+
+/// Whether producers send a batch again after this error.
+pub(crate) fn is_retriable(error: &ProduceError) -> bool {
+    // Producers get a retriable code for an outdated verification.
+    matches!(error, ProduceError::Append(AppendError::TransactionNotVerified))
+        || produce_error(error).is_retriable()
+}
+
+fn has_sequence(header: &BatchHeader) -> bool {
+    header.has_producer() && header.base_sequence >= 0
+}
+
+/// Whether a sequence follows another one. 0 follows 2³¹−1.
+fn is_after(sequence: i32, other: i32) -> bool {
+    let distance = sequence.wrapping_sub(other) & i32::MAX;
+    distance != 0 && distance < 1 << 30
+}
+
+#[cfg(test)]
+mod tests {
+    use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
+    use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
+
+    use super::*;
+
+    const ERROR: ProduceError = ProduceError::NotEnoughReplicas;
+
+    /// The header of a batch with one record.
+    fn header(producer: i64, epoch: i16, sequence: i32) -> BatchHeader {
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.set_producer(ProducerId(producer), ProducerEpoch(epoch), sequence);
+        builder.push(NewRecord::default()).unwrap();
+        BatchHeader::parse(&builder.build().unwrap()).unwrap()
+    }
+
+    fn rejected(sequence: i32) -> Rejections {
+        let mut rejections = Rejections::default();
+        rejections.on_rejected(&header(7, 0, sequence), false, &ERROR, 0);
+        rejections
+    }
+
+    #[test]
+    fn later_batches_are_rejected_until_the_earlier_ones_are_handled() {
+        let mut rejections = rejected(5);
+        assert_eq!(rejections.error_for(&header(7, 0, 4), 1), None);
+        assert_eq!(rejections.error_for(&header(7, 0, 5), 1), None);
+        assert_eq!(rejections.error_for(&header(8, 0, 6), 1), None);
+        assert_eq!(rejections.error_for(&header(7, 0, 6), 1), Some(&ERROR));
+        rejections.on_rejected(&header(7, 0, 6), false, &ERROR, 1);
+        rejections.on_handled(&header(7, 0, 5), 2);
+        assert_eq!(rejections.error_for(&header(7, 0, 6), 2), None);
+        assert_eq!(rejections.error_for(&header(7, 0, 7), 2), Some(&ERROR));
+        rejections.on_handled(&header(7, 0, 6), 3);
+        assert!(rejections.producers.is_empty());
+    }
+
+    #[test]
+    fn a_new_epoch_forgets_the_rejection() {
+        let mut rejections = rejected(5);
+        assert_eq!(rejections.error_for(&header(7, 1, 6), 1), None);
+        rejections.on_handled(&header(7, 1, 0), 1);
+        assert!(rejections.producers.is_empty());
+    }
+
+    #[test]
+    fn a_rejection_expires() {
+        let mut rejections = rejected(5);
+        // Rejections of later batches do not extend the time.
+        rejections.on_rejected(&header(7, 0, 6), false, &ERROR, EXPIRY_MS - 1);
+        assert_eq!(rejections.error_for(&header(7, 0, 6), EXPIRY_MS - 1), Some(&ERROR));
+        assert_eq!(rejections.error_for(&header(7, 0, 6), EXPIRY_MS), None);
+    }
+
+    #[test]
+    fn sequences_wrap_around() {
+        let mut rejections = rejected(i32::MAX);
+        assert_eq!(rejections.error_for(&header(7, 0, 0), 1), Some(&ERROR));
+        assert_eq!(rejections.error_for(&header(7, 0, i32::MAX - 1), 1), None);
+        rejections.on_rejected(&header(7, 0, 1), false, &ERROR, 1);
+        rejections.on_handled(&header(7, 0, i32::MAX), 1);
+        assert_eq!(rejections.error_for(&header(7, 0, 0), 1), None);
+        assert_eq!(rejections.error_for(&header(7, 0, 1), 1), Some(&ERROR));
+    }
+
+    #[test]
+    fn the_oldest_rejection_is_forgotten_first() {
+        let mut rejections = Rejections::default();
+        for producer in 0..=PRODUCERS_MAX as i64 {
+            rejections.on_rejected(&header(producer, 0, 0), false, &ERROR, producer);
+        }
+        assert_eq!(rejections.producers.len(), PRODUCERS_MAX);
+        assert_eq!(rejections.error_for(&header(0, 0, 1), 1_000), None);
+        assert_eq!(rejections.error_for(&header(1, 0, 1), 1_000), Some(&ERROR));
+    }
+}
