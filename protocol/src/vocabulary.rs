@@ -33,6 +33,8 @@ ids! {
     TimestampMs(i64);
     /// The id of a broker; −1 for none.
     BrokerId(i32);
+    /// The epoch of a broker's registration, which increases with each new process (KIP-631).
+    BrokerEpoch(i64);
     /// The index of a partition in its topic, from 0.
     PartitionIndex(i32);
 }
@@ -53,46 +55,80 @@ impl Sub<Offset> for Offset {
     }
 }
 
-/// The permanent id of a topic (KIP-516). It is a UUID, in Kafka's text format (base64url, 22
-/// characters).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct TopicId(pub u128);
-
-impl TopicId {
-    /// The id that means "no topic".
-    pub const ZERO: TopicId = TopicId(0);
-
-    /// Parses the text format. Returns `None` if it is invalid.
+impl BrokerEpoch {
+    /// Parses the number on the wire or on disk. A negative number means that there is no epoch.
     #[must_use]
-    pub fn parse(text: &str) -> Option<TopicId> {
-        if text.len() != 22 {
-            return None;
-        }
-        let digits = text.bytes().map(|byte| BASE64URL.iter().position(|&digit| digit == byte));
-        let mut value = 0_u128;
-        for (index, digit) in digits.enumerate() {
-            let digit = digit? as u128;
-            // The last character contains only two bits. Its other four bits are zero.
-            if index == 21 {
-                return (digit & 0xf == 0).then_some(TopicId(value << 2 | digit >> 4));
-            }
-            value = value << 6 | digit;
-        }
-        None
+    pub fn from_wire(epoch: i64) -> Option<BrokerEpoch> {
+        (epoch >= 0).then_some(BrokerEpoch(epoch))
     }
+
+    /// Returns the number on the wire or on disk.
+    #[must_use]
+    pub fn to_wire(epoch: Option<BrokerEpoch>) -> i64 {
+        epoch.map_or(-1, |epoch| epoch.0)
+    }
+}
+
+macro_rules! uuids {
+    ($($(#[$doc:meta])* $name:ident;)*) => {$(
+        $(#[$doc])*
+        ///
+        /// It is a UUID, in Kafka's text format (base64url, 22 characters).
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub struct $name(pub u128);
+
+        impl $name {
+            /// The id that means "none" or "unknown".
+            pub const ZERO: $name = $name(0);
+
+            /// Parses the text format. Returns `None` if it is invalid.
+            #[must_use]
+            pub fn parse(text: &str) -> Option<$name> {
+                parse_uuid(text).map($name)
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.pad(&format_uuid(self.0))
+            }
+        }
+    )*};
+}
+
+uuids! {
+    /// The permanent id of a topic (KIP-516).
+    TopicId;
+    /// The permanent id of a cluster.
+    ClusterId;
+    /// The id of a data directory, chosen when it is created (KIP-858).
+    DirectoryId;
+    /// The id of one process of a broker, chosen when it starts (KIP-631).
+    IncarnationId;
 }
 
 const BASE64URL: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
-impl fmt::Display for TopicId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = String::with_capacity(22);
-        for shift in (0..21).map(|index| 122 - 6 * index) {
-            text.push(char::from(BASE64URL[(self.0 >> shift) as usize & 0x3f]));
-        }
-        text.push(char::from(BASE64URL[(self.0 << 4) as usize & 0x3f]));
-        f.pad(&text)
+fn parse_uuid(text: &str) -> Option<u128> {
+    if text.len() != 22 {
+        return None;
     }
+    let digits = text.bytes().map(|byte| BASE64URL.iter().position(|&digit| digit == byte));
+    let mut value = 0_u128;
+    for (index, digit) in digits.enumerate() {
+        let digit = digit? as u128;
+        // The last character contains only two bits. Its other four bits are zero.
+        if index == 21 {
+            return (digit & 0xf == 0).then_some(value << 2 | digit >> 4);
+        }
+        value = value << 6 | digit;
+    }
+    None
+}
+
+fn format_uuid(uuid: u128) -> String {
+    let digits = (0..21).map(|index| uuid >> (122 - 6 * index)).chain([uuid << 4]);
+    digits.map(|digit| char::from(BASE64URL[digit as usize & 0x3f])).collect()
 }
 
 /// A partition, identified by its topic id. Logs are stored under this name.

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use thiserror::Error;
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 
 use crate::assignment::Assignment;
 use crate::high_watermark::choose_high_watermark;
@@ -45,8 +45,8 @@ pub enum Effect {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrProposal {
     /// The members, each with the broker epoch that it reported. The controller rejects a member
-    /// that has been restarted since it caught up (KIP-903). −1 if the epoch is unknown.
-    pub isr: BTreeMap<BrokerId, i64>,
+    /// that has been restarted since it caught up (KIP-903). `None` if the epoch is unknown.
+    pub isr: BTreeMap<BrokerId, Option<BrokerEpoch>>,
     /// The partition epoch that the proposal is based on.
     pub partition_epoch: i32,
 }
@@ -56,7 +56,7 @@ pub struct IsrProposal {
 pub struct FollowerFetch {
     pub follower: BrokerId,
     /// The epoch of its registration.
-    pub broker_epoch: i64,
+    pub broker_epoch: BrokerEpoch,
     /// The end of its log, which is the next offset that it needs.
     pub log_end: Offset,
     /// What it has on stable storage.
@@ -74,9 +74,9 @@ pub enum FollowerFetchError {
     /// It comes from an earlier process of a broker that has been restarted since.
     #[error("stale broker epoch {given}, the current one is {known}")]
     StaleBrokerEpoch {
-        given: i64,
+        given: BrokerEpoch,
         /// The newest known epoch of the broker.
-        known: i64,
+        known: BrokerEpoch,
     },
     /// It claims more records than the leader has, or more durable records than records.
     #[error(
@@ -340,7 +340,9 @@ impl LeaderReplica {
         let progress = self.followers.get_mut(&follower);
         let progress = progress.ok_or(FollowerFetchError::NotAReplica(follower))?;
         let known = progress.broker_epoch();
-        if broker_epoch < known {
+        if let Some(known) = known
+            && broker_epoch < known
+        {
             return Err(FollowerFetchError::StaleBrokerEpoch { given: broker_epoch, known });
         }
         if log_end > leader_end || durable_end > log_end {
@@ -348,7 +350,7 @@ impl LeaderReplica {
         }
         let knew = progress.durable_end();
         let is_lower = knew.is_some_and(|knew| durable_end < knew) || log_end < progress.log_end();
-        if broker_epoch == known && is_lower {
+        if Some(broker_epoch) == known && is_lower {
             // Within one process and one leader epoch a follower's log only grows. So this is a
             // delayed request from an earlier connection.
             return Ok(());
@@ -499,8 +501,7 @@ impl LeaderReplica {
         let proposal = self.isr.propose(isr);
         let is_proposed = proposal.is_some();
         if let Some(proposal) = proposal {
-            let epoch_of =
-                |id: &BrokerId| self.followers.get(id).map_or(-1, Progress::broker_epoch);
+            let epoch_of = |id: &BrokerId| self.followers.get(id).and_then(Progress::broker_epoch);
             let isr = proposal.isr.iter().map(|id| (*id, epoch_of(id))).collect();
             let proposal = IsrProposal { isr, partition_epoch: proposal.partition_epoch };
             self.effects.push_back(Effect::ProposeIsr(proposal));

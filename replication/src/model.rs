@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 
 use crate::assignment::{AckRule, Assignment};
 use crate::follower::{FollowerStep, LeaderResponse};
@@ -341,7 +341,7 @@ impl Model {
             leader_epoch: follower.epoch(),
             fetch: FollowerFetch {
                 follower: node.id,
-                broker_epoch: node.broker_epoch,
+                broker_epoch: BrokerEpoch(node.broker_epoch),
                 log_end: positions.log_end,
                 durable_end: positions.durable_end,
                 log_start: positions.log_start,
@@ -396,9 +396,9 @@ impl Model {
         let (from, leader_epoch, proposal) = self.proposals.remove(chosen);
         let is_current = leader_epoch == self.assignment.leader_epoch
             && proposal.partition_epoch == self.assignment.partition_epoch;
-        let is_eligible = |(id, epoch): (&BrokerId, &i64)| {
+        let is_eligible = |(id, epoch): (&BrokerId, &Option<BrokerEpoch>)| {
             let at = id.0 as usize;
-            self.nodes[at].is_alive && (*epoch == -1 || *epoch == self.broker_epochs[at])
+            self.nodes[at].is_alive && epoch.is_none_or(|epoch| epoch.0 == self.broker_epochs[at])
         };
         let are_eligible = proposal.isr.iter().all(is_eligible);
         self.trace.push(format!("proposal of {from} {proposal:?}: {is_current} {are_eligible}"));

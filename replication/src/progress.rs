@@ -1,6 +1,6 @@
 //! The progress of one follower, as its leader knows it from fetches.
 
-use varve_protocol::vocabulary::Offset;
+use varve_protocol::vocabulary::{BrokerEpoch, Offset};
 
 /// One follower's progress. Times are milliseconds of the leader's monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,8 +15,8 @@ pub struct Progress {
     fetched_ms: Option<i64>,
     /// The last time at which the follower had the whole log. `None` if it never had it.
     caught_up_ms: Option<i64>,
-    /// The broker epoch that the follower reported; −1 before its first fetch.
-    broker_epoch: i64,
+    /// The broker epoch that the follower reported. `None` before its first fetch.
+    broker_epoch: Option<BrokerEpoch>,
     /// The log start that it reported; −1 before that.
     log_start: Offset,
     /// The offset up to which it has compacted its log; 0 before it has reported that.
@@ -35,7 +35,7 @@ impl Progress {
             fetched_ms: None,
             // A member of the ISR has the whole lag allowance to fetch for the first time.
             caught_up_ms: is_in_sync.then_some(now_ms),
-            broker_epoch: -1,
+            broker_epoch: None,
             log_start: Offset(-1),
             compacted_end: Offset(0),
         }
@@ -53,9 +53,9 @@ impl Progress {
         self.log_end
     }
 
-    /// The broker epoch that it reported; −1 before its first fetch.
+    /// The broker epoch that it reported. `None` before its first fetch.
     #[must_use]
-    pub fn broker_epoch(&self) -> i64 {
+    pub fn broker_epoch(&self) -> Option<BrokerEpoch> {
         self.broker_epoch
     }
 
@@ -66,11 +66,10 @@ impl Progress {
     }
 
     /// The follower's process has been restarted.
-    pub fn on_broker_epoch(&mut self, broker_epoch: i64) {
-        if broker_epoch != self.broker_epoch {
+    pub fn on_broker_epoch(&mut self, broker_epoch: BrokerEpoch) {
+        if self.broker_epoch.replace(broker_epoch) != Some(broker_epoch) {
             self.log_start = Offset(-1);
         }
-        self.broker_epoch = broker_epoch;
     }
 
     /// The follower reported its log start. Within one process it never goes back, so a lower one

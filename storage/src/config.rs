@@ -6,6 +6,7 @@ mod compaction_memory;
 use std::fmt;
 
 use varve_protocol::records::Compression;
+use varve_protocol::vocabulary::BrokerEpoch;
 
 pub use varve_protocol::records::TimestampType;
 
@@ -175,11 +176,11 @@ pub struct ShardOptions {
     pub compaction_slice_bytes_max: u64,
     /// The memory limit of compaction. Shards share it if their options are clones of each other.
     pub compaction_memory: CompactionMemory,
-    /// The broker epoch of this run, which the checkpoint stores; −1 if it is unknown.
-    pub broker_epoch: i64,
-    /// The last broker epoch in which the cluster saw this broker serve; −1 if there is none. A
-    /// shard whose checkpoint has a lower one is an old copy, and opens in doubt.
-    pub broker_epoch_min: i64,
+    /// The broker epoch of this run, which the checkpoint stores.
+    pub broker_epoch: Option<BrokerEpoch>,
+    /// The last broker epoch in which the cluster saw this broker serve. A shard whose checkpoint
+    /// has a lower one, or none, is an old copy, and opens in doubt.
+    pub broker_epoch_min: Option<BrokerEpoch>,
     /// Whether retention and compaction are off, because the settings of the logs may be old.
     pub is_cleanup_paused: bool,
 }
@@ -202,8 +203,8 @@ impl Default for ShardOptions {
             fast_append_bytes: 4 << 20,
             compaction_slice_bytes_max: 32 << 20,
             compaction_memory: CompactionMemory::default(),
-            broker_epoch: -1,
-            broker_epoch_min: -1,
+            broker_epoch: None,
+            broker_epoch_min: None,
             is_cleanup_paused: false,
         }
     }

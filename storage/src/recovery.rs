@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerEpoch, TimestampMs, TopicIdPartition};
 
 use self::evidence::ShardEvidence;
 use self::log::recover_log;
@@ -152,6 +152,7 @@ fn find_doubt(
     let Some(checkpoint) = &copies.newest else { return Some(Doubt::Damaged) };
     let (epoch, epoch_min) = (checkpoint.lineage.broker_epoch, options.broker_epoch_min);
     if epoch < epoch_min {
+        let [epoch, epoch_min] = [epoch, epoch_min].map(BrokerEpoch::to_wire);
         report.damage.push(format!(
             "the shard is an old copy: it has broker epoch {epoch}, but served in epoch {epoch_min}"
         ));
@@ -184,9 +185,9 @@ fn set_aside_journal<D: Disk>(
 
 /// The lineage that the checkpoints of this run continue.
 fn next_lineage(stored: Option<Lineage>, id: ShardId, options: &ShardOptions) -> Lineage {
-    let stored = stored.unwrap_or(Lineage { shard: id, number: 0, broker_epoch: -1 });
-    let broker_epoch = Some(options.broker_epoch).filter(|epoch| *epoch >= 0);
-    Lineage { broker_epoch: broker_epoch.unwrap_or(stored.broker_epoch), ..stored }
+    let stored = stored.unwrap_or(Lineage { shard: id, number: 0, broker_epoch: None });
+
+    Lineage { broker_epoch: options.broker_epoch.or(stored.broker_epoch), ..stored }
 }
 
 /// Also returns whether the logs differ from the checkpoint.

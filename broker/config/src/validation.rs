@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use varve_protocol::vocabulary::TopicId;
+use varve_protocol::vocabulary::ClusterId;
 
 use crate::PeerNames;
 use crate::schema::BrokerConfig;
@@ -174,7 +174,7 @@ impl BrokerConfig {
         );
         found.add_if(
             "cluster.id",
-            self.cluster.id.as_deref().is_some_and(|id| TopicId::parse(id).is_none()),
+            self.cluster.id.as_deref().is_some_and(|id| ClusterId::parse(id).is_none()),
             "is not a cluster id; use the 22 characters that `varve cluster info` prints",
         );
         found.add_if("node.id", self.node.id < 0, "must not be negative");

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use varve_metadata::MetadataImage;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 
 use super::changes::{Fencing, LivenessChange};
 use super::plan::{leads_nothing_movable, unbalanced};
@@ -30,7 +30,7 @@ const BALANCE_AFTER_MS: i64 = 15_000;
 pub struct Heartbeat {
     pub broker: BrokerId,
     /// The epoch of its registration.
-    pub epoch: i64,
+    pub epoch: Option<BrokerEpoch>,
     /// The last metadata log entry that the sender has applied.
     pub applied: u64,
     /// The sender wants to shut down.
@@ -110,9 +110,9 @@ impl Liveness {
         let Some(broker) = image.broker(id) else {
             return (rejected(ErrorCode::BrokerIdNotRegistered), None);
         };
-        if broker.epoch != epoch {
+        let Some(epoch) = epoch.filter(|epoch| *epoch == broker.epoch) else {
             return (rejected(ErrorCode::StaleBrokerEpoch), None);
-        }
+        };
         self.last_heartbeat_ms.insert(id, now_ms);
         self.unheard.remove(&id);
         let is_caught_up = if broker.is_fenced {
@@ -142,7 +142,7 @@ impl Liveness {
     /// brokers may already run. Leaves in `lost` those that are to be fenced later.
     pub fn on_peers_lost(
         &mut self,
-        lost: &mut BTreeMap<BrokerId, i64>,
+        lost: &mut BTreeMap<BrokerId, BrokerEpoch>,
         now_ms: i64,
         image: &MetadataImage,
     ) -> Option<LivenessChange> {

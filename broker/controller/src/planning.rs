@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use varve_metadata::record::MetadataRecord;
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{Delta, MetadataImage};
-use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
 use varve_replication::LogState;
 use varve_replication::quorum::{MembershipChange, Quorum};
 
@@ -34,7 +34,7 @@ pub struct Planning<'a> {
     pub ids: &'a mut IdSource,
     pub reports: &'a mut LogReports,
     /// The epochs of unfenced brokers for which a new process has tried to register.
-    pub restarted: &'a mut BTreeMap<BrokerId, i64>,
+    pub restarted: &'a mut BTreeMap<BrokerId, BrokerEpoch>,
 }
 
 impl<'a> Planning<'a> {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use varve_metadata::MetadataImage;
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, TopicIdPartition};
 use varve_replication::LogReport;
 
 /// At most one report for each replica.
@@ -20,7 +20,7 @@ pub struct ReportedLog {
     /// The broker that has the replica.
     pub broker: BrokerId,
     /// The epoch of the broker's registration.
-    pub broker_epoch: i64,
+    pub broker_epoch: Option<BrokerEpoch>,
     /// The leader epoch that the replica knows.
     pub leader_epoch: LeaderEpoch,
     pub log: LogReport,
@@ -32,7 +32,7 @@ impl ReportedLog {
         let partition = image.partition(&self.partition);
         partition.is_some_and(|it| {
             it.leader_epoch == self.leader_epoch && it.replicas.contains(&self.broker)
-        }) && image.broker(self.broker).is_some_and(|it| it.epoch == self.broker_epoch)
+        }) && image.broker(self.broker).is_some_and(|it| Some(it.epoch) == self.broker_epoch)
     }
 }
 

@@ -5,7 +5,7 @@
 
 use varve_metadata::MetadataImage;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerId, DirectoryId};
 use varve_replication::quorum::{MembershipChange, QuorumStatus};
 
 use super::change::{Change, ChangeError};
@@ -20,8 +20,8 @@ const LAG_ENTRIES_MAX: u64 = 1_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VoterChange {
     pub broker: BrokerId,
-    /// The expected id of its data directory; 0 if it is not to be checked.
-    pub directory: u128,
+    /// The expected id of its data directory; zero if it is not to be checked.
+    pub directory: DirectoryId,
     /// To vote, or not to.
     pub votes: bool,
     /// The number of voters may become even.
@@ -124,8 +124,8 @@ fn plan_voter(
     let id = request.broker;
     let mut voters = status.membership.voters.clone();
     let registered = image.broker(id);
-    let other = |directory: u128| request.directory != 0 && directory != request.directory;
-    if registered.is_some_and(|broker| other(broker.directory)) {
+    let is_checked = request.directory != DirectoryId::ZERO;
+    if is_checked && registered.is_some_and(|broker| broker.directory != request.directory) {
         return Err(VoterError::OtherDirectory(id));
     }
     let change = if request.votes {
@@ -176,6 +176,7 @@ fn plan_voter(
 #[cfg(test)]
 mod tests {
     use varve_metadata::record::{MetadataRecord, RegisterBrokerRecord};
+    use varve_protocol::vocabulary::{BrokerEpoch, IncarnationId};
     use varve_replication::quorum::{Membership, QuorumRole};
 
     use super::*;
@@ -185,12 +186,12 @@ mod tests {
         for (epoch, id) in (1..).zip(alive.iter().chain(dead)) {
             let record = RegisterBrokerRecord {
                 id: BrokerId(*id),
-                incarnation: 1,
-                epoch,
-                unfenced_epoch: -1,
+                incarnation: IncarnationId(1),
+                epoch: BrokerEpoch(epoch),
+                unfenced_epoch: None,
                 rack: None,
                 endpoints: Vec::new(),
-                directory: 100 + id.unsigned_abs() as u128,
+                directory: DirectoryId(100 + id.unsigned_abs() as u128),
                 is_fenced: dead.contains(id),
                 in_controlled_shutdown: false,
                 is_draining: false,
@@ -231,8 +232,12 @@ mod tests {
             None => (request, false),
         };
         let broker = BrokerId(number[1..].parse().unwrap());
-        let request =
-            VoterChange { broker, directory: 0, votes: number.starts_with('+'), allow_even };
+        let request = VoterChange {
+            broker,
+            directory: DirectoryId(0),
+            votes: number.starts_with('+'),
+            allow_even,
+        };
         let planned = match plan_voter(&request, &image(alive, dead), &status, BrokerId(1)) {
             Ok(change) => format!("{change:?}"),
             Err(rejected) => rejected.to_string(),
@@ -286,7 +291,7 @@ mod tests {
         let broker = BrokerId(2);
         let request = |directory| VoterChange { broker, directory, votes: true, allow_even: true };
         let plan = |directory| plan_voter(&request(directory), &image, &status, BrokerId(1));
-        assert_eq!(plan(102), Ok(MembershipChange::AddVoter(broker)));
-        assert_eq!(plan(7), Err(VoterError::OtherDirectory(broker)));
+        assert_eq!(plan(DirectoryId(102)), Ok(MembershipChange::AddVoter(broker)));
+        assert_eq!(plan(DirectoryId(7)), Err(VoterError::OtherDirectory(broker)));
     }
 }

@@ -1,25 +1,25 @@
 //! A broker in the metadata image.
 
 use varve_protocol::codec::{NEVER, message};
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId};
 
 /// A registered broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerImage {
     pub id: BrokerId,
     /// Of the run of its process that registered.
-    pub incarnation: u128,
+    pub incarnation: IncarnationId,
     /// Of its registration; grows in the whole cluster.
-    pub epoch: i64,
-    /// The last epoch in which it was unfenced, or −1. A broker stores its epoch with its logs
+    pub epoch: BrokerEpoch,
+    /// The last epoch in which it was unfenced. A broker stores its epoch with its logs
     /// before that, so logs with a lower epoch are new or an old copy.
-    pub unfenced_epoch: i64,
+    pub unfenced_epoch: Option<BrokerEpoch>,
     /// Its failure domain.
     pub rack: Option<String>,
     /// Where it listens.
     pub endpoints: Vec<Endpoint>,
     /// The id of its data directory.
-    pub directory: u128,
+    pub directory: DirectoryId,
     /// Whether it is fenced: it leads no partition, and is in sync only where it has the only
     /// replica.
     pub is_fenced: bool,

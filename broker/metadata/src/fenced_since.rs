@@ -44,6 +44,8 @@ impl FencedSince {
 
 #[cfg(test)]
 mod tests {
+    use varve_protocol::vocabulary::{BrokerEpoch, DirectoryId, IncarnationId};
+
     use super::*;
     use crate::record::{MetadataRecord, RegisterBrokerRecord};
 
@@ -52,12 +54,12 @@ mod tests {
     fn image(epoch: i64, is_fenced: bool) -> MetadataImage {
         let record = RegisterBrokerRecord {
             id: ID,
-            incarnation: 1,
-            epoch,
-            unfenced_epoch: -1,
+            incarnation: IncarnationId(1),
+            epoch: BrokerEpoch(epoch),
+            unfenced_epoch: None,
             rack: None,
             endpoints: Vec::new(),
-            directory: 1,
+            directory: DirectoryId(1),
             is_fenced,
             in_controlled_shutdown: false,
             is_draining: false,

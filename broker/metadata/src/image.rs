@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
 
 use super::broker_image::BrokerImage;
 use super::topic_image::{PartitionImage, TopicImage};
@@ -35,7 +35,7 @@ pub struct MetadataImage {
     /// `None` until the first broker has registered.
     pub(crate) cluster_settings: Option<Arc<ConfigMap>>,
     pub(crate) producer_ids: Option<ProducerIdsImage>,
-    pub(crate) broker_epoch_last: i64,
+    pub(crate) broker_epoch_last: BrokerEpoch,
     /// Invariant: at least the number of `topics`.
     pub(crate) topics_created: u64,
 }
@@ -44,7 +44,7 @@ pub struct MetadataImage {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ProducerIdsImage {
     pub(crate) broker: BrokerId,
-    pub(crate) broker_epoch: i64,
+    pub(crate) broker_epoch: Option<BrokerEpoch>,
     /// The first id that is not allocated.
     pub(crate) next: i64,
 }
@@ -208,7 +208,7 @@ impl MetadataImage {
 
     /// The highest epoch that a broker has registered with.
     #[must_use]
-    pub fn broker_epoch_last(&self) -> i64 {
+    pub fn broker_epoch_last(&self) -> BrokerEpoch {
         self.broker_epoch_last
     }
 

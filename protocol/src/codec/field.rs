@@ -7,7 +7,8 @@ use bytes::Bytes;
 use super::reader::STRING_BYTES_MAX;
 use super::{DecodeError, EncodeError, Reader, RecordSet, Writer};
 use crate::vocabulary::{
-    BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TimestampMs, TopicId,
+    BrokerEpoch, BrokerId, DirectoryId, IncarnationId, LeaderEpoch, Offset, PartitionIndex,
+    ProducerEpoch, ProducerId, TimestampMs, TopicId,
 };
 
 /// A type of a field. `flexible` selects one of the two encodings of lengths (KIP-482). `version`
@@ -75,7 +76,10 @@ macro_rules! newtypes {
 }
 
 newtypes!(
+    BrokerEpoch,
     BrokerId,
+    DirectoryId,
+    IncarnationId,
     LeaderEpoch,
     Offset,
     PartitionIndex,
@@ -124,6 +128,21 @@ impl Field for bool {
     fn encode(&self, writer: &mut Writer, _: i16, _: bool) -> Result<(), EncodeError> {
         writer.put(&[u8::from(*self)]);
         Ok(())
+    }
+}
+
+impl Nullable for BrokerEpoch {
+    fn decode_nullable(reader: &mut Reader, _: i16, _: bool) -> Result<Option<Self>, DecodeError> {
+        Ok(BrokerEpoch::from_wire(i64::from_be_bytes(reader.array()?)))
+    }
+
+    fn encode_nullable(
+        value: Option<&Self>,
+        writer: &mut Writer,
+        version: i16,
+        flexible: bool,
+    ) -> Result<(), EncodeError> {
+        BrokerEpoch::to_wire(value.copied()).encode(writer, version, flexible)
     }
 }
 

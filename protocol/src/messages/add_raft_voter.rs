@@ -1,7 +1,7 @@
 //! AddRaftVoter (API key 80). Lets a broker vote in the metadata quorum (KIP-853).
 
 use crate::codec::message;
-use crate::vocabulary::TopicId;
+use crate::vocabulary::{DirectoryId};
 
 message! {
     /// Lets a broker vote in the metadata quorum (KIP-853).
@@ -9,7 +9,7 @@ message! {
         cluster_id: Option<String> = Some(String::new()), 0..;
         timeout_ms: i32 = 0, 0..;
         voter_id: i32 = 0, 0..;
-        voter_directory_id: TopicId = TopicId::ZERO, 0..;
+        voter_directory_id: DirectoryId = DirectoryId::ZERO, 0..;
         listeners: Vec<Listener> = Vec::new(), 0..;
     } tagged {
         // An extension of varve: allows an even number of voters.

@@ -3,13 +3,14 @@
 //!
 //! Only brokers send this request.
 
+use crate::vocabulary::{BrokerEpoch};
 use crate::codec::message;
 
 message! {
     /// Asks for a block of producer ids.
     pub struct AllocateProducerIdsRequest, versions 0..=0, flexible 0 {
         broker_id: i32 = 0, 0..;
-        broker_epoch: i64 = -1, 0..;
+        broker_epoch: Option<BrokerEpoch> = None, 0..;
     }
 }
 

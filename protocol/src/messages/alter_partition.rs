@@ -4,13 +4,13 @@
 //! election, in a tagged field that Kafka does not have.
 
 use crate::codec::message;
-use crate::vocabulary::TopicId;
+use crate::vocabulary::{BrokerEpoch, TopicId};
 
 message! {
     /// Asks the controller to change the ISR of partitions that the sender leads.
     pub struct AlterPartitionRequest, versions 2..=3, flexible 0 {
         broker_id: i32 = 0, 2..;
-        broker_epoch: i64 = -1, 2..;
+        broker_epoch: Option<BrokerEpoch> = None, 2..;
         topics: Vec<AlterPartitionTopic> = Vec::new(), 2..;
     }
 
@@ -45,7 +45,7 @@ message! {
     /// Part of [`AlterPartitionRequest`].
     pub struct BrokerState, versions 2..=3, flexible 0 {
         broker_id: i32 = 0, 3..;
-        broker_epoch: i64 = -1, 3..;
+        broker_epoch: Option<BrokerEpoch> = None, 3..;
     }
 }
 

@@ -3,18 +3,18 @@
 //! Only brokers send this request.
 
 use crate::codec::message;
-use crate::vocabulary::TopicId;
+use crate::vocabulary::{BrokerEpoch, DirectoryId};
 
 message! {
     /// Reports that a broker is alive, and whether it wants to be fenced or to shut down.
     pub struct BrokerHeartbeatRequest, versions 0..=1, flexible 0 {
         broker_id: i32 = 0, 0..;
-        broker_epoch: i64 = -1, 0..;
+        broker_epoch: Option<BrokerEpoch> = None, 0..;
         current_metadata_offset: i64 = 0, 0..;
         want_fence: bool = false, 0..;
         want_shut_down: bool = false, 0..;
     } tagged {
-        0 => offline_log_dirs: Vec<TopicId> = Vec::new(), 1..;
+        0 => offline_log_dirs: Vec<DirectoryId> = Vec::new(), 1..;
         // varve's own: the wall clock of the sender.
         10001 => wall_ms: i64 = -1, 0..;
     }

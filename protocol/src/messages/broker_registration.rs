@@ -4,20 +4,20 @@
 //! Only brokers send this request.
 
 use crate::codec::message;
-use crate::vocabulary::TopicId;
+use crate::vocabulary::{BrokerEpoch, DirectoryId, IncarnationId};
 
 message! {
     /// Registers one incarnation of a broker.
     pub struct BrokerRegistrationRequest, versions 0..=4, flexible 0 {
         broker_id: i32 = 0, 0..;
         cluster_id: String = String::new(), 0..;
-        incarnation_id: TopicId = TopicId::ZERO, 0..;
+        incarnation_id: IncarnationId = IncarnationId::ZERO, 0..;
         listeners: Vec<Listener> = Vec::new(), 0..;
         features: Vec<Feature> = Vec::new(), 0..;
         rack: Option<String> = Some(Default::default()), 0..;
         is_migrating_zk_broker: bool = false, 1..;
-        log_dirs: Vec<TopicId> = Vec::new(), 2..;
-        previous_broker_epoch: i64 = -1, 3..;
+        log_dirs: Vec<DirectoryId> = Vec::new(), 2..;
+        previous_broker_epoch: Option<BrokerEpoch> = None, 3..;
     }
 
     /// Part of [`BrokerRegistrationRequest`].
@@ -42,7 +42,7 @@ message! {
     pub struct BrokerRegistrationResponse, versions 0..=4, flexible 0 {
         throttle_time_ms: i32 = 0, 0..;
         error_code: i16 = 0, 0..;
-        broker_epoch: i64 = -1, 0..;
+        broker_epoch: Option<BrokerEpoch> = None, 0..;
     } tagged {
         10000 => error_message: Option<String> = None, 0..;
     }

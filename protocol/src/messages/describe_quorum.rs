@@ -1,7 +1,7 @@
 //! DescribeQuorum (API key 55). Returns the state of the metadata quorum (KIP-595).
 
 use crate::codec::message;
-use crate::vocabulary::TopicId;
+use crate::vocabulary::{DirectoryId};
 
 message! {
     /// Returns the state of the metadata quorum (KIP-595).
@@ -64,7 +64,7 @@ message! {
     /// Part of [`DescribeQuorumResponse`].
     pub struct ReplicaState, versions 0..=2, flexible 0 {
         replica_id: i32 = 0, 0..;
-        replica_directory_id: TopicId = TopicId::ZERO, 2..;
+        replica_directory_id: DirectoryId = DirectoryId::ZERO, 2..;
         log_end_offset: i64 = 0, 0..;
         last_fetch_timestamp: i64 = -1, 1..;
         last_caught_up_timestamp: i64 = -1, 1..;

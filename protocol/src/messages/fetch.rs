@@ -1,7 +1,7 @@
 //! Fetch (API key 1). Reads record batches from partitions.
 
 use crate::codec::{RecordSet, message};
-use crate::vocabulary::TopicId;
+use crate::vocabulary::{BrokerEpoch, DirectoryId, TopicId};
 
 message! {
     /// Reads record batches from partitions.
@@ -24,7 +24,7 @@ message! {
     /// Part of [`FetchRequest`].
     pub struct ReplicaState, versions 4..=18, flexible 12 {
         replica_id: i32 = -1, 15..;
-        replica_epoch: i64 = -1, 15..;
+        replica_epoch: Option<BrokerEpoch> = None, 15..;
     }
 
     /// Part of [`FetchRequest`].
@@ -50,7 +50,7 @@ message! {
         log_start_offset: i64 = -1, 5..;
         partition_max_bytes: i32 = 0, 4..;
     } tagged {
-        0 => replica_directory_id: TopicId = TopicId::ZERO, 17..;
+        0 => replica_directory_id: DirectoryId = DirectoryId::ZERO, 17..;
         1 => high_watermark: i64 = i64::MAX, 18..;
     }
 }

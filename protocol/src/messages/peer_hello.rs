@@ -2,7 +2,7 @@
 //! brokers. Both sides identify themselves.
 
 use crate::codec::message;
-use crate::vocabulary::TopicId;
+use crate::vocabulary::{BrokerEpoch, DirectoryId, IncarnationId};
 
 message! {
     /// Binds a connection to the broker that opened it.
@@ -11,11 +11,11 @@ message! {
         cluster_id: String = String::new(), 0..;
         broker_id: i32 = -1, 0..;
         /// Identifies the sender's process.
-        incarnation: TopicId = TopicId::ZERO, 0..;
+        incarnation: IncarnationId = IncarnationId::ZERO, 0..;
         /// Identifies the sender's data directory.
-        directory_id: TopicId = TopicId::ZERO, 0..;
+        directory_id: DirectoryId = DirectoryId::ZERO, 0..;
         /// The sender's broker epoch; -1 before it is registered.
-        epoch: i64 = -1, 0..;
+        epoch: Option<BrokerEpoch> = None, 0..;
         /// What the connection is for: 0 control, 1 fetching, 2 forwarded requests, 3 watching the
         /// process, 4 requests to transaction coordinators, 5 transaction markers.
         lane: i8 = 0, 0..;
@@ -37,7 +37,7 @@ message! {
         error_message: Option<String> = None, 0..;
         cluster_id: String = String::new(), 0..;
         broker_id: i32 = -1, 0..;
-        incarnation: TopicId = TopicId::ZERO, 0..;
+        incarnation: IncarnationId = IncarnationId::ZERO, 0..;
         /// As in the request.
         log_last: i64 = 0, 0..;
         log_commit: i64 = 0, 0..;

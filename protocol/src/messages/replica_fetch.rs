@@ -5,12 +5,12 @@
 //! position. It can send a new high watermark at any time.
 
 use crate::codec::{RecordSet, message};
-use crate::vocabulary::TopicId;
+use crate::vocabulary::{BrokerEpoch, TopicId};
 
 message! {
     /// Sends new positions in followed partitions, and waits for records.
     pub struct ReplicaFetchRequest, versions 0..=0, flexible 0 {
-        broker_epoch: i64 = -1, 0..;
+        broker_epoch: Option<BrokerEpoch> = None, 0..;
         /// The maximum time that the leader waits for records.
         max_wait_ms: i32 = 0, 0..;
         /// The maximum number of record bytes in the response. The response may exceed it for a

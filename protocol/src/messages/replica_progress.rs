@@ -1,12 +1,12 @@
 //! ReplicaProgress (API key 30003, varve's own). A follower reports which records are durable.
 
 use crate::codec::message;
-use crate::vocabulary::TopicId;
+use crate::vocabulary::{BrokerEpoch, TopicId};
 
 message! {
     /// Reports the positions of partitions after a group commit. There is no response.
     pub struct ReplicaProgressRequest, versions 0..=0, flexible 0 {
-        broker_epoch: i64 = -1, 0..;
+        broker_epoch: Option<BrokerEpoch> = None, 0..;
         partitions: Vec<PartitionProgress> = Vec::new(), 0..;
     }
 

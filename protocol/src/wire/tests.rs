@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::messages::*;
+use crate::vocabulary::{BrokerEpoch, DirectoryId, IncarnationId};
 
 #[track_caller]
 fn check_varint(bytes: &[u8], expected: Result<u32, DecodeError>) {
@@ -189,9 +190,9 @@ fn messages_between_brokers_return() {
     check(PeerHelloRequest {
         cluster_id: "c".to_owned(),
         broker_id: 3,
-        incarnation: topic_id,
-        directory_id: topic_id,
-        epoch: 12,
+        incarnation: IncarnationId(8 << 100 | 1),
+        directory_id: DirectoryId(9 << 100 | 2),
+        epoch: Some(BrokerEpoch(12)),
         lane: 1,
         address: "localhost:9192".to_owned(),
         log_last: 9,
@@ -203,7 +204,7 @@ fn messages_between_brokers_return() {
         messages: vec![Bytes::from_static(b"vote"), Bytes::new()],
     });
     check(ReplicaFetchRequest {
-        broker_epoch: 5,
+        broker_epoch: Some(BrokerEpoch(5)),
         max_wait_ms: 500,
         max_bytes: 8 << 20,
         partitions: vec![replica_fetch::ReplicaFetchPartition {
@@ -229,7 +230,7 @@ fn messages_between_brokers_return() {
     };
     check(ReplicaFetchResponse { error_code: 0, partitions: vec![fetched] });
     check(ReplicaProgressRequest {
-        broker_epoch: 5,
+        broker_epoch: Some(BrokerEpoch(5)),
         partitions: vec![replica_progress::PartitionProgress {
             topic_id,
             partition: 4,

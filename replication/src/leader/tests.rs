@@ -1,6 +1,7 @@
 //! Scripted tests with one and three replicas, and the invariants under random steps.
 
 use proptest::prelude::*;
+use varve_protocol::vocabulary::{BrokerEpoch, Offset};
 
 use super::*;
 use crate::assignment::AckRule;
@@ -53,7 +54,7 @@ fn step(leader: &mut LeaderReplica, input: &str, now: &mut i64) -> Result<(), St
             let (follower, broker_epoch) = follower.split_once('e').unwrap_or((follower, "0"));
             let fetch = FollowerFetch {
                 follower: BrokerId(follower.parse().unwrap()),
-                broker_epoch: number(broker_epoch),
+                broker_epoch: BrokerEpoch(number(broker_epoch)),
                 log_end: Offset(number(log_end)),
                 durable_end: Offset(number(durable_end)),
                 log_start: Offset(number(log_start)),
@@ -454,7 +455,7 @@ proptest! {
                     let follower = BrokerId(follower);
                     let fetch = FollowerFetch {
                         follower,
-                        broker_epoch: 0,
+                        broker_epoch: BrokerEpoch(0),
                         log_end: follower_end,
                         durable_end,
                         log_start: Offset(0),

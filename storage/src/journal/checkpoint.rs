@@ -10,7 +10,7 @@
 
 use std::io;
 
-use varve_protocol::vocabulary::{LeaderEpoch, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerEpoch, LeaderEpoch, TopicIdPartition};
 
 use crate::config::ShardId;
 use crate::disk::{Disk, is_unreadable, read_file, replace_unsynced};
@@ -94,8 +94,8 @@ pub(crate) struct Lineage {
     pub(crate) shard: ShardId,
     /// Higher than in every earlier checkpoint of the shard.
     pub(crate) number: u64,
-    /// The epoch of the broker that wrote it; −1 if it had none.
-    pub(crate) broker_epoch: i64,
+    /// The epoch of the broker that wrote it.
+    pub(crate) broker_epoch: Option<BrokerEpoch>,
 }
 
 /// What the two files of a shard contain.
@@ -121,7 +121,10 @@ impl CheckpointEncoder {
         let Lineage { shard, number, broker_epoch } = head.lineage;
         let mut body = FieldWriter::default();
         body.u64(head.sequence).u32(head.next_generation).u32(head.shard_count);
-        body.u32(shard.0).u64(number).i64(broker_epoch).u8(Doubt::encode(head.doubt));
+        body.u32(shard.0)
+            .u64(number)
+            .i64(BrokerEpoch::to_wire(broker_epoch))
+            .u8(Doubt::encode(head.doubt));
         let count_at = body.bytes.len();
         body.u32(0);
         Self { body, count_at, count: 0 }
@@ -231,7 +234,7 @@ impl Checkpoint {
         let lineage = Lineage {
             shard: ShardId(reader.u32()?),
             number: reader.counter()?,
-            broker_epoch: reader.i64()?,
+            broker_epoch: BrokerEpoch::from_wire(reader.i64()?),
         };
         let doubt = Doubt::decode(&mut reader)?;
         let count = reader.count(20 + 4 + 8 + 8 + 8 + 8 + 8 + 8 + 4 + 8 + 8 + 4 + 1)?;
@@ -302,7 +305,7 @@ mod tests {
             sequence: 9,
             next_generation: 4,
             shard_count: 1,
-            lineage: Lineage { shard: ShardId(0), number: 1, broker_epoch: 3 },
+            lineage: Lineage { shard: ShardId(0), number: 1, broker_epoch: Some(BrokerEpoch(3)) },
             doubt: None,
             logs: Vec::new(),
         });

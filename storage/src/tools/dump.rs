@@ -5,7 +5,7 @@ use std::io;
 
 use bytes::Bytes;
 use varve_protocol::records::{DecompressLimits, Record, RecordBatch};
-use varve_protocol::vocabulary::Offset;
+use varve_protocol::vocabulary::{BrokerEpoch, Offset};
 
 use crate::disk::{Disk, DiskFile, OpenMode, parent, read_file, read_lossy};
 use crate::entry_log::{EntryLogError, SYNCED_SUFFIX, SyncedEnd, inspect_entries};
@@ -241,7 +241,7 @@ fn dump_checkpoint<D: Disk>(disk: &D, path: &str, visit: &mut dyn FnMut(Line)) -
             .with("next_generation", checkpoint.next_generation)
             .with("shards", checkpoint.shard_count)
             .with("number", checkpoint.lineage.number)
-            .with("broker_epoch", checkpoint.lineage.broker_epoch)
+            .with("broker_epoch", BrokerEpoch::to_wire(checkpoint.lineage.broker_epoch))
             .with("doubt", doubt_name(checkpoint.doubt))
             .with("logs", checkpoint.logs.len()),
     );

@@ -1,7 +1,7 @@
 //! Damage to the files of a shard never prevents its start. The logs keep every intact record, and
 //! are in doubt wherever a confirmed record may be missing.
 
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
+use varve_protocol::vocabulary::{BrokerEpoch, LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::{ShardId, ShardOptions};
 use varve_storage::{
     AppendOrigin, Disk, DiskFault, DiskFile, Doubt, LogShard, OpenMode, SimDisk, check,
@@ -273,7 +273,8 @@ fn raised_doubt_is_durable_on_return() {
 
 #[test]
 fn an_old_or_restored_copy_is_in_doubt() {
-    let start = |disk: &SimDisk, broker_epoch, broker_epoch_min| {
+    let start = |disk: &SimDisk, epoch, epoch_min| {
+        let [broker_epoch, broker_epoch_min] = [epoch, epoch_min].map(BrokerEpoch::from_wire);
         let options = ShardOptions { broker_epoch, broker_epoch_min, ..tiny_options() };
         state(&LogShard::open(disk.clone(), ShardId(0), options, NOW).unwrap().0, 1)
     };

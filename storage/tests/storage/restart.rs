@@ -1,7 +1,7 @@
 //! Restarts with changed settings, interrupted by a power failure at any sync. No acknowledged
 //! record is lost, whatever the settings of the next start are.
 
-use varve_protocol::vocabulary::TimestampMs;
+use varve_protocol::vocabulary::{BrokerEpoch, TimestampMs};
 use varve_storage::config::{ShardId, ShardOptions};
 use varve_storage::{LogShard, SimDisk};
 
@@ -19,7 +19,7 @@ fn changed_options() -> Vec<(&'static str, ShardOptions)> {
         ("small commits", ShardOptions { journal_commit_bytes_max: 0, ..usual.clone() }),
         ("other steps", ShardOptions { allocation_step_bytes_max: 4_096, ..usual.clone() }),
         ("more open files", ShardOptions { open_files_max: 1_000, ..usual.clone() }),
-        ("another broker epoch", ShardOptions { broker_epoch: 7, ..usual }),
+        ("another broker epoch", ShardOptions { broker_epoch: Some(BrokerEpoch(7)), ..usual }),
     ]
 }
 

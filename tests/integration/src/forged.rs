@@ -31,7 +31,7 @@ use varve_protocol::messages::{
     ProduceRequest, QuorumMessagesRequest, ReplicaFetchRequest, ReplicaProgressRequest,
     WriteTxnMarkersRequest,
 };
-use varve_protocol::vocabulary::TopicId;
+use varve_protocol::vocabulary::{BrokerEpoch, IncarnationId, TopicId};
 use varve_protocol::wire::{ApiKey, Request, RequestHeader, encode_request};
 
 const TOPIC: &str = "forged";
@@ -188,7 +188,7 @@ fn broker_requests(scene: &Scene) -> Vec<(ApiKey, Bytes)> {
         }
     }
     let isr = [scene.leader, scene.dead];
-    let new_isr_with_epochs = isr.map(|broker_id| BrokerState { broker_id, broker_epoch: -1 });
+    let new_isr_with_epochs = isr.map(|broker_id| BrokerState { broker_id, broker_epoch: None });
     let partition = AlterPartitionData {
         leader_epoch: scene.state.leader_epoch,
         new_isr: isr.into(),
@@ -197,10 +197,17 @@ fn broker_requests(scene: &Scene) -> Vec<(ApiKey, Bytes)> {
     };
     let topics =
         vec![AlterPartitionTopic { topic_id: scene.topic_id, partitions: vec![partition] }];
-    add(&mut frames, &AlterPartitionRequest { broker_id: scene.leader, broker_epoch, topics });
+    add(
+        &mut frames,
+        &AlterPartitionRequest {
+            broker_id: scene.leader,
+            broker_epoch: Some(BrokerEpoch(broker_epoch)),
+            topics,
+        },
+    );
     let beat = BrokerHeartbeatRequest {
         broker_id: scene.leader,
-        broker_epoch,
+        broker_epoch: Some(BrokerEpoch(broker_epoch)),
         want_fence: true,
         want_shut_down: true,
         ..BrokerHeartbeatRequest::default()
@@ -208,7 +215,10 @@ fn broker_requests(scene: &Scene) -> Vec<(ApiKey, Bytes)> {
     add(&mut frames, &beat);
     let registration = BrokerRegistrationRequest { broker_id, ..Default::default() };
     add(&mut frames, &registration);
-    add(&mut frames, &AllocateProducerIdsRequest { broker_id, broker_epoch });
+    add(
+        &mut frames,
+        &AllocateProducerIdsRequest { broker_id, broker_epoch: Some(BrokerEpoch(broker_epoch)) },
+    );
     add(&mut frames, &PeerHelloRequest { broker_id, ..PeerHelloRequest::default() });
     let messages = vec![Bytes::from_static(&[3; 40])];
     add(&mut frames, &QuorumMessagesRequest { from: broker_id, messages });
@@ -246,14 +256,14 @@ fn replica_progress(scene: &Scene) -> ReplicaProgressRequest {
         log_start: 0,
         compacted_end: 0,
     };
-    ReplicaProgressRequest { broker_epoch: 1, partitions: vec![partition] }
+    ReplicaProgressRequest { broker_epoch: Some(BrokerEpoch(1)), partitions: vec![partition] }
 }
 
 /// Sends Fetch, ListOffsets and OffsetForLeaderEpoch requests as a replica, in every version.
 fn pretend_to_follow(scene: &Scene, replica_id: i32) {
     let mut connection = connect(&scene.cluster, scene.leader);
     for version in versions(ApiKey::Fetch) {
-        let state = ReplicaState { replica_id, replica_epoch: 1 };
+        let state = ReplicaState { replica_id, replica_epoch: Some(BrokerEpoch(1)) };
         let is_old = version < 15;
         let partition = FetchPartition {
             current_leader_epoch: scene.state.leader_epoch,
@@ -390,7 +400,8 @@ fn an_unknown_peer_on_the_internal_listener_is_rejected() {
 
 fn rejected_hellos(scene: &Scene, address: SocketAddr) {
     let living = (1..=3).find(|id| ![scene.leader, scene.dead].contains(id)).unwrap();
-    let nobody = PeerHelloRequest { broker_id: 99, incarnation: TopicId(5), ..Default::default() };
+    let nobody =
+        PeerHelloRequest { broker_id: 99, incarnation: IncarnationId(5), ..Default::default() };
     let says = |broker_id| PeerHelloRequest { broker_id, ..nobody.clone() };
     let other = "AAAAAAAAAAAAAAAAAAAAAg".to_owned();
     for (text, code, sentence) in [
@@ -410,7 +421,7 @@ fn rejected_hellos(scene: &Scene, address: SocketAddr) {
             format!("two processes have the same node.id {}", scene.leader),
         ),
         (
-            PeerHelloRequest { epoch: 0, ..says(scene.dead) },
+            PeerHelloRequest { epoch: Some(BrokerEpoch(0)), ..says(scene.dead) },
             ErrorCode::StaleBrokerEpoch,
             "the stale broker epoch 0".to_owned(),
         ),
@@ -435,7 +446,7 @@ fn rejected_hellos(scene: &Scene, address: SocketAddr) {
 /// Accepts an unknown broker as a new one, but does not let it act for others.
 fn check_impersonation(scene: &Scene, address: SocketAddr) {
     let newcomer =
-        PeerHelloRequest { broker_id: 99, incarnation: TopicId(5), ..Default::default() };
+        PeerHelloRequest { broker_id: 99, incarnation: IncarnationId(5), ..Default::default() };
     for (api, frame) in broker_requests(scene) {
         if matches!(api, ApiKey::ReplicaFetch | ApiKey::ReplicaProgress) {
             continue;

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use varve_metadata::MetadataImage;
 use varve_partition::shard::{Replicas, RoleView, ShardObserver};
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, IncarnationId, LeaderEpoch, Offset, TopicIdPartition};
 use varve_replication::quorum::{QuorumStatus, RecoveredQuorum};
 use varve_replication::{InSyncReplicas, Positions};
 use varve_server::broker::Broker;
@@ -85,7 +85,7 @@ pub(crate) struct Probe {
 #[derive(Debug, Default)]
 struct Observed {
     metadata: Option<MetadataHandle>,
-    incarnation: u128,
+    incarnation: IncarnationId,
     /// The last two images that requests have used.
     images: Vec<Arc<MetadataImage>>,
     /// By shard; `None` before its first step.
@@ -233,7 +233,7 @@ impl MetadataObserver for Probe {
         Box::new(RecordingLog { log, durable_log: Arc::clone(&self.durable_log) })
     }
 
-    fn on_started(&self, metadata: &MetadataHandle, incarnation: u128) {
+    fn on_started(&self, metadata: &MetadataHandle, incarnation: IncarnationId) {
         let mut observed = self.observed.lock();
         (observed.metadata, observed.incarnation) = (Some(metadata.clone()), incarnation);
     }

@@ -1,7 +1,7 @@
 //! Requests that concern brokers.
 
 use varve_metadata::record::MetadataRecord;
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_replication::sabotage::{self, Sabotage};
 
 use crate::change::{Change, ChangeError};
@@ -33,7 +33,7 @@ fn with_new_epoch(mut records: Vec<MetadataRecord>, last_index: u64) -> Vec<Meta
     let index = i64::try_from(last_index + 1).expect("a log has fewer entries");
     for record in &mut records {
         if let MetadataRecord::RegisterBroker(broker) = record {
-            broker.epoch = broker.epoch.max(index);
+            broker.epoch = broker.epoch.max(BrokerEpoch(index));
         }
     }
     records
@@ -45,7 +45,7 @@ pub struct RegisterMember(pub BrokerRegistration);
 
 impl Change for RegisterMember {
     /// The epoch of the registration.
-    type Outcome = Result<i64, RegistrationError>;
+    type Outcome = Result<BrokerEpoch, RegistrationError>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
         let Self(registration) = self;
@@ -91,13 +91,13 @@ pub enum LivenessChange {
     Unfence {
         id: BrokerId,
         /// Of its registration.
-        epoch: i64,
+        epoch: BrokerEpoch,
     },
     /// A broker is about to shut down.
     ShutDown {
         id: BrokerId,
         /// Of its registration.
-        epoch: i64,
+        epoch: BrokerEpoch,
     },
     /// Elect the preferred replica of every partition where possible.
     PreferLeaders,
@@ -108,7 +108,7 @@ pub enum LivenessChange {
 pub struct Fencing {
     pub id: BrokerId,
     /// The epoch of its registration.
-    pub epoch: i64,
+    pub epoch: BrokerEpoch,
     pub why: &'static str,
     /// Time since its last heartbeat.
     pub silent_ms: i64,
@@ -126,7 +126,7 @@ impl Change for LivenessChange {
                 for Fencing { id, epoch, why, silent_ms } in fencings {
                     if image.broker(id).is_some_and(|it| !it.is_fenced && it.epoch == epoch) {
                         tracing::warn!(
-                            broker = %id, broker_epoch = epoch, reason = why, silent_ms,
+                            broker = %id, broker_epoch = epoch.0, reason = why, silent_ms,
                             "broker fenced"
                         );
                         brokers.push((id, epoch));

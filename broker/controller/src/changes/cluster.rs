@@ -1,7 +1,7 @@
 //! Requests that concern the cluster as a whole.
 
 use varve_metadata::record::ClusterIdRecord;
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerId, ClusterId};
 
 use crate::change::{Change, ChangeError};
 use crate::plan::{ProducerIdBlock, plan_internal_replicas, plan_producer_ids};
@@ -17,7 +17,7 @@ impl Change for EnsureClusterId {
     fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
         if planning.image.cluster_id().is_empty() {
             let id = planning.cluster_id.map(str::to_owned);
-            let id = id.unwrap_or_else(|| planning.fresh_id().to_string());
+            let id = id.unwrap_or_else(|| ClusterId(planning.fresh_id().0).to_string());
             planning.apply(vec![ClusterIdRecord { id }.into()]);
         }
         Ok(())

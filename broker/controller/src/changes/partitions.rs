@@ -1,7 +1,7 @@
 //! Requests that concern the replicas and leaders of partitions.
 
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicIdPartition};
 
 use crate::change::{Change, ChangeError};
 use crate::plan::{
@@ -16,7 +16,7 @@ use crate::reports::ReportedLog;
 pub struct AlterPartitions {
     pub leader: BrokerId,
     /// Of its registration.
-    pub epoch: i64,
+    pub epoch: Option<BrokerEpoch>,
     /// The requested changes.
     pub changes: Vec<IsrChange>,
     /// The reported logs. They have no outcome.
@@ -33,7 +33,8 @@ impl Change for AlterPartitions {
             planning.reports.insert(report, planning.image);
         }
         planning.elect_from_reports(&reported);
-        let is_same_run = planning.image.broker(leader).is_some_and(|broker| broker.epoch == epoch);
+        let is_same_run =
+            planning.image.broker(leader).is_some_and(|broker| Some(broker.epoch) == epoch);
         let mut alter = |change: &IsrChange| {
             if !is_same_run {
                 return Err(ErrorCode::StaleBrokerEpoch);

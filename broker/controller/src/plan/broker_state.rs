@@ -5,7 +5,7 @@
 use varve_metadata::record::{BrokerChangeRecord, MetadataRecord};
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{BrokerImage, MetadataImage};
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 
 use super::partition_changes::{
     BrokerState, BrokerStates, PartitionChangePlanner, change, for_each_partition,
@@ -18,7 +18,7 @@ use super::partition_changes::{
 pub fn plan_fence(
     image: &MetadataImage,
     fixed: &StaticConfig,
-    brokers: &[(BrokerId, i64)],
+    brokers: &[(BrokerId, BrokerEpoch)],
 ) -> Vec<MetadataRecord> {
     let brokers = brokers.iter().filter_map(|(id, epoch)| registered(image, *id, *epoch));
     let fence = |broker: &BrokerImage| (broker.id, changed(broker, |it| it.is_fenced = Some(true)));
@@ -50,7 +50,7 @@ pub fn plan_unfence(
     image: &MetadataImage,
     fixed: &StaticConfig,
     id: BrokerId,
-    epoch: i64,
+    epoch: BrokerEpoch,
 ) -> Vec<MetadataRecord> {
     let Some(broker) = registered(image, id, epoch).filter(|broker| broker.is_fenced) else {
         return Vec::new();
@@ -77,7 +77,7 @@ pub fn plan_shutdown(
     image: &MetadataImage,
     fixed: &StaticConfig,
     id: BrokerId,
-    epoch: i64,
+    epoch: BrokerEpoch,
 ) -> Vec<MetadataRecord> {
     let broker = registered(image, id, epoch).filter(|broker| !broker.in_controlled_shutdown);
     let Some(broker) = broker else { return Vec::new() };
@@ -145,7 +145,7 @@ pub fn leads_nothing_movable(image: &MetadataImage, id: BrokerId) -> bool {
     !partitions.any(|one| one.leader == Some(id) && one.isr.iter().any(is_ready))
 }
 
-fn registered(image: &MetadataImage, id: BrokerId, epoch: i64) -> Option<&BrokerImage> {
+fn registered(image: &MetadataImage, id: BrokerId, epoch: BrokerEpoch) -> Option<&BrokerImage> {
     image.broker(id).map(|broker| &**broker).filter(|broker| broker.epoch == epoch)
 }
 

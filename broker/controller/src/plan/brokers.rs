@@ -7,7 +7,9 @@ use varve_metadata::record::{
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{Endpoint, MetadataImage};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{BrokerId, PartitionIndex};
+use varve_protocol::vocabulary::{
+    BrokerEpoch, BrokerId, DirectoryId, IncarnationId, PartitionIndex,
+};
 use varve_replication::sabotage::{self, Sabotage};
 
 use super::partition_changes::{BrokerState, PartitionChangePlanner, change, for_each_partition};
@@ -18,13 +20,13 @@ pub struct BrokerRegistration {
     /// The broker id.
     pub id: BrokerId,
     /// A unique id of this run of the broker's process.
-    pub incarnation: u128,
+    pub incarnation: IncarnationId,
     /// Its failure domain.
     pub rack: Option<String>,
     /// Where it listens.
     pub endpoints: Vec<Endpoint>,
     /// The id of its data directory.
-    pub directory: u128,
+    pub directory: DirectoryId,
 }
 
 /// Plans a registration. All partitions that a restarted broker leads get a new leader epoch,
@@ -105,8 +107,8 @@ fn register_record(
     MetadataRecord::RegisterBroker(RegisterBrokerRecord {
         id: registration.id,
         incarnation: registration.incarnation,
-        epoch: image.broker_epoch_last() + 1,
-        unfenced_epoch: image.broker(registration.id).map_or(-1, |known| known.unfenced_epoch),
+        epoch: BrokerEpoch(image.broker_epoch_last().0 + 1),
+        unfenced_epoch: image.broker(registration.id).and_then(|known| known.unfenced_epoch),
         rack: registration.rack.clone(),
         endpoints: registration.endpoints.clone(),
         directory: registration.directory,
@@ -150,7 +152,10 @@ pub fn check_registration(
         {
             return Err(RegistrationError::IdInUse(id));
         }
-        if broker.id != id && broker.directory == registration.directory && broker.directory != 0 {
+        if broker.id != id
+            && broker.directory == registration.directory
+            && broker.directory != DirectoryId::ZERO
+        {
             return Err(RegistrationError::CopiedDirectory(id, broker.id));
         }
     }

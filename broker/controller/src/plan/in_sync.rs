@@ -4,7 +4,7 @@ use varve_metadata::record::MetadataRecord;
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 
 use super::partition_changes::{
@@ -22,7 +22,7 @@ pub struct IsrChange {
     /// The partition epoch that the request is based on.
     pub partition_epoch: i32,
     /// The in-sync replicas, each with its broker's epoch where that is known.
-    pub isr: Vec<(BrokerId, Option<i64>)>,
+    pub isr: Vec<(BrokerId, Option<BrokerEpoch>)>,
 }
 
 /// A partition after a change.
@@ -105,7 +105,7 @@ fn plan_withdrawal(
         return Err(ErrorCode::InvalidUpdateVersion);
     }
     let rest: Vec<_> = old.isr.iter().copied().filter(|member| *member != broker).collect();
-    let is_rest = |(member, _): &(BrokerId, Option<i64>)| rest.contains(member);
+    let is_rest = |(member, _): &(BrokerId, Option<BrokerEpoch>)| rest.contains(member);
     if request.isr.len() != rest.len() || !request.isr.iter().all(is_rest) {
         return Err(ErrorCode::InvalidRequest);
     }

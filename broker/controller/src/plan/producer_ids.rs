@@ -26,7 +26,7 @@ pub fn plan_producer_ids(
 ) -> Option<(MetadataRecord, ProducerIdBlock)> {
     let start = image.next_producer_id();
     let next = start.checked_add(PRODUCER_ID_BLOCK_SIZE)?;
-    let broker_epoch = image.broker(broker).map_or(-1, |broker| broker.epoch);
+    let broker_epoch = image.broker(broker).map(|broker| broker.epoch);
     let is_repeated = sabotage::is_on(Sabotage::GiveProducerIdsTwice);
     let next_of_all = if is_repeated { start } else { next };
     let record = ProducerIdBlockRecord { broker, broker_epoch, next: next_of_all };

@@ -6,7 +6,7 @@ mod plan;
 
 use varve_metadata::record::{ClusterIdRecord, MetadataRecord};
 use varve_metadata::{Delta, Endpoint, MetadataImage};
-use varve_protocol::vocabulary::{BrokerId, TopicId};
+use varve_protocol::vocabulary::{BrokerId, DirectoryId, IncarnationId, TopicId};
 
 use crate::plan::{PlanSettings, plan_create_topic, plan_register_broker};
 use crate::{BrokerRegistration, NewTopic};
@@ -14,14 +14,14 @@ use crate::{BrokerRegistration, NewTopic};
 fn registration(id: i32, rack: Option<&str>) -> BrokerRegistration {
     BrokerRegistration {
         id: BrokerId(id),
-        incarnation: u128::try_from(id).unwrap() + 7,
+        incarnation: IncarnationId(u128::try_from(id).unwrap() + 7),
         rack: rack.map(str::to_owned),
         endpoints: vec![Endpoint {
             listener: "kafka".to_owned(),
             host: "127.0.0.1".to_owned(),
             port: 9092,
         }],
-        directory: u128::try_from(id).unwrap() + 70,
+        directory: DirectoryId(u128::try_from(id).unwrap() + 70),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use varve_protocol::codec::{NEVER, message};
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId};
 
 use super::kind::RecordKind;
 use crate::broker_image::{BrokerImage, Endpoint};
@@ -16,17 +16,17 @@ message! {
     pub struct RegisterBrokerRecord, versions 0..=0, flexible NEVER {
         id: BrokerId = BrokerId(-1), 0..;
         /// Of this run of the process.
-        incarnation: u128 = 0, 0..;
+        incarnation: IncarnationId = IncarnationId::ZERO, 0..;
         /// Grows with every registration in the cluster.
-        epoch: i64 = 0, 0..;
-        /// The last epoch in which the broker was unfenced, or −1.
-        unfenced_epoch: i64 = -1, 0..;
+        epoch: BrokerEpoch = BrokerEpoch(0), 0..;
+        /// The last epoch in which the broker was unfenced.
+        unfenced_epoch: Option<BrokerEpoch> = None, 0..;
         /// Its failure domain.
         rack: Option<String> = None, 0..;
         /// Where it listens, by listener name.
         endpoints: Vec<Endpoint> = Vec::new(), 0..;
         /// The id of its data directory.
-        directory: u128 = 0, 0..;
+        directory: DirectoryId = DirectoryId::ZERO, 0..;
         /// Whether it is fenced until it sends heartbeats.
         is_fenced: bool = false, 0..;
         /// Whether it is shutting down; only in snapshots.
@@ -69,7 +69,7 @@ message! {
     pub struct BrokerChangeRecord, versions 0..=0, flexible NEVER {
         id: BrokerId = BrokerId(-1), 0..;
         /// The epoch of its current registration.
-        epoch: i64 = 0, 0..;
+        epoch: BrokerEpoch = BrokerEpoch(0), 0..;
         /// Whether it is fenced.
         is_fenced: Option<bool> = None, 0..;
         /// Whether it is shutting down.
@@ -88,7 +88,7 @@ impl RecordKind for BrokerChangeRecord {
         let broker = Arc::make_mut(broker.ok_or(ApplyError::UnknownBroker(id))?);
         broker.is_fenced = is_fenced.unwrap_or(broker.is_fenced);
         if is_fenced == Some(false) {
-            broker.unfenced_epoch = epoch;
+            broker.unfenced_epoch = Some(epoch);
         }
         broker.is_draining = is_draining.unwrap_or(broker.is_draining);
         broker.in_controlled_shutdown =

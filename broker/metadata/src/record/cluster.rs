@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use varve_protocol::codec::{NEVER, message};
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 
 use super::kind::RecordKind;
 use crate::delta::Delta;
@@ -58,7 +58,7 @@ message! {
         /// The broker that may use them.
         broker: BrokerId = BrokerId(-1), 0..;
         /// Its epoch when it asked.
-        broker_epoch: i64 = 0, 0..;
+        broker_epoch: Option<BrokerEpoch> = None, 0..;
         /// The first id that is not allocated.
         next: i64 = 0, 0..;
     }

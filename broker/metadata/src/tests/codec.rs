@@ -1,7 +1,9 @@
 //! The bytes of records: golden, round trips, truncations, unknown kinds.
 
 use proptest::prelude::*;
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId};
+use varve_protocol::vocabulary::{
+    BrokerEpoch, BrokerId, DirectoryId, IncarnationId, LeaderEpoch, Offset, PartitionIndex, TopicId,
+};
 use varve_replication::{LogEnd, Recovery};
 
 use crate::record::{
@@ -44,12 +46,12 @@ fn the_bytes_of_each_record_stay_what_they_are() {
     check(
         RegisterBrokerRecord {
             id: BrokerId(1),
-            incarnation: 5,
-            epoch: 3,
-            unfenced_epoch: 2,
+            incarnation: IncarnationId(5),
+            epoch: BrokerEpoch(3),
+            unfenced_epoch: Some(BrokerEpoch(2)),
             rack: Some("r".to_owned()),
             endpoints: vec![Endpoint { listener: "k".to_owned(), host: "h".to_owned(), port: 4 }],
-            directory: 6,
+            directory: DirectoryId(6),
             is_fenced: true,
             in_controlled_shutdown: false,
             is_draining: true,
@@ -114,14 +116,18 @@ fn the_bytes_of_each_record_stay_what_they_are() {
         "0007 0000 01 00000001 0001 6e 0001 76",
     );
     check(
-        ProducerIdBlockRecord { broker: BrokerId(1), broker_epoch: 2, next: 1_000 },
+        ProducerIdBlockRecord {
+            broker: BrokerId(1),
+            broker_epoch: Some(BrokerEpoch(2)),
+            next: 1_000,
+        },
         "0008 0000 00000001 0000000000000002 00000000000003e8",
     );
     check(TopicsCreatedRecord { count: 9 }, "0009 0000 0000000000000009");
     check(
         BrokerChangeRecord {
             id: BrokerId(1),
-            epoch: 2,
+            epoch: BrokerEpoch(2),
             is_fenced: Some(true),
             in_controlled_shutdown: None,
             is_draining: Some(false),
@@ -181,7 +187,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
             MetadataRecord::Topic(TopicRecord { id: TopicId(id), name, is_internal })
         }),
         (any::<i32>(), any::<i64>(), any::<i64>()).prop_map(|(broker, broker_epoch, next)| {
-            let broker = BrokerId(broker);
+            let (broker, broker_epoch) = (BrokerId(broker), BrokerEpoch::from_wire(broker_epoch));
             MetadataRecord::ProducerIdBlock(ProducerIdBlockRecord { broker, broker_epoch, next })
         }),
         (
@@ -197,12 +203,12 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                 let endpoint = |(listener, host, port)| Endpoint { listener, host, port };
                 MetadataRecord::RegisterBroker(RegisterBrokerRecord {
                     id: BrokerId(id),
-                    incarnation,
-                    epoch,
-                    unfenced_epoch: epoch / 2,
+                    incarnation: IncarnationId(incarnation),
+                    epoch: BrokerEpoch(epoch),
+                    unfenced_epoch: BrokerEpoch::from_wire(epoch / 2),
                     rack,
                     endpoints: endpoints.into_iter().map(endpoint).collect(),
-                    directory,
+                    directory: DirectoryId(directory),
                     is_fenced: state[0],
                     in_controlled_shutdown: state[1],
                     is_draining: state[2],
@@ -212,7 +218,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
         (any::<i32>(), any::<i64>(), any::<[Option<bool>; 3]>()).prop_map(|(id, epoch, state)| {
             MetadataRecord::BrokerChange(BrokerChangeRecord {
                 id: BrokerId(id),
-                epoch,
+                epoch: BrokerEpoch(epoch),
                 is_fenced: state[0],
                 in_controlled_shutdown: state[1],
                 is_draining: state[2],

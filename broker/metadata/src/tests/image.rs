@@ -1,7 +1,9 @@
 //! The image: which records it accepts, and what they change.
 
 use proptest::prelude::*;
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
+use varve_protocol::vocabulary::{
+    BrokerEpoch, BrokerId, DirectoryId, IncarnationId, LeaderEpoch, PartitionIndex, TopicId,
+};
 
 use super::codec::records;
 use crate::record::{
@@ -25,12 +27,12 @@ fn image_records(brokers: i32, topics: &[(&str, i32)]) -> Vec<MetadataRecord> {
 fn broker_record(id: i32) -> MetadataRecord {
     let record = RegisterBrokerRecord {
         id: BrokerId(id),
-        incarnation: 7,
-        epoch: i64::from(id),
-        unfenced_epoch: -1,
+        incarnation: IncarnationId(7),
+        epoch: BrokerEpoch(i64::from(id)),
+        unfenced_epoch: None,
         rack: None,
         endpoints: Vec::new(),
-        directory: 70,
+        directory: DirectoryId(70),
         is_fenced: false,
         in_controlled_shutdown: false,
         is_draining: false,

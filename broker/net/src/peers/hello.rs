@@ -8,7 +8,7 @@ use thiserror::Error;
 use varve_metadata::MetadataImage;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{PeerHelloRequest, PeerHelloResponse};
-use varve_protocol::vocabulary::{BrokerId, TopicId};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId};
 
 use super::identity::{Lane, LocalIdentity, LogExtent};
 
@@ -17,9 +17,9 @@ use super::identity::{Lane, LocalIdentity, LogExtent};
 pub struct PeerIdentity {
     pub broker: BrokerId,
     /// Identifies the process.
-    pub incarnation: u128,
-    /// The broker epoch at the time of the connection; −1 before the registration.
-    pub epoch: i64,
+    pub incarnation: IncarnationId,
+    /// The broker epoch at the time of the connection, if the broker was registered.
+    pub epoch: Option<BrokerEpoch>,
     /// What the connection is for.
     pub lane: Lane,
 }
@@ -50,9 +50,9 @@ pub enum HelloError {
     StaleEpoch {
         broker: BrokerId,
         /// The epoch that it reports.
-        theirs: i64,
+        theirs: BrokerEpoch,
         /// The epoch in the metadata.
-        registered: i64,
+        registered: BrokerEpoch,
     },
     /// There is no cluster yet, and the two disagree about its first voters.
     #[error(
@@ -154,18 +154,21 @@ impl LocalIdentity {
         if broker == self.broker {
             return Err(HelloError::SameId(broker));
         }
-        if hello.directory_id.0 != 0 && hello.directory_id.0 == self.directory_id {
+        if hello.directory_id != DirectoryId::ZERO && hello.directory_id == self.directory_id {
             return Err(HelloError::CopiedDirectory(broker, self.broker));
         }
         let theirs = LogExtent::read(hello.log_last, hello.log_commit, &hello.first_voters);
         check_voters(broker, log, &theirs)?;
-        let registered = image.broker(broker).map_or(-1, |known| known.epoch);
+        let registered = image.broker(broker).map(|known| known.epoch);
         // If this broker's metadata has diverged, only a leader's messages can show that.
         let needs_leader = log.is_leaderless && lane == Lane::Control;
-        if (0..registered).contains(&hello.epoch) && !needs_leader {
-            return Err(HelloError::StaleEpoch { broker, theirs: hello.epoch, registered });
+        if let Some((theirs, registered)) = hello.epoch.zip(registered)
+            && theirs < registered
+            && !needs_leader
+        {
+            return Err(HelloError::StaleEpoch { broker, theirs, registered });
         }
-        Ok(PeerIdentity { broker, incarnation: hello.incarnation.0, epoch: hello.epoch, lane })
+        Ok(PeerIdentity { broker, incarnation: hello.incarnation, epoch: hello.epoch, lane })
     }
 
     /// The response to a hello.
@@ -182,7 +185,7 @@ impl LocalIdentity {
             error_message: rejected.map(ToString::to_string),
             cluster_id: self.cluster_id(image).to_owned(),
             broker_id: self.broker.0,
-            incarnation: TopicId(self.incarnation),
+            incarnation: self.incarnation,
             log_last,
             log_commit,
             first_voters,

@@ -2,7 +2,7 @@
 
 use varve_protocol::messages::PeerHelloRequest;
 use varve_protocol::messages::peer_hello::KnownPeer;
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerId, IncarnationId};
 
 use super::dial_error::DialError;
 use super::frames::{decode, encode};
@@ -17,7 +17,7 @@ pub struct Dialed {
     pub incoming: PeerIncoming,
     pub outgoing: PeerOutgoing,
     /// Identifies the peer's process.
-    pub(crate) incarnation: u128,
+    pub(crate) incarnation: IncarnationId,
 }
 
 /// Exchanges hellos over a new connection to `peer`.
@@ -41,7 +41,7 @@ pub(super) async fn exchange_hello(
         _ => DialError::Frame(error),
     })?;
     let (_, mut response) = decode::<PeerHelloRequest>(response.bytes)?;
-    let (cluster, incarnation) = (response.cluster_id.clone(), response.incarnation.0);
+    let (cluster, incarnation) = (response.cluster_id.clone(), response.incarnation);
     if incarnation == shared.identity.incarnation {
         return Err(DialError::ConnectedToSelf);
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_metadata::MetadataImage;
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerId, IncarnationId};
 
 use super::identity::LogExtent;
 
@@ -40,7 +40,7 @@ pub trait PeerHost: std::fmt::Debug + Send + Sync + 'static {
     }
 
     /// Whether another process with this broker number is connected.
-    fn has_other_incarnation(&self, _: BrokerId, _: u128) -> bool {
+    fn has_other_incarnation(&self, _: BrokerId, _: IncarnationId) -> bool {
         false
     }
 }

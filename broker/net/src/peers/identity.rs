@@ -2,7 +2,7 @@
 
 use varve_metadata::MetadataImage;
 use varve_protocol::messages::PeerHelloRequest;
-use varve_protocol::vocabulary::{BrokerId, TopicId};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId};
 use varve_protocol::wire::ApiKey;
 
 /// The purpose of a connection between brokers. Responses of a lane keep the order of its requests,
@@ -98,9 +98,9 @@ impl LogExtent {
 pub struct LocalIdentity {
     pub broker: BrokerId,
     /// Identifies this process.
-    pub incarnation: u128,
+    pub incarnation: IncarnationId,
     /// The id of its data directory.
-    pub directory_id: u128,
+    pub directory_id: DirectoryId,
     /// The cluster id from the configuration file or the data directory, used until the metadata
     /// contains one.
     pub cluster_id: Option<String>,
@@ -118,12 +118,12 @@ impl LocalIdentity {
         }
     }
 
-    /// The epoch with which this process is registered; −1 before that.
+    /// The epoch with which this process is registered. `None` before that.
     #[must_use]
-    pub fn epoch(&self, image: &MetadataImage) -> i64 {
+    pub fn epoch(&self, image: &MetadataImage) -> Option<BrokerEpoch> {
         let registered = image.broker(self.broker);
         let own = registered.filter(|broker| broker.incarnation == self.incarnation);
-        own.map_or(-1, |broker| broker.epoch)
+        own.map(|broker| broker.epoch)
     }
 
     /// The hello request of this broker.
@@ -133,8 +133,8 @@ impl LocalIdentity {
         PeerHelloRequest {
             cluster_id: self.cluster_id(image).to_owned(),
             broker_id: self.broker.0,
-            incarnation: TopicId(self.incarnation),
-            directory_id: TopicId(self.directory_id),
+            incarnation: self.incarnation,
+            directory_id: self.directory_id,
             epoch: self.epoch(image),
             lane: lane.code(),
             address: self.address.clone(),

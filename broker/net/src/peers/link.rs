@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerId, IncarnationId};
 use varve_protocol::wire::{EncodedFrame, Request};
 
 use super::dial::{Dialer, dial_any};
@@ -67,7 +67,7 @@ pub(super) struct LinkHandle {
     state: watch::Receiver<LinkState>,
     /// The process of the peer that was connected last, until an attempt shows that it has ended; 0
     /// for none. Guarded for a copy.
-    connected_incarnation: Arc<Mutex<u128>>,
+    connected_incarnation: Arc<Mutex<IncarnationId>>,
     addresses: Arc<watch::Sender<Vec<String>>>,
     redial: Arc<Notify>,
 }
@@ -83,10 +83,10 @@ impl LinkHandle {
 
     /// Whether another process of the peer is connected, as far as is known. If so, the connection
     /// is opened again to find out whether that process still runs.
-    pub(super) fn has_other_incarnation(&self, incarnation: u128) -> bool {
+    pub(super) fn has_other_incarnation(&self, incarnation: IncarnationId) -> bool {
         let connected_incarnation = *self.connected_incarnation.lock();
         let has_other_incarnation =
-            connected_incarnation != 0 && connected_incarnation != incarnation;
+            connected_incarnation != IncarnationId::ZERO && connected_incarnation != incarnation;
         if has_other_incarnation {
             self.redial.notify_one();
         }
@@ -169,7 +169,7 @@ pub(super) struct Link {
     lane: Lane,
     queue: mpsc::Receiver<Outgoing>,
     state: watch::Sender<LinkState>,
-    connected_incarnation: Arc<Mutex<u128>>,
+    connected_incarnation: Arc<Mutex<IncarnationId>>,
     addresses: watch::Receiver<Vec<String>>,
     redial: Arc<Notify>,
     stop: watch::Receiver<bool>,
@@ -185,7 +185,7 @@ impl Link {
     ) -> (Link, LinkHandle) {
         let (sender, queue) = mpsc::channel(QUEUE_FRAMES_MAX);
         let (state, stands) = watch::channel(LinkState::default());
-        let connected_incarnation = Arc::new(Mutex::new(0));
+        let connected_incarnation = Arc::new(Mutex::new(IncarnationId::ZERO));
         let redial = Arc::new(Notify::new());
         let (addresses, known) = watch::channel(addresses);
         let handle = LinkHandle {
@@ -233,7 +233,7 @@ impl Link {
                 );
                 failures.push(Failure::of(address, error));
                 if address == last_connected_address {
-                    *self.connected_incarnation.lock() = 0;
+                    *self.connected_incarnation.lock() = IncarnationId::ZERO;
                     if error.is_refused() && reconnect.on_refused() && self.lane == Lane::Control {
                         tracing::warn!(
                             broker = %self.peer, address,
@@ -258,7 +258,7 @@ impl Link {
                 self.exchange(incoming, outgoing).await;
                 continue;
             }
-            *self.connected_incarnation.lock() = 0;
+            *self.connected_incarnation.lock() = IncarnationId::ZERO;
             let backoff = reconnect.on_failed();
             if !reconnect.is_recently_broken() {
                 self.state

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use varve_config::Voter;
 use varve_metadata::MetadataImage;
 use varve_protocol::messages::QuorumMessagesRequest;
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, IncarnationId};
 use varve_protocol::wire::Request;
 use varve_runtime::memory::MemoryBudget;
 use varve_runtime::metrics::Counter;
@@ -95,9 +95,9 @@ impl Peers {
         &self.dialer.shared.identity
     }
 
-    /// The epoch with which this process is registered; −1 before that.
+    /// The epoch with which this process is registered. `None` before that.
     #[must_use]
-    pub fn epoch(&self) -> i64 {
+    pub fn epoch(&self) -> Option<BrokerEpoch> {
         self.dialer.shared.identity.epoch(&self.dialer.shared.host.image())
     }
 
@@ -167,7 +167,7 @@ impl Peers {
     /// Whether another process with this broker number is connected. If so, the connection is
     /// opened again, so that the next call gives the right response in case that process has died.
     #[must_use]
-    pub fn has_other_incarnation(&self, broker: BrokerId, incarnation: u128) -> bool {
+    pub fn has_other_incarnation(&self, broker: BrokerId, incarnation: IncarnationId) -> bool {
         let Some(link) = self.link(broker, Lane::Control) else { return false };
         link.has_other_incarnation(incarnation)
     }

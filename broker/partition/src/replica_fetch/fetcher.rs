@@ -131,9 +131,7 @@ impl Fetcher {
     /// Connects to the leader. `None` if it is not reachable, or if this broker is not registered
     /// yet.
     async fn dial(&self) -> Option<Dialed> {
-        if self.broker_epoch() < 0 {
-            return None;
-        }
+        self.peers.epoch()?;
         let addresses = self.peers.addresses(self.leader);
         let on_failed = |address: &str, error: &DialError| {
             tracing::debug!(broker = %self.leader, address, %error, "failed to connect to broker");
@@ -141,10 +139,6 @@ impl Fetcher {
         let (leader, lane) = (self.leader, Lane::Fetch);
         let dialed = peers::dial_any(&self.dialer, leader, &addresses, lane, on_failed).await;
         dialed.map(|(_, dialed)| dialed)
-    }
-
-    fn broker_epoch(&self) -> i64 {
-        self.peers.epoch()
     }
 
     fn take_updates(&mut self) {
@@ -245,7 +239,7 @@ impl Fetcher {
         in_flight: &mut VecDeque<u64>,
         is_appending: bool,
     ) -> Result<(), Ended> {
-        let progress = progress_request(self.broker_epoch(), &mut self.progress);
+        let progress = progress_request(self.peers.epoch(), &mut self.progress);
         let fetch = self.take_fetch_request(in_flight, is_appending);
         if let Some(frame) = encode_together(progress, fetch)? {
             outgoing.send(&frame, self.dialer.shared.sent()).await?;
@@ -271,7 +265,7 @@ impl Fetcher {
         let number = self.next_number;
         self.next_number += 1;
         in_flight.push_back(number);
-        let request = fetch_request(self.broker_epoch(), &mut self.plan, number);
+        let request = fetch_request(self.peers.epoch(), &mut self.plan, number);
         Some((correlation(number), request))
     }
 

@@ -24,7 +24,7 @@ use varve_protocol::messages::alter_partition::{
 };
 use varve_protocol::messages::{AlterPartitionRequest, AlterPartitionResponse};
 use varve_protocol::vocabulary::{
-    BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition,
+    BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition,
 };
 use varve_replication::{LogEnd, LogReport, LogState};
 
@@ -64,7 +64,7 @@ pub trait IsrController: Send + Sync + 'static {
     ) -> Pin<Box<dyn Future<Output = Option<AlterPartitionResponse>> + Send + '_>>;
 
     /// This broker's id, and the broker epoch of its registration.
-    fn registration(&self) -> (BrokerId, i64);
+    fn registration(&self) -> (BrokerId, Option<BrokerEpoch>);
 
     /// Whether the metadata on this broker shows that the partition has changed since the proposal.
     /// Shards get their roles before the metadata is published, so a proposal can be newer than the
@@ -112,12 +112,12 @@ pub async fn propose(
 
 pub(crate) fn request(
     broker: BrokerId,
-    broker_epoch: i64,
+    broker_epoch: Option<BrokerEpoch>,
     waiting: &BTreeMap<TopicIdPartition, ProposedIsr>,
 ) -> AlterPartitionRequest {
     let mut topics: BTreeMap<TopicId, Vec<AlterPartitionData>> = BTreeMap::new();
     for (tp, proposal) in waiting {
-        let member = |(id, epoch): (&BrokerId, &i64)| BrokerState {
+        let member = |(id, epoch): (&BrokerId, &Option<BrokerEpoch>)| BrokerState {
             broker_id: id.0,
             broker_epoch: if *id == broker { broker_epoch } else { *epoch },
         };
@@ -217,7 +217,7 @@ mod tests {
     fn proposal(partition: i32) -> (TopicIdPartition, ProposedIsr) {
         let partition = PartitionIndex(partition);
         let partition = TopicIdPartition { topic_id: TopicId(1), partition };
-        let isr = BTreeMap::from([(BrokerId(1), -1), (BrokerId(2), 7)]);
+        let isr = BTreeMap::from([(BrokerId(1), None), (BrokerId(2), Some(BrokerEpoch(7)))]);
         let leader_epoch = LeaderEpoch(3);
         (partition, ProposedIsr { partition, leader_epoch, partition_epoch: 4, isr, report: None })
     }
@@ -225,11 +225,11 @@ mod tests {
     #[test]
     fn all_proposals_are_sent_in_one_request() {
         let mut waiting = BTreeMap::from([proposal(0), proposal(1), proposal(2), proposal(3)]);
-        let request = request(BrokerId(1), 9, &waiting);
-        assert_eq!((request.broker_epoch, request.topics.len()), (9, 1));
+        let request = request(BrokerId(1), Some(BrokerEpoch(9)), &waiting);
+        assert_eq!((request.broker_epoch, request.topics.len()), (Some(BrokerEpoch(9)), 1));
         let members = &request.topics[0].partitions[3].new_isr_with_epochs;
         let members: Vec<_> = members.iter().map(|one| (one.broker_id, one.broker_epoch)).collect();
-        assert_eq!(members, [(1, 9), (2, 7)]);
+        assert_eq!(members, [(1, Some(BrokerEpoch(9))), (2, Some(BrokerEpoch(7)))]);
         let result = |partition_index, code: ErrorCode| AlterPartitionResult {
             partition_index,
             error_code: code.code(),

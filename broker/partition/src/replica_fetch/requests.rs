@@ -2,6 +2,7 @@
 
 use varve_protocol::messages::replica_progress::PartitionProgress;
 use varve_protocol::messages::{ReplicaFetchRequest, ReplicaProgressRequest};
+use varve_protocol::vocabulary::BrokerEpoch;
 
 use super::plan::FetchPlan;
 use crate::shard::FollowerProgress;
@@ -13,7 +14,7 @@ const RESPONSE_BYTES_MAX: i32 = 2 << 20;
 
 /// Reports the collected progress. `None` if there is none.
 pub(crate) fn progress_request(
-    broker_epoch: i64,
+    broker_epoch: Option<BrokerEpoch>,
     progress: &mut Vec<FollowerProgress>,
 ) -> Option<ReplicaProgressRequest> {
     if progress.is_empty() {
@@ -33,7 +34,7 @@ pub(crate) fn progress_request(
 
 /// Fetch `number` of a session.
 pub(crate) fn fetch_request(
-    broker_epoch: i64,
+    broker_epoch: Option<BrokerEpoch>,
     plan: &mut FetchPlan,
     number: u64,
 ) -> ReplicaFetchRequest {

@@ -10,7 +10,8 @@ use varve_protocol::records::{
     validate_batch,
 };
 use varve_protocol::vocabulary::{
-    Acks, BrokerId, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
+    Acks, BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId,
+    TopicIdPartition,
 };
 use varve_protocol::wire::RecordSet;
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
@@ -301,7 +302,7 @@ impl ShardCluster {
         for DurableProgress { leader, progress } in std::mem::take(&mut self.node(at).progress) {
             let command = Command::FollowerProgress {
                 follower: BrokerId(at),
-                broker_epoch: 5,
+                broker_epoch: BrokerEpoch(5),
                 progress: vec![progress],
             };
             self.node(leader.0).command(command, now_ms);

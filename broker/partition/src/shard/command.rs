@@ -5,7 +5,7 @@ use std::sync::Arc;
 use thiserror::Error;
 use varve_protocol::records::{BatchHeader, ValidatedBatch};
 use varve_protocol::vocabulary::{
-    Acks, BrokerId, LeaderEpoch, Offset, TimestampMs, TopicIdPartition,
+    Acks, BrokerEpoch, BrokerId, LeaderEpoch, Offset, TimestampMs, TopicIdPartition,
 };
 use varve_storage::config::LogConfig;
 use varve_storage::{
@@ -80,7 +80,11 @@ pub enum Command<A> {
     /// Applies what leaders returned for this broker's fetches.
     ReplicaAppend { appends: Vec<ReplicaAppend>, response: A },
     /// Processes the progress that a follower reports. It has no response.
-    FollowerProgress { follower: BrokerId, broker_epoch: i64, progress: Vec<FollowerProgress> },
+    FollowerProgress {
+        follower: BrokerId,
+        broker_epoch: BrokerEpoch,
+        progress: Vec<FollowerProgress>,
+    },
     /// Returns the lag of every follower of the partitions that this broker leads.
     DescribeFollowers { response: A },
     /// Processes corruption that a reader found. It has no response.

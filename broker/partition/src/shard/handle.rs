@@ -8,7 +8,7 @@ use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::RwLock;
 use tokio::sync::mpsc;
 use varve_protocol::records::BatchHeader;
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use varve_replication::Positions;
 use varve_runtime::Executor;
 use varve_runtime::metrics::{Metrics, TopicMetrics};
@@ -445,7 +445,7 @@ impl Partitions {
     pub fn follower_progress(
         &self,
         follower: BrokerId,
-        broker_epoch: i64,
+        broker_epoch: BrokerEpoch,
         progress: Vec<FollowerProgress>,
     ) {
         for (queue, progress) in self.by_shard(progress, |progress| progress.partition) {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use thiserror::Error;
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use varve_replication::{LogReport, Recovery};
 use varve_storage::DirectoryFailed;
 
@@ -238,9 +238,8 @@ pub struct ProposedIsr {
     /// The partition epoch that the proposal is based on. The controller rejects the proposal if
     /// the epoch has changed.
     pub partition_epoch: i32,
-    /// The proposed ISR. Each member has the broker epoch that it reported itself; −1 if unknown
-    /// (KIP-903).
-    pub isr: BTreeMap<BrokerId, i64>,
+    /// The proposed ISR. Each member has the broker epoch that it reported itself (KIP-903).
+    pub isr: BTreeMap<BrokerId, Option<BrokerEpoch>>,
     /// The log of this replica, for an election. The controller then ignores `isr`.
     pub report: Option<LogReport>,
 }

@@ -19,7 +19,7 @@ use varve_net::peers::PeersOptions;
 use varve_net::peers::{LocalIdentity, internal_address};
 use varve_partition::consumer_fetch::session::SessionCache;
 use varve_partition::shard::{ShardObserver, ShardSettings, Shards};
-use varve_protocol::vocabulary::{BrokerId, TopicId};
+use varve_protocol::vocabulary::{BrokerId, ClusterId, DirectoryId, IncarnationId};
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
 use varve_runtime::spawn::{self, Tasks, Thread};
@@ -236,12 +236,13 @@ impl Bound {
 
     fn open_metadata(&self, internal: Option<&InternalPort>) -> Result<OpenedMetadata, StartError> {
         let kafka_addr = self.kafka.tcp.local_addr()?;
-        let mut options = MetadataOptions::of_broker(&self.config, kafka_addr, random::id());
+        let mut options =
+            MetadataOptions::of_broker(&self.config, kafka_addr, IncarnationId(random::id()));
         options.fsync_duration = Arc::clone(&self.monitor.metrics.storage.quorum_fsync_duration);
         options.snapshot_bytes_min = self.setup.snapshot_bytes_min;
         options.observer.clone_from(&self.setup.metadata_observer);
         // The ID for a new data directory. An existing directory keeps its own ID.
-        options.registration.directory = random::id();
+        options.registration.directory = DirectoryId(random::id());
         options.registration.endpoints.extend(internal.map(|port| port.endpoint().clone()));
         Ok(OpenedMetadata::open(self.data_dir.disk(), options)?)
     }
@@ -307,7 +308,7 @@ impl Joined {
     fn shard_settings(&self) -> ShardSettings {
         let Bound { config, setup, resources, descriptors, data_dir, monitor, .. } = &self.bound;
         let image = self.metadata.image();
-        let cluster_id = TopicId::parse(image.cluster_id());
+        let cluster_id = ClusterId::parse(image.cluster_id());
         let (broker_epoch, broker_epoch_min) = log_epochs(&image, self.metadata.broker_id());
         let options = ShardOptions {
             shard_count: data_dir.shard_count(),

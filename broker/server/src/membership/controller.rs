@@ -8,7 +8,7 @@ use varve_net::peers::Peers;
 use varve_partition::replica_fetch::IsrController;
 use varve_partition::shard::ProposedIsr;
 use varve_protocol::messages::{AlterPartitionRequest, AlterPartitionResponse};
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 
 use super::decide;
 use crate::forward::Forwarder;
@@ -34,7 +34,7 @@ impl IsrController for Controller {
         })
     }
 
-    fn registration(&self) -> (BrokerId, i64) {
+    fn registration(&self) -> (BrokerId, Option<BrokerEpoch>) {
         (self.metadata.broker_id(), self.peers.epoch())
     }
 

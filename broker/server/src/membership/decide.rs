@@ -18,7 +18,7 @@ use varve_protocol::messages::{
     BrokerRegistrationRequest, BrokerRegistrationResponse,
 };
 use varve_protocol::vocabulary::{
-    BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition,
+    BrokerId, DirectoryId, LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition,
 };
 
 use crate::metadata_log::MetadataHandle;
@@ -45,13 +45,13 @@ pub(crate) async fn register(
     };
     let registration = BrokerRegistration {
         id: BrokerId(request.broker_id),
-        incarnation: request.incarnation_id.0,
+        incarnation: request.incarnation_id,
         rack: request.rack.filter(|rack| !rack.is_empty()),
         endpoints: request.listeners.iter().map(endpoint).collect(),
-        directory: request.log_dirs.first().map_or(0, |directory| directory.0),
+        directory: request.log_dirs.first().copied().unwrap_or(DirectoryId::ZERO),
     };
     match metadata.submit(RegisterMember(registration)).await {
-        Ok(Ok(epoch)) => response.broker_epoch = epoch,
+        Ok(Ok(epoch)) => response.broker_epoch = Some(epoch),
         Ok(Err(rejected)) => {
             response.error_code = ErrorCode::DuplicateBrokerRegistration.code();
             response.error_message = Some(rejected.to_string());
@@ -123,8 +123,7 @@ pub(crate) async fn alter_partition(
             }
             let members = proposal.new_isr_with_epochs.iter();
             let member = |member: &varve_protocol::messages::alter_partition::BrokerState| {
-                let epoch = Some(member.broker_epoch).filter(|epoch| *epoch >= 0);
-                (BrokerId(member.broker_id), epoch)
+                (BrokerId(member.broker_id), member.broker_epoch)
             };
             changes.push(IsrChange {
                 partition,

@@ -46,7 +46,7 @@ pub(super) async fn send_heartbeats(
             Ok(()) = controllers.changed() => {}
         }
         // If this fails, the next heartbeat tries again.
-        if peers.epoch() < 0 {
+        if peers.epoch().is_none() {
             let _ = ask_registration(metadata, &peers, &registration).await;
         }
         let must_hand_over = broker.must_hand_over();

@@ -1,16 +1,16 @@
 //! Joins the cluster: registers this broker, and waits until its metadata contains the
 //! registration.
 
-use std::time::Duration;
+use std::time::{Duration};
 
-use varve_controller::BrokerRegistration;
-use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::BrokerId;
-use varve_runtime::clock;
+use varve_controller::{BrokerRegistration};
+use varve_protocol::error_code::{ErrorCode};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
+use varve_runtime::{clock};
 
-use super::member::Membership;
+use crate::start_error::{JoinError};
+use super::member::{Membership};
 use super::registration::{REQUEST_TIMEOUT, ask_registration, registration_request};
-use crate::start_error::JoinError;
 
 /// The backoff before another attempt to register.
 const REGISTER_BACKOFF: Duration = Duration::from_millis(50);
@@ -148,10 +148,10 @@ impl Membership {
     }
 
     /// Returns once this broker's metadata contains a registration with this epoch or a later one.
-    async fn wait_until_registered(&self, epoch: i64) {
+    async fn wait_until_registered(&self, epoch: Option<BrokerEpoch>) {
         let published_epoch = || {
             let image = self.metadata.load();
-            image.broker(self.metadata.broker_id()).map_or(-1, |broker| broker.epoch)
+            image.broker(self.metadata.broker_id()).map(|broker| broker.epoch)
         };
         loop {
             // Read first, so that an entry that is applied after the check is waited for.

@@ -8,7 +8,6 @@ use varve_net::peers::Peers;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::broker_registration::Listener;
 use varve_protocol::messages::{BrokerRegistrationRequest, BrokerRegistrationResponse};
-use varve_protocol::vocabulary::TopicId;
 
 use super::decide;
 use crate::metadata_log::MetadataHandle;
@@ -53,10 +52,10 @@ pub(crate) fn registration_request(
     BrokerRegistrationRequest {
         broker_id: registration.id.0,
         cluster_id: cluster_id.to_owned(),
-        incarnation_id: TopicId(registration.incarnation),
+        incarnation_id: registration.incarnation,
         listeners: registration.endpoints.iter().map(listener).collect(),
         rack: registration.rack.clone(),
-        log_dirs: vec![TopicId(registration.directory)],
+        log_dirs: vec![registration.directory],
         ..BrokerRegistrationRequest::default()
     }
 }

@@ -25,7 +25,9 @@ use varve_protocol::messages::{
     BrokerHeartbeatRequest, BrokerRegistrationRequest, ForwardRequest, PeerHelloRequest,
     QuorumMessagesRequest, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaProgressRequest,
 };
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition,
+};
 use varve_protocol::wire::{ApiKey, Reader, RequestHeader, encode_response};
 use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::{Executor, clock};
@@ -149,7 +151,7 @@ impl InternalService {
                 session.is_rejected = true;
                 // This broker tried an address that used to belong to another one, and reached
                 // itself.
-                if hello.incarnation.0 != self.identity.incarnation {
+                if hello.incarnation != self.identity.incarnation {
                     self.log_rejection(remote, &rejected);
                 }
             }
@@ -234,7 +236,7 @@ impl InternalService {
         let partitions = self.parts.partitions.borrow().clone();
         // Progress of a broker that is not registered, or was registered again, does not count. Nor
         // does any before this broker leads partitions.
-        if let Some(partitions) = partitions
+        if let Some((partitions, broker_epoch)) = partitions.zip(request.broker_epoch)
             && self.check_epoch(peer.broker, request.broker_epoch) == ErrorCode::None
         {
             let progress = request.partitions.into_iter().map(|reported| {
@@ -248,7 +250,7 @@ impl InternalService {
                     compacted_end: Offset(reported.compacted_end),
                 }
             });
-            partitions.follower_progress(peer.broker, request.broker_epoch, progress.collect());
+            partitions.follower_progress(peer.broker, broker_epoch, progress.collect());
         }
         Handled::NoResponse
     }
@@ -383,9 +385,9 @@ impl InternalService {
     }
 
     /// Checks the epoch that a broker reports for its registration.
-    fn check_epoch(&self, broker: BrokerId, epoch: i64) -> ErrorCode {
+    fn check_epoch(&self, broker: BrokerId, epoch: Option<BrokerEpoch>) -> ErrorCode {
         match self.host.image().broker(broker) {
-            Some(registered) if registered.epoch == epoch => ErrorCode::None,
+            Some(registered) if Some(registered.epoch) == epoch => ErrorCode::None,
             Some(_) => ErrorCode::StaleBrokerEpoch,
             None => ErrorCode::BrokerIdNotRegistered,
         }

@@ -89,7 +89,7 @@ impl MetadataHandle {
     /// The process of another broker is known to be dead.
     pub fn on_peer_lost(&self, broker: BrokerId) {
         // It may be there again, as another process, before this broker is the controller.
-        let epoch = self.load().broker(broker).map_or(-1, |known| known.epoch);
+        let epoch = self.load().broker(broker).map(|known| known.epoch);
         self.push_priority_input(|input| {
             input.lost.insert(broker, epoch);
         });

@@ -22,7 +22,7 @@ use varve_metadata::{
 use varve_net::peers::LogExtent;
 use varve_partition::cluster_clock::ClusterClock;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_replication::quorum::QuorumStatus;
 use varve_runtime::clock;
 
@@ -93,9 +93,8 @@ pub(super) enum Command {
 /// wait for queued commands. Bounded by the number of brokers.
 #[derive(Debug, Default)]
 pub(super) struct PriorityInput {
-    /// Brokers whose processes have died, with the epoch of their registration; −1 if it is
-    /// unknown.
-    pub(super) lost: BTreeMap<BrokerId, i64>,
+    /// Brokers whose processes have died, with the epoch of their registration if it is known.
+    pub(super) lost: BTreeMap<BrokerId, Option<BrokerEpoch>>,
     /// Brokers that have connected, and how far their logs go.
     pub(super) logs: BTreeMap<BrokerId, LogExtent>,
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, PartitionImage, TopicImage};
 use varve_partition::shard::{HostedLog, PartitionHost};
-use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_storage::LogConfig;
 
@@ -62,8 +62,11 @@ pub(super) fn hosted_partitions(
 
 /// The epoch of a registered broker, and the lowest epoch that its logs can have stored unless they
 /// are new or an old copy.
-pub(crate) fn log_epochs(image: &MetadataImage, broker: BrokerId) -> (i64, i64) {
-    let Some(broker) = image.broker(broker) else { return (-1, -1) };
+pub(crate) fn log_epochs(
+    image: &MetadataImage,
+    broker: BrokerId,
+) -> (Option<BrokerEpoch>, Option<BrokerEpoch>) {
+    let Some(broker) = image.broker(broker) else { return (None, None) };
     let is_trusted = sabotage::is_on(Sabotage::TrustAnyDirectory);
-    (broker.epoch, if is_trusted { -1 } else { broker.unfenced_epoch })
+    (Some(broker.epoch), broker.unfenced_epoch.filter(|_| !is_trusted))
 }

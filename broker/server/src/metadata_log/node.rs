@@ -13,7 +13,7 @@ use bytes::Bytes;
 use varve_controller::{BrokerRegistration, ChangeError};
 use varve_metadata::{Delta, MetadataImage, decode_batch, diff};
 use varve_net::peers::LogExtent;
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, IncarnationId};
 use varve_replication::quorum::{
     LogEntry, MembershipChange, Payload, Persist, Quorum, QuorumDoubt, QuorumRole, QuorumStatus,
 };
@@ -43,7 +43,7 @@ pub(super) struct Batch {
 pub(super) struct Node {
     broker: BrokerId,
     /// Identifies this process.
-    incarnation: u128,
+    incarnation: IncarnationId,
     quorum: Quorum,
     /// The doubt of the quorum, as it was last logged.
     doubt: Option<QuorumDoubt>,
@@ -136,7 +136,7 @@ impl Node {
     }
 
     /// See [`Planner::take_restarted`].
-    pub(super) fn take_restarted(&mut self) -> std::collections::BTreeMap<BrokerId, i64> {
+    pub(super) fn take_restarted(&mut self) -> std::collections::BTreeMap<BrokerId, BrokerEpoch> {
         self.planner.take_restarted()
     }
 
@@ -153,8 +153,8 @@ impl Node {
             return;
         }
         // A broker epoch is the index of the registration, which a broker applies before it is unfenced.
-        let epoch = self.image.broker(from).map_or(-1, |broker| broker.unfenced_epoch);
-        self.quorum.on_applied_by(from, u64::try_from(epoch).unwrap_or(0));
+        let epoch = self.image.broker(from).and_then(|broker| broker.unfenced_epoch);
+        self.quorum.on_applied_by(from, epoch.map_or(0, |epoch| epoch.0.unsigned_abs()));
         for message in messages {
             if let Err(error) = self.quorum.on_message(from, message) {
                 tracing::warn!(broker = %from, %error, "rejected quorum message");

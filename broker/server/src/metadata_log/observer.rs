@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 
+use varve_protocol::vocabulary::IncarnationId;
 use varve_replication::quorum::RecoveredQuorum;
 
 use super::handle::MetadataHandle;
@@ -13,5 +14,5 @@ pub trait MetadataObserver: Debug + Send + Sync {
     fn on_opened(&self, log: Box<dyn QuorumLog>, content: &RecoveredQuorum) -> Box<dyn QuorumLog>;
 
     /// `incarnation` identifies the process in its registration.
-    fn on_started(&self, metadata: &MetadataHandle, incarnation: u128);
+    fn on_started(&self, metadata: &MetadataHandle, incarnation: IncarnationId);
 }

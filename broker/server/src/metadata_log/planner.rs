@@ -9,7 +9,7 @@ use varve_controller::plan::PlanSettings;
 use varve_controller::{ChangeError, IdSource, LogReports, Planning};
 use varve_metadata::record::MetadataRecord;
 use varve_metadata::{MetadataImage, encode_batch};
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_replication::quorum::{LogEntry, MembershipChange, Proposed, Quorum};
 
 use super::queued_change::{PlannedChange, QueuedChange};
@@ -40,7 +40,7 @@ pub(super) struct Planner {
     pending: VecDeque<Pending>,
     reports: LogReports,
     /// See [`Planning::restarted`].
-    restarted: BTreeMap<BrokerId, i64>,
+    restarted: BTreeMap<BrokerId, BrokerEpoch>,
 }
 
 impl Planner {
@@ -66,7 +66,7 @@ impl Planner {
     }
 
     /// Takes the epochs of unfenced brokers for which a new process has tried to register.
-    pub(super) fn take_restarted(&mut self) -> BTreeMap<BrokerId, i64> {
+    pub(super) fn take_restarted(&mut self) -> BTreeMap<BrokerId, BrokerEpoch> {
         std::mem::take(&mut self.restarted)
     }
 

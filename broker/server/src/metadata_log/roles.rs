@@ -104,11 +104,12 @@ fn role(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::metadata_log::tests::{apply, image_with, registration};
     use varve_controller::plan::{BrokerRegistration, plan_register_member};
     use varve_metadata::record::{MetadataRecord, PartitionChangeRecord};
-    use varve_protocol::vocabulary::{PartitionIndex, TopicId};
+    use varve_protocol::vocabulary::{IncarnationId, PartitionIndex, TopicId};
+
+    use super::*;
+    use crate::metadata_log::tests::{apply, image_with, registration};
 
     /// The leader must use the same minimum as the controller. A replica that is being added does
     /// not raise it, or a move would stop the producers of a topic with one replica.
@@ -150,12 +151,12 @@ mod tests {
             assert!(delta.partitions_changed.is_empty(), "{delta:?}");
             changed_roles(&image, &delta, BrokerId(1), &fixed)
         };
-        let roles = restart("elsewhere", 100);
+        let roles = restart("elsewhere", IncarnationId(100));
         let reported: Vec<_> = roles.iter().map(|role| role.partition.partition.0).collect();
         assert_eq!(reported, [0], "only what it holds");
         let racks: Vec<_> =
             roles[0].replicas.iter().map(|replica| replica.rack.as_deref()).collect();
         assert_eq!(racks, [Some("r1"), Some("elsewhere")]);
-        assert_eq!(restart("elsewhere", 101), []);
+        assert_eq!(restart("elsewhere", IncarnationId(101)), []);
     }
 }

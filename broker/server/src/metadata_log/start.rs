@@ -16,7 +16,7 @@ use varve_controller::{
     Change, ChangeError, EnsureClusterId, FailedLogs, IdSource, Liveness, RegisterBroker,
 };
 use varve_metadata::{Endpoint, MetadataImage};
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerId, DirectoryId, IncarnationId};
 use varve_replication::quorum::{Quorum, QuorumOptions};
 use varve_runtime::clock;
 use varve_runtime::metrics::Histogram;
@@ -88,7 +88,7 @@ impl MetadataOptions {
     /// The options of a broker with this configuration, which listens on `bound`. `incarnation`
     /// identifies the process.
     #[must_use]
-    pub fn of_broker(config: &BrokerConfig, bound: SocketAddr, incarnation: u128) -> Self {
+    pub fn of_broker(config: &BrokerConfig, bound: SocketAddr, incarnation: IncarnationId) -> Self {
         let advertised = config.listeners.kafka.advertised.as_deref();
         let (host, port) = advertised
             .and_then(|advertised| {
@@ -107,7 +107,7 @@ impl MetadataOptions {
                 incarnation,
                 rack: config.rack.clone(),
                 endpoints: vec![Endpoint { listener: KAFKA_LISTENER.to_owned(), host, port }],
-                directory: 0,
+                directory: DirectoryId::ZERO,
             },
             settings: PlanSettings {
                 fixed: config.static_config(bound, &shown),
@@ -125,7 +125,7 @@ impl MetadataOptions {
 }
 
 /// Every broker that its file names votes; a file that names none is that of a cluster of one.
-fn quorum_options(config: &BrokerConfig, incarnation: u128) -> QuorumOptions {
+fn quorum_options(config: &BrokerConfig, incarnation: IncarnationId) -> QuorumOptions {
     let id = BrokerId(config.node.id);
     let mut voters: Vec<BrokerId> =
         config.cluster.voters.iter().map(|voter| BrokerId(voter.id)).collect();
@@ -140,7 +140,7 @@ fn quorum_options(config: &BrokerConfig, incarnation: u128) -> QuorumOptions {
         voters,
         election_ticks: ELECTION_TICKS,
         heartbeat_ticks: HEARTBEAT_TICKS,
-        seed: incarnation as u64,
+        seed: incarnation.0 as u64,
     }
 }
 

@@ -17,7 +17,7 @@ use varve_controller::ChangeError;
 use varve_metadata::record::{ClusterIdRecord, MetadataRecord};
 use varve_metadata::{ApplyError, DecodeError, MetadataImage, decode_batch};
 use varve_net::peers::internal_address;
-use varve_protocol::vocabulary::{BrokerId, TimestampMs};
+use varve_protocol::vocabulary::{BrokerId, DirectoryId, TimestampMs};
 use varve_replication::quorum::{
     HardState, LogEntry, MalformedBytes, MembershipChange, Payload, Persist, QuorumDoubt,
     QuorumSnapshot, RecoveredQuorum,
@@ -82,7 +82,7 @@ pub trait QuorumLog: Send {
 pub struct LogOwner {
     pub broker: BrokerId,
     /// The id of the data directory, chosen when it was created.
-    pub directory: u128,
+    pub directory: DirectoryId,
     /// The initial voters. Entries of the log can change them.
     pub voters: Vec<BrokerId>,
 }
@@ -593,7 +593,7 @@ const VOTE_BYTES_MAX: usize = 256;
 fn encode_vote(state: &HardState, owner: &LogOwner) -> Bytes {
     let mut out = BytesMut::from(&state.encode()[..]);
     out.put_i32(owner.broker.0);
-    out.put_u128(owner.directory);
+    out.put_u128(owner.directory.0);
     out.put_u32(u32::try_from(owner.voters.len()).expect("voters are few"));
     for voter in &owner.voters {
         out.put_i32(voter.0);
@@ -606,7 +606,7 @@ fn decode_vote(bytes: &Bytes) -> Result<(HardState, LogOwner), MalformedBytes> {
     let mut rest = &bytes[..];
     let state = HardState::decode(&mut rest)?;
     let broker = BrokerId(rest.try_get_i32().map_err(|_| SHORT)?);
-    let directory = rest.try_get_u128().map_err(|_| SHORT)?;
+    let directory = DirectoryId(rest.try_get_u128().map_err(|_| SHORT)?);
     let count = rest.try_get_u32().map_err(|_| SHORT)? as usize;
     if rest.len() != count.saturating_mul(4) {
         return Err(SHORT);

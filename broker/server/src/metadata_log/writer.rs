@@ -16,7 +16,7 @@ use varve_controller::{
     EnsureClusterId, GrowInternalTopics, Heartbeat, HeartbeatOutcome, Liveness, LivenessChange,
 };
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, IncarnationId};
 use varve_replication::quorum::QuorumStatus;
 use varve_runtime::{clock, with_environment};
 
@@ -48,12 +48,12 @@ pub struct MetadataWriter {
     pub(super) status: watch::Sender<Arc<QuorumStatus>>,
     pub(super) liveness: Liveness,
     /// The ID of this process.
-    pub(super) incarnation: u128,
+    pub(super) incarnation: IncarnationId,
     pub(super) is_controller: bool,
     /// Heartbeats whose responses are pending.
     pub(super) pending_heartbeats: PendingHeartbeats,
     /// Brokers whose processes have died and that are not fenced yet, as far as this broker knows.
-    pub(super) lost: BTreeMap<BrokerId, i64>,
+    pub(super) lost: BTreeMap<BrokerId, BrokerEpoch>,
     /// When the last tick was seen.
     pub(super) ticked_ms: i64,
     pub(super) shared: Arc<MetadataState>,
@@ -116,7 +116,10 @@ impl MetadataWriter {
         }
         for (broker, epoch) in input.lost {
             self.node.on_peer_lost(broker);
-            self.lost.insert(broker, epoch);
+            match epoch {
+                Some(epoch) => self.lost.insert(broker, epoch),
+                None => self.lost.remove(&broker),
+            };
         }
         self.lost.extend(self.node.take_restarted());
         let mut changes = Vec::new();

@@ -17,7 +17,7 @@ use varve_protocol::messages::incremental_alter_configs::{
 };
 use varve_protocol::messages::init_producer_id::InitProducerIdRequest;
 use varve_protocol::messages::remove_raft_voter::RemoveRaftVoterRequest;
-use varve_protocol::vocabulary::{TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::TopicIdPartition;
 use varve_protocol::wire::Request;
 
 use crate::connections::Route;
@@ -113,7 +113,7 @@ impl World {
         let Some(broker) = &machine.broker else { return };
         let (voter_id, status) = (machine.id.0, broker.metadata().status);
         let registered = self.invariants.newest.image.broker(machine.id);
-        let voter_directory_id = TopicId(registered.map_or(0, |broker| broker.directory));
+        let voter_directory_id = registered.map(|broker| broker.directory).unwrap_or_default();
         let host = machine.address.clone();
         let (is_voter, route) = (status.membership.voters.contains(&machine.id), self.any_broker());
         if !is_voter {

@@ -2,7 +2,7 @@
 
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{BrokerId, TopicId};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicId};
 
 use super::{
     TOPIC, alter, apply, check, epoch, fence, fixed, image_with, isr_change, restart, topic_config,
@@ -73,7 +73,7 @@ fn the_metadata_keeps_the_last_epoch_in_which_a_broker_was_unfenced() {
     let served = epoch(&image, 1);
     restart(&mut image, 1);
     restart(&mut image, 1);
-    assert_eq!(image.broker(BrokerId(1)).unwrap().unfenced_epoch, served);
+    assert_eq!(image.broker(BrokerId(1)).unwrap().unfenced_epoch, Some(served));
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn a_restarted_broker_has_to_catch_up_where_others_are_in_sync() {
     check(&image, 2, "1@2 1/");
     // The epoch of the earlier registration is rejected.
     let mut request = isr_change(&image, 0, &[1, 2, 3]);
-    request.isr[0].1 = Some(1);
+    request.isr[0].1 = Some(BrokerEpoch(1));
     let rejected = plan_alter_partition(&image, &fixed(), BrokerId(2), &request);
     assert_eq!(rejected, Err(ErrorCode::IneligibleReplica));
     alter(&mut image, 0, &[1, 2, 3]).unwrap();

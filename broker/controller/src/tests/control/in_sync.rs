@@ -1,7 +1,7 @@
 //! Requests of leaders and replicas to change the in-sync set.
 
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionIndex, TopicId};
 
 use super::{
     alter, alter_as, check, fence, fixed, isr_change, partition, shut_down, unfence, world,
@@ -34,7 +34,7 @@ fn only_the_current_leader_changes_the_isr() {
     check(&|request| request.isr = vec![request.isr[1]], 1, Err(ErrorCode::InvalidRequest));
     check(&|request| request.isr.push((BrokerId(4), None)), 1, Err(ErrorCode::InvalidRequest));
     check(&|request| request.isr.push(request.isr[1]), 1, Err(ErrorCode::InvalidRequest));
-    check(&|request| request.isr[1].1 = Some(0), 1, Err(ErrorCode::IneligibleReplica));
+    check(&|request| request.isr[1].1 = Some(BrokerEpoch(0)), 1, Err(ErrorCode::IneligibleReplica));
     // The leader may not have received the epoch of a member yet. The member stays.
     check(&|request| request.isr[1].1 = None, 1, Ok(1));
 }

@@ -2,7 +2,7 @@
 
 use varve_metadata::MetadataImage;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 
 use super::{alter, apply, check, epoch, fence, unfence, world};
 use crate::plan::plan_preferred_leaders;
@@ -28,7 +28,7 @@ fn fences(changes: &[LivenessChange]) -> Vec<(i32, &'static str)> {
 fn receive_heartbeats(liveness: &mut Liveness, image: &MetadataImage, ids: &[i32], now_ms: i64) {
     for id in ids {
         let (broker, epoch) = (BrokerId(*id), epoch(image, *id));
-        let heartbeat = Heartbeat { broker, epoch, applied: 1, wants_shutdown: false };
+        let heartbeat = Heartbeat { broker, epoch: Some(epoch), applied: 1, wants_shutdown: false };
         let (response, change) = liveness.on_heartbeat(heartbeat, 1, now_ms, image);
         assert_eq!((response.code, change), (ErrorCode::None, None));
     }
@@ -46,7 +46,10 @@ fn silent_brokers_are_fenced_after_a_timeout_and_dead_ones_at_once() {
     assert_eq!(fences(&liveness.on_tick(1_050, &image)), [(3, "missed heartbeats")]);
     let (id, epoch) = (BrokerId(2), epoch(&image, 2));
     // An earlier process of this broker has ended. The current one is alive.
-    assert_eq!(liveness.on_peers_lost(&mut [(id, epoch - 1)].into(), 1_050, &image), None);
+    assert_eq!(
+        liveness.on_peers_lost(&mut [(id, BrokerEpoch(epoch.0 - 1))].into(), 1_050, &image),
+        None
+    );
     let change = liveness.on_peers_lost(&mut [(id, epoch)].into(), 1_050, &image).unwrap();
     assert_eq!(fences(&[change]), [(2, "process exited")]);
 }
@@ -108,7 +111,7 @@ fn fenced_brokers_are_unfenced_once_they_have_caught_up() {
     fence(&mut image, 3);
     let (broker, epoch) = (BrokerId(3), epoch(&image, 3));
     let mut receive_heartbeat = |applied, last| {
-        let heartbeat = Heartbeat { broker, epoch, applied, wants_shutdown: false };
+        let heartbeat = Heartbeat { broker, epoch: Some(epoch), applied, wants_shutdown: false };
         let (response, change) = liveness.on_heartbeat(heartbeat, last, 10, &image);
         assert!(response.is_fenced);
         (response.is_caught_up, change.is_some())

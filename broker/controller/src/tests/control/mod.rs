@@ -15,7 +15,7 @@ use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
-    BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition,
+    BrokerEpoch, BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition,
 };
 
 use super::{apply, image_with, registration};
@@ -91,7 +91,7 @@ fn check(image: &MetadataImage, index: i32, expected: &str) {
 }
 
 /// The epoch of a broker's registration.
-fn epoch(image: &MetadataImage, id: i32) -> i64 {
+fn epoch(image: &MetadataImage, id: i32) -> BrokerEpoch {
     image.broker(BrokerId(id)).unwrap().epoch
 }
 
@@ -117,7 +117,7 @@ fn shut_down(image: &mut MetadataImage, id: i32) {
 fn restart(image: &mut MetadataImage, id: i32) {
     let rack = format!("r{id}");
     let mut again = registration(id, Some(&rack));
-    again.incarnation = image.broker(BrokerId(id)).unwrap().incarnation + 100;
+    again.incarnation.0 = image.broker(BrokerId(id)).unwrap().incarnation.0 + 100;
     let records = plan_register_member(image, &fixed(), &again);
     apply(image, &records);
 }

@@ -45,7 +45,7 @@ impl Controller {
         let report = ReportedLog {
             partition: name(0),
             broker: BrokerId(id),
-            broker_epoch: epoch(&self.image, id),
+            broker_epoch: Some(epoch(&self.image, id)),
             leader_epoch: partition(&self.image, 0).leader_epoch,
             log: LogReport { end, state, newest_epoch: LeaderEpoch(0), waited_ms },
         };

@@ -134,7 +134,7 @@ impl<D: Disk, A> ShardCore<D, A> {
                 partition: *tp,
                 leader_epoch: view.leader_epoch,
                 partition_epoch: view.partition_epoch,
-                isr: view.isr.iter().filter(|id| **id != broker).map(|id| (*id, -1)).collect(),
+                isr: view.isr.iter().filter(|id| **id != broker).map(|id| (*id, None)).collect(),
                 report: None,
             }));
         }

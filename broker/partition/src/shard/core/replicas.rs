@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use varve_protocol::records::{BatchError, BatchHeader};
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_replication::{
     FollowerFetch, FollowerReplica, FollowerStep, LeaderReplica, LeaderResponse,
@@ -260,7 +260,7 @@ impl<D: Disk, A> ShardCore<D, A> {
     pub(super) fn on_follower_progress(
         &mut self,
         follower: BrokerId,
-        broker_epoch: i64,
+        broker_epoch: BrokerEpoch,
         progress: Vec<FollowerProgress>,
         now: Now,
     ) {

@@ -14,7 +14,7 @@ use varve_protocol::messages::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, DescribedPartition, DescribedTopic, Listener,
     Node, PartitionData, ReplicaState, TopicData,
 };
-use varve_protocol::vocabulary::{BrokerId, TopicId};
+use varve_protocol::vocabulary::{BrokerId, DirectoryId};
 use varve_replication::quorum::QuorumStatus;
 use varve_runtime::clock;
 
@@ -91,7 +91,7 @@ fn describe_log(
             replica_id: id.0,
             replica_directory_id: image
                 .broker(*id)
-                .map_or(TopicId::ZERO, |broker| TopicId(broker.directory)),
+                .map_or(DirectoryId::ZERO, |broker| broker.directory),
             log_end_offset: last.map_or(-1, end_after),
             last_fetch_timestamp: time,
             last_caught_up_timestamp: time,

@@ -29,7 +29,7 @@ impl Handler for AddRaftVoterRequest {
     ) -> AddRaftVoterResponse {
         let voter_change = VoterChange {
             broker: BrokerId(request.voter_id),
-            directory: request.voter_directory_id.0,
+            directory: request.voter_directory_id,
             votes: true,
             allow_even: request.allow_even,
         };
@@ -55,7 +55,7 @@ impl Handler for RemoveRaftVoterRequest {
     ) -> RemoveRaftVoterResponse {
         let voter_change = VoterChange {
             broker: BrokerId(request.voter_id),
-            directory: request.voter_directory_id.0,
+            directory: request.voter_directory_id,
             votes: false,
             allow_even: request.allow_even,
         };

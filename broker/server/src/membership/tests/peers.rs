@@ -16,7 +16,7 @@ use varve_net::peers::*;
 use varve_protocol::messages::{
     ForwardRequest, PeerHelloRequest, QuorumMessagesRequest, ReplicaFetchRequest,
 };
-use varve_protocol::vocabulary::{BrokerId, TopicId};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId};
 use varve_protocol::wire::Request;
 use varve_runtime::memory::{Memory, MemoryBudget};
 use varve_runtime::metrics::{Counter, Metrics};
@@ -86,8 +86,8 @@ impl PeerHost for Host {
 fn identity(broker: i32) -> LocalIdentity {
     LocalIdentity {
         broker: BrokerId(broker),
-        incarnation: broker as u128 + 100,
-        directory_id: broker as u128 + 200,
+        incarnation: IncarnationId(broker as u128 + 100),
+        directory_id: DirectoryId(broker as u128 + 200),
         cluster_id: None,
         address: String::new(),
     }
@@ -256,10 +256,13 @@ fn a_hello_is_accepted_only_from_other_brokers_of_the_cluster() {
     let host = Host::new("one");
     let hello = identity(1).hello(&host.image(), &new_log(), Lane::Fetch);
     let peer = identity(2).check_hello(&host.image(), &new_log(), &hello).unwrap();
-    assert_eq!((peer.broker, peer.lane, peer.epoch), (BrokerId(1), Lane::Fetch, -1));
+    assert_eq!((peer.broker, peer.lane, peer.epoch), (BrokerId(1), Lane::Fetch, None));
     check_hello(|hello| hello.cluster_id = "two".to_owned(), "belongs to cluster two");
     check_hello(|hello| hello.broker_id = 2, "two processes have the same node.id 2");
-    check_hello(|hello| hello.directory_id = TopicId(202), "a copy of broker 2's data directory");
+    check_hello(
+        |hello| hello.directory_id = DirectoryId(202),
+        "a copy of broker 2's data directory",
+    );
     check_hello(|hello| hello.broker_id = -1, "invalid broker handshake");
     check_hello(
         |hello| hello.first_voters = vec![1, 3],
@@ -291,11 +294,11 @@ fn a_stale_epoch_is_rejected() {
     let registered = RegisterBrokerRecord {
         id: BrokerId(1),
         incarnation: identity(1).incarnation,
-        epoch: 5,
-        unfenced_epoch: -1,
+        epoch: BrokerEpoch(5),
+        unfenced_epoch: None,
         rack: None,
         endpoints: Vec::new(),
-        directory: 201,
+        directory: DirectoryId(201),
         is_fenced: false,
         in_controlled_shutdown: false,
         is_draining: false,
@@ -303,7 +306,7 @@ fn a_stale_epoch_is_rejected() {
     image.apply_all(&[MetadataRecord::RegisterBroker(registered)]).unwrap();
     let mut hello = identity(1).hello(&image, &new_log(), Lane::Control);
     assert!(identity(2).check_hello(&image, &new_log(), &hello).is_ok());
-    hello.epoch = 4;
+    hello.epoch = Some(BrokerEpoch(4));
     let rejected = identity(2).check_hello(&image, &new_log(), &hello).unwrap_err();
     assert!(rejected.to_string().contains("the stale broker epoch 4, the current one is 5"));
     // Without a leader, the epoch in this broker's metadata may be one that the cluster has lost.

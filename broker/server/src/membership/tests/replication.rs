@@ -32,7 +32,8 @@ use varve_protocol::records::{
     validate_batch,
 };
 use varve_protocol::vocabulary::{
-    Acks, BrokerId, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
+    Acks, BrokerEpoch, BrokerId, DirectoryId, IncarnationId, LeaderEpoch, Offset, PartitionIndex,
+    TimestampMs, TopicId, TopicIdPartition,
 };
 use varve_protocol::wire::RecordSource;
 use varve_runtime::memory::Memory;
@@ -118,12 +119,12 @@ impl SharedMetadata {
         };
         let record = RegisterBrokerRecord {
             id: BrokerId(id),
-            incarnation: epoch.unsigned_abs().into(),
-            epoch,
-            unfenced_epoch: -1,
+            incarnation: IncarnationId(epoch.unsigned_abs().into()),
+            epoch: BrokerEpoch(epoch),
+            unfenced_epoch: None,
             rack: None,
             endpoints: vec![endpoint],
-            directory: 0,
+            directory: DirectoryId(0),
             is_fenced: false,
             in_controlled_shutdown: false,
             is_draining: false,
@@ -196,7 +197,7 @@ impl IsrController for Controller {
         })
     }
 
-    fn registration(&self) -> (BrokerId, i64) {
+    fn registration(&self) -> (BrokerId, Option<BrokerEpoch>) {
         (BrokerId(self.broker), self.epoch)
     }
 
@@ -245,8 +246,8 @@ impl Node {
         let host = Arc::new(Host { metadata: Arc::clone(metadata) });
         let identity = LocalIdentity {
             broker: BrokerId(id),
-            incarnation: epoch.unsigned_abs().into(),
-            directory_id: id.unsigned_abs().into(),
+            incarnation: IncarnationId(epoch.unsigned_abs().into()),
+            directory_id: DirectoryId(id.unsigned_abs().into()),
             cluster_id: None,
             address: String::new(),
         };

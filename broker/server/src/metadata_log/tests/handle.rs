@@ -8,6 +8,7 @@ use varve_controller::{
 };
 use varve_metadata::topic_config::ConfigEdit;
 use varve_partition::shard::PartitionHost;
+use varve_protocol::vocabulary::IncarnationId;
 
 use super::registration;
 use super::world::{MemoryHost, MemoryLog, with_metadata};
@@ -380,7 +381,8 @@ fn a_broker_advertises_what_its_file_says_or_where_it_listens() {
     let mut config = varve_config::BrokerConfig::default();
     let bound = "127.0.0.1:4711".parse().unwrap();
     let endpoint = |config: &varve_config::BrokerConfig| {
-        let options = crate::metadata_log::MetadataOptions::of_broker(config, bound, 7);
+        let options =
+            crate::metadata_log::MetadataOptions::of_broker(config, bound, IncarnationId(7));
         let endpoint = options.registration.endpoints[0].clone();
         (endpoint.host, endpoint.port)
     };
@@ -395,7 +397,7 @@ fn a_broker_advertises_what_its_file_says_or_where_it_listens() {
 fn a_default_broker_sets_nothing_that_topics_would_notice() {
     let config = varve_config::BrokerConfig::default();
     let bound = "127.0.0.1:9092".parse().unwrap();
-    let options = crate::metadata_log::MetadataOptions::of_broker(&config, bound, 7);
+    let options = crate::metadata_log::MetadataOptions::of_broker(&config, bound, IncarnationId(7));
     let empty = varve_metadata::topic_config::ConfigMap::new();
     let fixed = &options.settings.fixed;
     let layers = varve_metadata::topic_config::ConfigLayers {

@@ -9,7 +9,7 @@ use varve_controller::{ConfigChange, ConfigEdits, ConfigResource, NewTopic, Topi
 use varve_metadata::record::{ClusterIdRecord, MetadataRecord};
 use varve_metadata::topic_config::{ConfigEdit, StaticConfig};
 use varve_metadata::{MetadataImage, decode_batch, encode_batch};
-use varve_protocol::vocabulary::{BrokerId, TimestampMs, TopicId};
+use varve_protocol::vocabulary::{BrokerId, DirectoryId, TimestampMs, TopicId};
 use varve_replication::quorum::{
     HardState, LogEntry, Membership, Payload, Persist, QuorumDoubt, QuorumSnapshot,
 };
@@ -65,7 +65,7 @@ fn expected_images(steps: u128) -> Vec<MetadataImage> {
 
 /// A quorum of only this broker.
 fn owner() -> LogOwner {
-    LogOwner { broker: BrokerId(1), directory: 7, voters: vec![BrokerId(1)] }
+    LogOwner { broker: BrokerId(1), directory: DirectoryId(7), voters: vec![BrokerId(1)] }
 }
 
 fn open(
@@ -304,9 +304,13 @@ fn a_log_of_a_later_version_says_who_wrote_it() {
 fn a_directory_of_another_broker_or_cluster_is_rejected() {
     let disk = SimDisk::new(9);
     let voters = vec![BrokerId(1), BrokerId(2), BrokerId(3)];
-    let first = LogOwner { broker: BrokerId(1), directory: 5, voters };
+    let first = LogOwner { broker: BrokerId(1), directory: DirectoryId(5), voters };
     drop(open(&disk, first.clone(), u64::MAX).unwrap());
-    let again = LogOwner { directory: 6, voters: vec![BrokerId(1), BrokerId(9)], ..first.clone() };
+    let again = LogOwner {
+        directory: DirectoryId(6),
+        voters: vec![BrokerId(1), BrokerId(9)],
+        ..first.clone()
+    };
     let (store, _) = open(&disk, again, u64::MAX).unwrap();
     assert_eq!(store.owner(), &first, "the directory keeps its id and its first voters");
     let other = LogOwner { broker: BrokerId(2), ..first.clone() };
@@ -328,14 +332,14 @@ fn a_log_that_lost_committed_entries_is_rejected() {
     assert!(rejected.contains("ends at entry 0, but entry 9 was committed"), "{rejected}");
 }
 
-fn voter(directory: u128) -> LogOwner {
+fn voter(directory: DirectoryId) -> LogOwner {
     LogOwner { directory, voters: [1, 2, 3].map(BrokerId).to_vec(), ..owner() }
 }
 
 /// The disk of a voter without doubt. It has voted in term 3, and has a snapshot and 3 entries.
 fn disk_of_a_voter() -> SimDisk {
     let disk = SimDisk::new(11);
-    let (mut store, recovered) = open(&disk, voter(7), u64::MAX).unwrap();
+    let (mut store, recovered) = open(&disk, voter(DirectoryId(7)), u64::MAX).unwrap();
     assert_eq!(recovered.quorum.hard_state.unwrap().doubt, Some(QuorumDoubt::Lost));
     for index in 1..=3 {
         let entries = vec![LogEntry { index, term: index, payload: Payload::Empty }];
@@ -343,7 +347,8 @@ fn disk_of_a_voter() -> SimDisk {
         let hard_state = Some(HardState { term: index, vote, commit: index, doubt: None });
         store.persist(&Persist { entries, hard_state, ..Persist::default() }).unwrap();
         if index == 1 {
-            let membership = Membership { voters: voter(7).voters, learners: Vec::new() };
+            let membership =
+                Membership { voters: voter(DirectoryId(7)).voters, learners: Vec::new() };
             let data = encode_batch(&[]).unwrap();
             store
                 .compact(&QuorumSnapshot {
@@ -379,12 +384,12 @@ fn a_damaged_voter_starts_in_doubt_and_keeps_its_vote() {
             file.sync().unwrap();
             disk.sync_dir(METADATA_DIRECTORY).and_then(|()| disk.sync_dir("")).unwrap();
             disk.power_cut_at_sync(nth);
-            let _ = open(&disk, voter(8), u64::MAX);
+            let _ = open(&disk, voter(DirectoryId(8)), u64::MAX);
             let disk = disk.after_power_cut(nth);
-            let (store, recovered) = open(&disk, voter(9), u64::MAX).unwrap();
+            let (store, recovered) = open(&disk, voter(DirectoryId(9)), u64::MAX).unwrap();
             let state = recovered.quorum.hard_state.unwrap();
             let case = format!("{path}, damage {kind}, sync {nth}");
-            assert_eq!(store.owner(), &voter(7), "{case}");
+            assert_eq!(store.owner(), &voter(DirectoryId(7)), "{case}");
             assert_eq!((state.term, state.vote), (3, Some(BrokerId(2))), "{case}");
             let is_set_aside = !list_set_aside(&disk).unwrap().is_empty();
             assert_eq!(state.doubt.is_some(), is_set_aside, "{case}");
@@ -399,12 +404,13 @@ fn a_damaged_voter_starts_in_doubt_and_keeps_its_vote() {
 fn a_torn_write_leaves_no_doubt() {
     for (nth, seed) in (0..2).flat_map(|nth| (0..50).map(move |seed| (nth, seed))) {
         let disk = disk_of_a_voter();
-        let (mut store, _) = open(&disk, voter(7), u64::MAX).unwrap();
+        let (mut store, _) = open(&disk, voter(DirectoryId(7)), u64::MAX).unwrap();
         let entry = |index| LogEntry { index, term: 3, payload: Payload::Empty };
         let entries = (4..40).map(entry).collect();
         disk.power_cut_at_sync(nth);
         store.persist(&Persist { entries, ..Persist::default() }).unwrap_err();
-        let (_, recovered) = open(&disk.after_power_cut(seed), voter(7), u64::MAX).unwrap();
+        let (_, recovered) =
+            open(&disk.after_power_cut(seed), voter(DirectoryId(7)), u64::MAX).unwrap();
         assert_eq!(recovered.quorum.hard_state.unwrap().doubt, None);
     }
 }
@@ -412,7 +418,8 @@ fn a_torn_write_leaves_no_doubt() {
 /// The mark let a broker take over the whole data directory of another one.
 #[test]
 fn the_mark_admits_the_log_of_another_broker_but_not_its_directory() {
-    let (disk, other) = (disk_of_a_voter(), LogOwner { broker: BrokerId(2), ..voter(8) });
+    let (disk, other) =
+        (disk_of_a_voter(), LogOwner { broker: BrokerId(2), ..voter(DirectoryId(8)) });
     mark_restored(&disk, 1, METADATA_DIRECTORY).unwrap();
     assert!(matches!(open(&disk, other.clone(), u64::MAX), Err(OpenError::OtherBroker { .. })));
     disk.remove("metadata.synced").unwrap();
@@ -423,13 +430,13 @@ fn the_mark_admits_the_log_of_another_broker_but_not_its_directory() {
 fn the_mark_of_a_restored_log_becomes_a_durable_doubt() {
     let disk = disk_of_a_voter();
     mark_restored(&disk, 1, METADATA_DIRECTORY).unwrap();
-    open(&disk, voter(7), u64::MAX).unwrap();
+    open(&disk, voter(DirectoryId(7)), u64::MAX).unwrap();
     let disk = disk.after_power_cut(1);
-    let (mut store, recovered) = open(&disk, voter(7), u64::MAX).unwrap();
+    let (mut store, recovered) = open(&disk, voter(DirectoryId(7)), u64::MAX).unwrap();
     let state = recovered.quorum.hard_state.unwrap();
     assert_eq!(state.doubt, Some(QuorumDoubt::Restored));
     let hard_state = Some(HardState { doubt: None, ..state });
     store.persist(&Persist { hard_state, is_kept: true, ..Persist::default() }).unwrap();
-    let (_, recovered) = open(&disk, voter(7), u64::MAX).unwrap();
+    let (_, recovered) = open(&disk, voter(DirectoryId(7)), u64::MAX).unwrap();
     assert_eq!(recovered.quorum.hard_state, hard_state);
 }
