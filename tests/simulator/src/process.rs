@@ -183,7 +183,7 @@ impl Process {
             let mut offsets = BTreeMap::new();
             for group in coordinator.groups() {
                 for (_, partition, committed) in group.offsets().iter() {
-                    offsets.insert((group.id().to_owned(), partition), committed.offset);
+                    offsets.insert((group.id().to_owned(), partition), committed.offset.0);
                 }
             }
             views.push(CoordinatorView { partition, epoch, offsets });

@@ -1,7 +1,7 @@
 //! OffsetCommit's checks, and the expiry of committed offsets.
 
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs, TopicId};
+use varve_protocol::vocabulary::{Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId};
 use varve_replication::sabotage::{self, Sabotage};
 
 use super::group::{Group, State};
@@ -50,7 +50,7 @@ pub struct CommitOffset {
     pub topic_id: TopicId,
     pub partition: i32,
     /// The next offset to read.
-    pub offset: i64,
+    pub offset: Offset,
     /// The leader epoch of the last record read, or −1.
     pub leader_epoch: i32,
     /// The consumer's text.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use varve_protocol::vocabulary::{TimestampMs, TopicId};
+use varve_protocol::vocabulary::{Offset, TimestampMs, TopicId};
 
 /// Topics and partitions, without what was committed for them.
 pub(super) type Positions = Vec<(String, i32)>;
@@ -14,7 +14,7 @@ pub(super) type Positions = Vec<(String, i32)>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
     /// The next offset to read.
-    pub offset: i64,
+    pub offset: Offset,
     /// The leader epoch of the last record read, or −1.
     pub leader_epoch: i32,
     /// The consumer's metadata, which is returned unchanged.

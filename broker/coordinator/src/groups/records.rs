@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use thiserror::Error;
 use varve_protocol::codec::{DecodeError, NEVER, message};
-use varve_protocol::vocabulary::{TimestampMs, TopicId};
+use varve_protocol::vocabulary::{Offset, TimestampMs, TopicId};
 
 use super::offsets::Committed;
 use crate::state_machine::LogRecord;
@@ -47,7 +47,7 @@ message! {
     }
 
     pub struct OffsetCommitValue, versions 0..=4, flexible 4 {
-        offset: i64 = 0, 0..;
+        offset: Offset = Offset(0), 0..;
         leader_epoch: i32 = -1, 3..;
         metadata: String = String::new(), 0..;
         committed_at: TimestampMs = NO_TIME, 0..;

@@ -59,7 +59,7 @@ pub async fn read(targets: Vec<Target>, bounds: Bounds) -> Pass {
 
 fn is_hot(target: &Target, bounds: Bounds) -> bool {
     let Ok(handle) = &target.partition else { return true };
-    let from = Offset(target.marked.requested.fetch_offset);
+    let from = target.marked.requested.fetch_offset;
     // If there is nothing to read, the read does not block.
     from >= upper(handle, bounds) || handle.reader().is_hot(from)
 }
@@ -133,7 +133,7 @@ fn read_one(
         Err(code) => return rejected(code),
     }
     if let Some(nearest) = target.nearest
-        && requested.fetch_offset <= high_watermark.0
+        && requested.fetch_offset <= high_watermark
     {
         data.preferred_read_replica = nearest.0;
         return data;
@@ -152,7 +152,7 @@ fn read_one(
             handle.report(&error);
             if error.is_unexpected() {
                 tracing::error!(
-                    partition = %handle.partition(), offset = requested.fetch_offset, %error,
+                    partition = %handle.partition(), offset = requested.fetch_offset.0, %error,
                     "failed to read records"
                 );
             }
@@ -184,7 +184,7 @@ fn records(
     is_first: bool,
 ) -> Result<(RecordSet, Vec<AbortedTransaction>), ReadError> {
     let reader = handle.reader();
-    let from = Offset(requested.fetch_offset);
+    let from = requested.fetch_offset;
     let upper = upper(handle, bounds);
     let log_end = reader.log_end();
     // Between the high watermark and the log end there is nothing to return yet.
@@ -246,10 +246,10 @@ fn diverging_epoch(
     let last_fetched = LeaderEpoch(requested.last_fetched_epoch);
     let found = handle.reader().end_offset_for_epoch(last_fetched);
     let (epoch, end) = found.ok_or(ErrorCode::OffsetOutOfRange)?;
-    if requested.fetch_offset < handle.log_start().0 {
+    if requested.fetch_offset < handle.log_start() {
         return Err(ErrorCode::OffsetOutOfRange);
     }
-    let is_diverging = epoch < last_fetched || end.0 < requested.fetch_offset;
+    let is_diverging = epoch < last_fetched || end < requested.fetch_offset;
     Ok(is_diverging.then_some(EpochEndOffset { epoch: epoch.0, end_offset: end.0 }))
 }
 

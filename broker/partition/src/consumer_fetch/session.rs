@@ -17,7 +17,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::PartitionData;
-use varve_protocol::vocabulary::TopicId;
+use varve_protocol::vocabulary::{Offset, TopicId};
 use varve_runtime::memory::{MemoryBudget, MemoryPermit};
 
 use crate::shard::{Waiter, WatchGuard};
@@ -49,7 +49,7 @@ pub struct PartitionKey {
 /// What a client requests for a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestedPartition {
-    pub fetch_offset: i64,
+    pub fetch_offset: Offset,
     pub bytes_max: i32,
     /// −1 if the client does not know it.
     pub current_leader_epoch: i32,
@@ -449,7 +449,7 @@ fn is_idle(
     };
     !has_result(data)
         && requested.last_fetched_epoch < 0
-        && (readable_end..=data.high_watermark).contains(&requested.fetch_offset)
+        && (readable_end..=data.high_watermark).contains(&requested.fetch_offset.0)
 }
 
 /// The epoch after the largest one is 1, because 0 and −1 have other meanings.

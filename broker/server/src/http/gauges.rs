@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use varve_protocol::vocabulary::Offset;
 use varve_runtime::metrics::{Exposition, Kind, StorageMetrics};
 
 use super::Detail;
@@ -17,11 +18,11 @@ pub struct PartitionGauges {
     /// The partition number.
     pub partition: i32,
     /// The log start offset: the first offset that clients can read.
-    pub log_start: i64,
+    pub log_start: Offset,
     /// The high watermark. Records below it are committed.
-    pub high_watermark: i64,
+    pub high_watermark: Offset,
     /// The log end offset: the offset of the next record.
-    pub log_end: i64,
+    pub log_end: Offset,
     /// The size of all segments, in bytes.
     pub size_bytes: u64,
     /// The number of segments.
@@ -70,7 +71,7 @@ pub struct CommittedGauge {
     /// The partition number.
     pub partition: i32,
     /// The committed offset.
-    pub offset: i64,
+    pub offset: Offset,
     /// The age of the oldest record that the group has not consumed yet, in milliseconds. 0 if the
     /// group has consumed everything, `None` if the age is unknown.
     pub behind_ms: Option<u64>,
@@ -89,11 +90,11 @@ pub struct Gauges {
 type PartitionFamily = (&'static str, &'static str, fn(&PartitionGauges) -> i64);
 
 const PARTITION_FAMILIES: [PartitionFamily; 9] = [
-    ("varve_partition_log_start_offset", "First offset of the log.", |p| p.log_start),
+    ("varve_partition_log_start_offset", "First offset of the log.", |p| p.log_start.0),
     ("varve_partition_high_watermark", "High watermark: end of the committed records.", |p| {
-        p.high_watermark
+        p.high_watermark.0
     }),
-    ("varve_partition_log_end_offset", "Log end offset.", |p| p.log_end),
+    ("varve_partition_log_end_offset", "Log end offset.", |p| p.log_end.0),
     ("varve_partition_size_bytes", "Size of the log segments.", |p| p.size_bytes.cast_signed()),
     ("varve_partition_segments", "Segments.", |p| p.segments.cast_signed()),
     ("varve_partition_leader_epoch", "Leader epoch.", |p| p.leader_epoch.into()),
@@ -138,7 +139,7 @@ impl Gauges {
     }
 
     fn write_groups(&self, out: &mut Exposition) {
-        let ends: BTreeMap<(&str, i32), (i64, i64)> = self
+        let ends: BTreeMap<(&str, i32), (Offset, Offset)> = self
             .partitions
             .iter()
             .map(|p| ((p.topic.as_str(), p.partition), (p.log_start, p.high_watermark)))
@@ -167,7 +168,7 @@ impl Gauges {
             for committed in &group.committed {
                 let at = (committed.topic.as_str(), committed.partition);
                 let Some((start, end)) = ends.get(&at) else { continue };
-                let lag = end.saturating_sub(committed.offset.max(*start)).max(0);
+                let lag = end.0.saturating_sub(committed.offset.max(*start).0).max(0);
                 let sum = lags.entry((&group.group, &committed.topic)).or_default();
                 sum.records += lag;
                 sum.records_max = sum.records_max.max(lag);
@@ -238,7 +239,7 @@ impl Gauges {
                     ("topic", &committed.topic),
                     ("partition", &number),
                 ];
-                out.position(name, &labels, committed.offset);
+                out.position(name, &labels, committed.offset.0);
             }
         }
     }
@@ -334,14 +335,20 @@ mod tests {
             behind_ms,
         };
         Gauges {
-            partitions: vec![partition(0, 0, 10), partition(1, 5, 7)],
+            partitions: vec![
+                partition(0, Offset(0), Offset(10)),
+                partition(1, Offset(5), Offset(7)),
+            ],
             groups: vec![GroupGauges {
                 group: "billing".into(),
                 state: "Empty".into(),
                 members: 0,
                 rebalances: vec![("joined", 2)],
                 // The second offset was committed before retention deleted the records after it.
-                committed: vec![committed(0, 4, Some(1_500)), committed(1, 2, None)],
+                committed: vec![
+                    committed(0, Offset(4), Some(1_500)),
+                    committed(1, Offset(2), None),
+                ],
             }],
         }
     }

@@ -138,9 +138,9 @@ impl Broker {
                 partitions.push(PartitionGauges {
                     topic: topic.name.to_string(),
                     partition: name.partition.0,
-                    log_start: handle.log_start().0,
-                    high_watermark: handle.high_watermark().0,
-                    log_end: handle.reader().log_end().0,
+                    log_start: handle.log_start(),
+                    high_watermark: handle.high_watermark(),
+                    log_end: handle.reader().log_end(),
                     size_bytes: handle.reader().size_bytes(),
                     segments: handle.reader().segment_count() as u64,
                     leader_epoch: partition.leader_epoch.0,

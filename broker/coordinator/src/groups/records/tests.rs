@@ -1,12 +1,13 @@
 //! Bytes as Apache Kafka writes them, corruption, and a round trip.
 
 use proptest::prelude::*;
+use varve_protocol::vocabulary::{Offset, TimestampMs, TopicId};
 
 use super::*;
 
 fn committed(expires_at: Option<i64>, topic_id: u128) -> Committed {
     Committed {
-        offset: 42,
+        offset: Offset(42),
         leader_epoch: 7,
         metadata: "note".to_owned(),
         committed_at: TimestampMs(1_000),

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{TimestampMs, TopicId};
+use varve_protocol::vocabulary::{Offset, TimestampMs, TopicId};
 
 use super::log::{append_id, replay};
 use crate::groups::{
@@ -446,7 +446,7 @@ impl GroupModel {
     fn check_offsets(&self) {
         for (index, group) in GROUPS.iter().enumerate() {
             let group = self.core.group(group).expect("the coordinator is active");
-            let is = group.and_then(|group| group.offsets().get("t", 0)).map(|it| it.offset);
+            let is = group.and_then(|group| group.offsets().get("t", 0)).map(|it| it.offset.0);
             assert_eq!(is, self.committed.get(&index).copied());
         }
     }
@@ -498,7 +498,7 @@ fn commit_request(
             topic: "t".to_owned(),
             topic_id: TopicId(1),
             partition: 0,
-            offset,
+            offset: Offset(offset),
             leader_epoch: -1,
             metadata: String::new(),
         }],

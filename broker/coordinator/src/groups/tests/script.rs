@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs, TopicId};
+use varve_protocol::vocabulary::{Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId};
 
 use super::log::{append_id, replay};
 use crate::TransactionMarker;
@@ -442,7 +442,7 @@ fn commit_request(mut words: Words<'_>) -> Commit {
             topic: topic.to_owned(),
             topic_id: topic_id(topic),
             partition: partition.parse().unwrap(),
-            offset: offset.parse().unwrap(),
+            offset: Offset(offset.parse().unwrap()),
             leader_epoch: -1,
             metadata: metadata.to_owned(),
         }

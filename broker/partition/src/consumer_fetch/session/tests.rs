@@ -67,7 +67,7 @@ impl TestCache {
     fn data(&self, key: &PartitionKey, requested: RequestedPartition) -> PartitionData {
         let error = self.errors.get(&key.partition).copied().unwrap_or(ErrorCode::None);
         let high_watermark = self.high_watermarks.get(&key.partition).copied().unwrap_or(0);
-        let has_records = error == ErrorCode::None && requested.fetch_offset < high_watermark;
+        let has_records = error == ErrorCode::None && requested.fetch_offset.0 < high_watermark;
         PartitionData {
             error_code: error.code(),
             high_watermark,

@@ -55,7 +55,7 @@ pub struct OffsetSnapshot {
     pub topic: String,
     pub partition: i32,
     /// The next offset to read.
-    pub offset: i64,
+    pub offset: Offset,
     /// Records that the group has not consumed; `None` if the partition is not on this broker.
     pub lag: Option<i64>,
     /// The age of the first batch that was not completely consumed, in milliseconds; 0 without lag,
@@ -277,7 +277,7 @@ impl GroupCoordinator {
         for offset in groups.iter_mut().flat_map(|group| &mut group.offsets) {
             let Some(handle) = self.handle(&image, offset) else { continue };
             let (next, lag) =
-                unconsumed(Offset(offset.offset), handle.log_start(), handle.high_watermark());
+                unconsumed(offset.offset, handle.log_start(), handle.high_watermark());
             offset.lag = Some(lag);
             offset.behind_ms = match lag {
                 0 => Some(0),
@@ -312,7 +312,7 @@ fn into_result(code: ErrorCode) -> Result<(), ErrorCode> {
 /// Records that were deleted before the group consumed them do not count.
 fn unconsumed(committed: Offset, log_start: Offset, high_watermark: Offset) -> (Offset, i64) {
     let next = committed.max(log_start);
-    (next, (high_watermark.0 - next.0).max(0))
+    (next, (high_watermark - next).max(0))
 }
 
 /// The age of the batch at an offset, by its own timestamps. May wait for the disk.

@@ -9,7 +9,7 @@ use varve_protocol::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
-use varve_protocol::vocabulary::PartitionIndex;
+use varve_protocol::vocabulary::{Offset, PartitionIndex};
 
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
@@ -80,7 +80,7 @@ fn split_rejected(
                         topic: topic.name.to_string(),
                         topic_id: topic.id,
                         partition: partition.partition_index,
-                        offset: partition.committed_offset,
+                        offset: Offset(partition.committed_offset),
                         leader_epoch: partition.committed_leader_epoch,
                         metadata: partition.committed_metadata.clone().unwrap_or_default(),
                     });

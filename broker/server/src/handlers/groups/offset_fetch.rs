@@ -48,7 +48,7 @@ impl Position {
 
     fn of(committed: &Committed) -> Self {
         Self {
-            offset: committed.offset,
+            offset: committed.offset.0,
             leader_epoch: committed.leader_epoch,
             metadata: committed.metadata.clone(),
             error: ErrorCode::None,

@@ -20,7 +20,7 @@ use varve_protocol::messages::fetch::{
 };
 use varve_protocol::records::{BatchHeader, Compression, HEADER_BYTES};
 use varve_protocol::vocabulary::{
-    BrokerId, IsolationLevel, PartitionIndex, TopicId, TopicIdPartition,
+    BrokerId, IsolationLevel, Offset, PartitionIndex, TopicId, TopicIdPartition,
 };
 use varve_protocol::wire::RecordSet;
 use varve_replication::sabotage::{self, Sabotage};
@@ -188,7 +188,7 @@ fn count_bytes_out(broker: &Broker, key: &PartitionKey, target: &Target, size: u
 fn is_past_end(data: &PartitionData, target: &Target) -> bool {
     let Ok(handle) = &target.partition else { return false };
     data.error_code == ErrorCode::OffsetOutOfRange.code()
-        && target.marked.requested.fetch_offset >= handle.log_start().0
+        && target.marked.requested.fetch_offset >= handle.log_start()
 }
 
 /// Whether this broker is the leader of the partition, according to its own state.
@@ -310,7 +310,7 @@ fn session_request(
         let key = key_of(topic.topic, topic.topic_id);
         for partition in topic.partitions {
             let requested = RequestedPartition {
-                fetch_offset: partition.fetch_offset,
+                fetch_offset: Offset(partition.fetch_offset),
                 bytes_max: partition.partition_max_bytes,
                 current_leader_epoch: partition.current_leader_epoch,
                 last_fetched_epoch: partition.last_fetched_epoch,

@@ -97,7 +97,7 @@ fn accept(
         topic: topic.name.to_string(),
         topic_id: topic.id,
         partition: partition.partition_index,
-        offset: partition.committed_offset,
+        offset: Offset(partition.committed_offset),
         leader_epoch: partition.committed_leader_epoch,
         metadata,
     })
