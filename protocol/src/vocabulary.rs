@@ -1,4 +1,4 @@
-//! Newtypes for ids and positions that several crates use. They cannot be confused with each other.
+//! Newtypes for ids, positions and times that several crates use.
 
 use std::fmt;
 use std::ops::{Add, Sub};
@@ -31,6 +31,8 @@ ids! {
     ProducerEpoch(i16);
     /// Milliseconds since 1970 (UTC); −1 for none.
     TimestampMs(i64);
+    /// A time of the monotonic clock, in milliseconds since the process started.
+    MonotonicMs(i64);
     /// The id of a broker; −1 for none.
     BrokerId(i32);
     /// The epoch of a broker's registration, which increases with each new process (KIP-631).
@@ -53,6 +55,34 @@ impl Sub<Offset> for Offset {
     fn sub(self, other: Offset) -> i64 {
         self.0 - other.0
     }
+}
+
+impl MonotonicMs {
+    /// A deadline that never expires.
+    pub const MAX: MonotonicMs = MonotonicMs(i64::MAX);
+
+    /// Returns the time `ms` milliseconds later. A negative duration counts as zero.
+    #[must_use]
+    pub fn after(self, ms: i64) -> MonotonicMs {
+        MonotonicMs(self.0.saturating_add(ms.max(0)))
+    }
+}
+
+impl Sub<MonotonicMs> for MonotonicMs {
+    type Output = i64;
+
+    fn sub(self, earlier: MonotonicMs) -> i64 {
+        self.0.saturating_sub(earlier.0)
+    }
+}
+
+/// Both clocks at one moment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Now {
+    /// For deadlines and durations, which a jump of the wall clock must not change.
+    pub monotonic: MonotonicMs,
+    /// For record timestamps and retention.
+    pub wall: TimestampMs,
 }
 
 impl BrokerEpoch {

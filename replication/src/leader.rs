@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use thiserror::Error;
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, MonotonicMs, Offset};
 
 use crate::assignment::Assignment;
 use crate::high_watermark::choose_high_watermark;
@@ -136,7 +136,7 @@ pub struct LeaderReplica {
     /// that the controller keeps rejecting (it may be dead and look caught up) does not block them.
     joined_last: Option<BrokerId>,
     /// No proposal is made before this time. `None` if the controller has rejected none.
-    next_proposal_ms: Option<i64>,
+    next_proposal_at: Option<MonotonicMs>,
     effects: VecDeque<Effect>,
 }
 
@@ -146,15 +146,14 @@ impl LeaderReplica {
     /// # Panics
     /// If this broker is not an in-sync replica, or the positions are not in order.
     #[must_use]
-    pub fn new(options: LeaderOptions, positions: Positions, now_ms: i64) -> Self {
+    pub fn new(options: LeaderOptions, positions: Positions, now: MonotonicMs) -> Self {
         let assignment = &options.assignment;
         assert!(assignment.replicas.contains_key(&options.broker), "a leader has a replica");
         assert!(assignment.isr.contains(&options.broker), "a leader is in sync with itself");
         positions.check();
         let others = assignment.replicas.keys().filter(|id| **id != options.broker);
-        let followers = others
-            .map(|id| (*id, Progress::unknown(now_ms, assignment.isr.contains(id))))
-            .collect();
+        let followers =
+            others.map(|id| (*id, Progress::unknown(now, assignment.isr.contains(id)))).collect();
         let isr = InSyncReplicas::committed(assignment.isr.clone(), assignment.partition_epoch);
         let mut leader = Self {
             synced_end: positions.durable_end,
@@ -165,7 +164,7 @@ impl LeaderReplica {
             isr,
             followers,
             joined_last: None,
-            next_proposal_ms: None,
+            next_proposal_at: None,
             effects: VecDeque::new(),
         };
         leader.advance();
@@ -306,7 +305,7 @@ impl LeaderReplica {
     ///
     /// # Panics
     /// If the metadata is of another leader epoch, or does not list this broker as in sync.
-    pub fn on_assignment(&mut self, assignment: Assignment, now_ms: i64) {
+    pub fn on_assignment(&mut self, assignment: Assignment, now: MonotonicMs) {
         assert!(assignment.leader_epoch == self.epoch(), "a leader has one epoch");
         let broker = self.options.broker;
         assert!(assignment.replicas.contains_key(&broker), "a leader has a replica");
@@ -314,7 +313,7 @@ impl LeaderReplica {
         self.followers.retain(|id, _| assignment.replicas.contains_key(id));
         for id in assignment.replicas.keys().filter(|id| **id != broker) {
             let is_in_sync = assignment.isr.contains(id);
-            let unknown = || Progress::unknown(now_ms, is_in_sync);
+            let unknown = || Progress::unknown(now, is_in_sync);
             self.followers.entry(*id).or_insert_with(unknown);
         }
         // An error means that this ISR is already known, and only the settings have changed.
@@ -332,7 +331,7 @@ impl LeaderReplica {
     pub fn on_fetch(
         &mut self,
         fetch: FollowerFetch,
-        now_ms: i64,
+        now: MonotonicMs,
     ) -> Result<(), FollowerFetchError> {
         let FollowerFetch { follower, broker_epoch, log_end, durable_end, log_start } = fetch;
         let leader_end = self.positions.log_end;
@@ -360,15 +359,15 @@ impl LeaderReplica {
             && self.isr.maximal_contains(follower)
         {
             let rest = self.isr.members().iter().copied().filter(|id| *id != follower).collect();
-            self.propose(rest, now_ms);
+            self.propose(rest, now);
             return Err(FollowerFetchError::BelowHighWatermark { durable_end, high_watermark });
         }
         let is_sabotaged = sabotage::is_on(Sabotage::HighWatermarkAheadOfDurable);
         let durable_end = if is_sabotaged { log_end } else { durable_end };
         progress.on_broker_epoch(broker_epoch);
-        progress.on_fetch(durable_end, log_end, leader_end, now_ms);
+        progress.on_fetch(durable_end, log_end, leader_end, now);
         progress.on_log_start(log_start);
-        self.propose_expansion(follower, now_ms);
+        self.propose_expansion(follower, now);
         self.advance();
         Ok(())
     }
@@ -404,27 +403,27 @@ impl LeaderReplica {
     /// Part of this replica's log is corrupt, and other replicas have it intact. This replica
     /// proposes an ISR without itself, so that another one leads. Does nothing if it is the only
     /// in-sync replica, or cannot propose now, so call this repeatedly.
-    pub fn leave_isr(&mut self, now_ms: i64) {
+    pub fn leave_isr(&mut self, now: MonotonicMs) {
         let broker = self.options.broker;
         let rest = self.isr.members().iter().copied().filter(|id| *id != broker).collect();
-        self.propose(rest, now_ms);
+        self.propose(rest, now);
     }
 
     /// Advances the clock: followers that have lagged for too long are proposed to leave the ISR.
-    pub fn on_tick(&mut self, now_ms: i64) {
+    pub fn on_tick(&mut self, now: MonotonicMs) {
         let leader_end = self.positions.log_end;
         let lag_ms_max = self.options.lag_ms_max;
         let is_in_sync = |id: &BrokerId| {
             self.followers
                 .get(id)
-                .is_none_or(|progress| progress.is_caught_up(leader_end, now_ms, lag_ms_max))
+                .is_none_or(|progress| progress.is_caught_up(leader_end, now, lag_ms_max))
         };
         // Nearly always all members are caught up, and this runs twice a second for thousands of
         // partitions.
         let members = self.isr.members();
         if !members.iter().all(is_in_sync) {
             let rest = members.iter().filter(|id| is_in_sync(id)).copied().collect();
-            self.propose(rest, now_ms);
+            self.propose(rest, now);
         }
         if self.followers.keys().all(|id| self.isr.members().contains(id)) {
             return;
@@ -434,7 +433,7 @@ impl LeaderReplica {
         let (had, waiting): (Vec<_>, Vec<_>) =
             self.followers.keys().copied().partition(|id| Some(*id) <= last);
         for follower in waiting.into_iter().chain(had) {
-            self.propose_expansion(follower, now_ms);
+            self.propose_expansion(follower, now);
         }
     }
 
@@ -464,38 +463,37 @@ impl LeaderReplica {
     }
 
     /// The controller rejected the proposal and will never commit it.
-    pub fn on_isr_rejected(&mut self, now_ms: i64) {
+    pub fn on_isr_rejected(&mut self, now: MonotonicMs) {
         self.isr.on_rejected();
-        self.next_proposal_ms = Some(now_ms.saturating_add(PROPOSAL_BACKOFF_MS));
+        self.next_proposal_at = Some(now.after(PROPOSAL_BACKOFF_MS));
         self.advance();
     }
 
     /// A follower may join once it durably has everything that is or may be committed: up to the
     /// high watermark, and up to the start of this leader's epoch (KIP-320).
-    fn propose_expansion(&mut self, follower: BrokerId, now_ms: i64) {
+    fn propose_expansion(&mut self, follower: BrokerId, now: MonotonicMs) {
         let Some(progress) = self.followers.get(&follower) else { return };
         let least = match sabotage::is_on(Sabotage::JoinFromAnywhere) {
             true => Offset(0),
             false => self.positions.high_watermark.max(self.epoch_start),
         };
         let is_ready = progress.durable_end().is_some_and(|end| end >= least);
-        let is_near =
-            progress.is_caught_up(self.positions.log_end, now_ms, self.options.lag_ms_max);
+        let is_near = progress.is_caught_up(self.positions.log_end, now, self.options.lag_ms_max);
         // Otherwise deleted records would reappear if it became the leader.
         let has_deleted = progress.log_start() >= self.positions.log_start
             || sabotage::is_on(Sabotage::DeleteAlone);
         if is_ready && is_near && has_deleted && !self.isr.members().contains(&follower) {
             let mut wider = self.isr.members().clone();
             wider.insert(follower);
-            if self.propose(wider, now_ms) {
+            if self.propose(wider, now) {
                 self.joined_last = Some(follower);
             }
         }
     }
 
     /// Proposes an ISR. Returns whether a proposal was made.
-    fn propose(&mut self, isr: BTreeSet<BrokerId>, now_ms: i64) -> bool {
-        if self.next_proposal_ms.is_some_and(|next_ms| now_ms < next_ms) {
+    fn propose(&mut self, isr: BTreeSet<BrokerId>, now: MonotonicMs) -> bool {
+        if self.next_proposal_at.is_some_and(|next_ms| now < next_ms) {
             return false;
         }
         let proposal = self.isr.propose(isr);

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, MonotonicMs, Offset};
 
 use crate::assignment::{AckRule, Assignment};
 use crate::follower::{FollowerStep, LeaderResponse};
@@ -220,7 +220,7 @@ impl Model {
             21 => {
                 self.now += self.choices.below(80) as i64;
                 if self.nodes[at].is_alive {
-                    self.nodes[at].replica.on_tick(self.now);
+                    self.nodes[at].replica.on_tick(MonotonicMs(self.now));
                 }
             }
             22 => self.crash_or_restart(at),
@@ -362,7 +362,7 @@ impl Model {
             return;
         }
         let Some(leader) = node.replica.leader_mut() else { return };
-        let result = leader.on_fetch(message.fetch, self.now);
+        let result = leader.on_fetch(message.fetch, MonotonicMs(self.now));
         self.trace.push(format!("progress {:?}: {result:?}", message.fetch));
     }
 
@@ -373,7 +373,7 @@ impl Model {
         }
         let Some(assignment) = node.pending_assignments.pop_front() else { return };
         let epoch = assignment.leader_epoch;
-        let change = node.replica.on_assignment(assignment, self.now);
+        let change = node.replica.on_assignment(assignment, MonotonicMs(self.now));
         self.trace.push(format!("{at} {change:?} in {epoch}"));
         if change == RoleChange::BecameLeader {
             let end = node.end();
@@ -419,7 +419,7 @@ impl Model {
                 let _ = leader.on_isr_committed(isr, self.assignment.partition_epoch);
             }
         } else {
-            leader.on_isr_rejected(self.now);
+            leader.on_isr_rejected(MonotonicMs(self.now));
         }
     }
 

@@ -1,8 +1,8 @@
 //! The progress of one follower, as its leader knows it from fetches.
 
-use varve_protocol::vocabulary::{BrokerEpoch, Offset};
+use varve_protocol::vocabulary::{BrokerEpoch, MonotonicMs, Offset};
 
-/// One follower's progress. Times are milliseconds of the leader's monotonic clock.
+/// One follower's progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// What the follower has on stable storage. Unknown (none) until its first fetch in this epoch.
@@ -12,9 +12,9 @@ pub struct Progress {
     /// The leader's log end when the follower fetched last.
     leader_end_at_fetch: Offset,
     /// The time of its last fetch. `None` before the first one.
-    fetched_ms: Option<i64>,
+    fetched_at: Option<MonotonicMs>,
     /// The last time at which the follower had the whole log. `None` if it never had it.
-    caught_up_ms: Option<i64>,
+    caught_up_at: Option<MonotonicMs>,
     /// The broker epoch that the follower reported. `None` before its first fetch.
     broker_epoch: Option<BrokerEpoch>,
     /// The log start that it reported; −1 before that.
@@ -27,14 +27,14 @@ impl Progress {
     /// A follower whose positions are unknown. `is_in_sync` says whether it was in the ISR when
     /// this leader's epoch began.
     #[must_use]
-    pub fn unknown(now_ms: i64, is_in_sync: bool) -> Self {
+    pub fn unknown(now: MonotonicMs, is_in_sync: bool) -> Self {
         Self {
             durable_end: None,
             log_end: Offset(-1),
             leader_end_at_fetch: Offset(-1),
-            fetched_ms: None,
+            fetched_at: None,
             // A member of the ISR has the whole lag allowance to fetch for the first time.
-            caught_up_ms: is_in_sync.then_some(now_ms),
+            caught_up_at: is_in_sync.then_some(now),
             broker_epoch: None,
             log_start: Offset(-1),
             compacted_end: Offset(0),
@@ -84,26 +84,25 @@ impl Progress {
         durable_end: Offset,
         log_end: Offset,
         leader_end: Offset,
-        now_ms: i64,
+        now: MonotonicMs,
     ) {
         if log_end >= leader_end {
-            self.caught_up_ms = self.caught_up_ms.max(Some(now_ms));
+            self.caught_up_at = self.caught_up_at.max(Some(now));
         } else if log_end >= self.leader_end_at_fetch {
             // It has everything that the log had at its previous fetch, so it was caught up at that
             // time.
-            self.caught_up_ms = self.caught_up_ms.max(self.fetched_ms);
+            self.caught_up_at = self.caught_up_at.max(self.fetched_at);
         }
         self.durable_end = Some(durable_end);
         self.log_end = log_end;
         self.leader_end_at_fetch = leader_end;
-        self.fetched_ms = Some(now_ms);
+        self.fetched_at = Some(now);
     }
 
     /// Whether it has the whole log, or had it within the last `lag_ms_max`.
     #[must_use]
-    pub fn is_caught_up(&self, leader_end: Offset, now_ms: i64, lag_ms_max: i64) -> bool {
-        self.log_end >= leader_end
-            || self.caught_up_ms.is_some_and(|at_ms| now_ms.saturating_sub(at_ms) <= lag_ms_max)
+    pub fn is_caught_up(&self, leader_end: Offset, now: MonotonicMs, lag_ms_max: i64) -> bool {
+        self.log_end >= leader_end || self.caught_up_at.is_some_and(|at| now - at <= lag_ms_max)
     }
 }
 
@@ -113,21 +112,26 @@ mod tests {
 
     #[test]
     fn a_steady_follower_of_a_moving_leader_counts_as_caught_up() {
-        let mut progress = Progress::unknown(0, false);
-        assert!(!progress.is_caught_up(Offset(10), 0, 100));
+        let mut progress = Progress::unknown(MonotonicMs(0), false);
+        assert!(!progress.is_caught_up(Offset(10), MonotonicMs(0), 100));
         // Each fetch has what the leader had at the fetch before, never what it has now.
         for (now, log_end) in [(100, 10), (200, 20), (300, 30)] {
-            progress.on_fetch(Offset(log_end), Offset(log_end), Offset(log_end + 10), now);
+            progress.on_fetch(
+                Offset(log_end),
+                Offset(log_end),
+                Offset(log_end + 10),
+                MonotonicMs(now),
+            );
         }
-        assert!(progress.is_caught_up(Offset(50), 300, 100));
-        assert!(!progress.is_caught_up(Offset(50), 301, 100));
+        assert!(progress.is_caught_up(Offset(50), MonotonicMs(300), 100));
+        assert!(!progress.is_caught_up(Offset(50), MonotonicMs(301), 100));
     }
 
     #[test]
     fn an_idle_partition_needs_no_fetches_to_stay_caught_up() {
-        let mut progress = Progress::unknown(0, true);
-        progress.on_fetch(Offset(5), Offset(5), Offset(5), 10);
-        assert!(progress.is_caught_up(Offset(5), 1_000_000, 100));
-        assert!(!progress.is_caught_up(Offset(6), 1_000_000, 100));
+        let mut progress = Progress::unknown(MonotonicMs(0), true);
+        progress.on_fetch(Offset(5), Offset(5), Offset(5), MonotonicMs(10));
+        assert!(progress.is_caught_up(Offset(5), MonotonicMs(1_000_000), 100));
+        assert!(!progress.is_caught_up(Offset(6), MonotonicMs(1_000_000), 100));
     }
 }

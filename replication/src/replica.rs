@@ -9,7 +9,7 @@
 //! The log's positions are kept when the role changes. The progress of other replicas, and whether
 //! this log was confirmed by the leader, belong to one leader epoch.
 
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, MonotonicMs, Offset};
 
 use crate::assignment::Assignment;
 use crate::follower::FollowerReplica;
@@ -125,7 +125,7 @@ impl Replica {
 
     /// Applies new partition metadata. If it names this broker as the leader but not as in sync, it
     /// is invalid, and the partition has no leader here.
-    pub fn on_assignment(&mut self, assignment: Assignment, now_ms: i64) -> RoleChange {
+    pub fn on_assignment(&mut self, assignment: Assignment, now: MonotonicMs) -> RoleChange {
         let (epoch, partition_epoch) = (assignment.leader_epoch, assignment.partition_epoch);
         if partition_epoch < self.partition_epoch || epoch < self.leader_epoch {
             return RoleChange::Stale;
@@ -137,7 +137,7 @@ impl Replica {
             assignment.isr.contains(&broker) && assignment.replicas.contains_key(&broker);
         match (assignment.leader, &mut self.role) {
             (Some(id), Role::Leader(leader)) if id == broker && is_same_epoch && may_lead => {
-                leader.on_assignment(assignment, now_ms);
+                leader.on_assignment(assignment, now);
                 RoleChange::Unchanged
             }
             (Some(id), Role::Follower(follower)) if id == follower.leader() && is_same_epoch => {
@@ -151,7 +151,7 @@ impl Replica {
                     durability: self.settings.durability,
                     lag_ms_max: self.settings.lag_ms_max,
                 };
-                let leader = LeaderReplica::new(options, self.synced_positions(), now_ms);
+                let leader = LeaderReplica::new(options, self.synced_positions(), now);
                 self.role = Role::Leader(Box::new(leader));
                 RoleChange::BecameLeader
             }
@@ -232,9 +232,9 @@ impl Replica {
     }
 
     /// Advances the clock.
-    pub fn on_tick(&mut self, now_ms: i64) {
+    pub fn on_tick(&mut self, now: MonotonicMs) {
         if let Role::Leader(leader) = &mut self.role {
-            leader.on_tick(now_ms);
+            leader.on_tick(now);
         }
     }
 

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use varve_metadata::MetadataImage;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, MonotonicMs};
 
 use super::changes::{Fencing, LivenessChange};
 use super::plan::{leads_nothing_movable, unbalanced};
@@ -61,25 +61,25 @@ impl HeartbeatOutcome {
 #[derive(Debug, Default)]
 pub struct Liveness {
     /// Empty while another broker is the controller.
-    last_heartbeat_ms: BTreeMap<BrokerId, i64>,
+    last_heartbeat: BTreeMap<BrokerId, MonotonicMs>,
     /// Fenced brokers that send heartbeats, and the log entry that each must apply before it is
     /// unfenced. Once it has, it knows that it leads nothing.
     must_show: BTreeMap<BrokerId, u64>,
     /// Brokers that have sent no heartbeat since [`Self::on_elected_after_start`].
     unheard: BTreeSet<BrokerId>,
     /// When a broker's state last changed.
-    stirred_ms: i64,
+    stirred_at: MonotonicMs,
     /// The time of the last tick.
-    ticked_ms: i64,
+    ticked_at: MonotonicMs,
 }
 
 impl Liveness {
     /// This broker becomes the controller. All timeouts start now.
-    pub fn on_elected(&mut self, now_ms: i64, image: &MetadataImage) {
-        self.last_heartbeat_ms = image.brokers().map(|broker| (broker.id, now_ms)).collect();
+    pub fn on_elected(&mut self, now: MonotonicMs, image: &MetadataImage) {
+        self.last_heartbeat = image.brokers().map(|broker| (broker.id, now)).collect();
         self.must_show.clear();
-        self.stirred_ms = now_ms;
-        self.ticked_ms = now_ms;
+        self.stirred_at = now;
+        self.ticked_at = now;
     }
 
     /// This broker has become the controller before its process was registered, so all brokers may
@@ -92,7 +92,7 @@ impl Liveness {
 
     /// Another broker is the controller.
     pub fn on_resigned(&mut self) {
-        self.last_heartbeat_ms.clear();
+        self.last_heartbeat.clear();
         self.unheard.clear();
         self.must_show.clear();
     }
@@ -102,7 +102,7 @@ impl Liveness {
         &mut self,
         heartbeat: Heartbeat,
         last: u64,
-        now_ms: i64,
+        now: MonotonicMs,
         image: &MetadataImage,
     ) -> (HeartbeatOutcome, Option<LivenessChange>) {
         let Heartbeat { broker: id, epoch, applied, wants_shutdown } = heartbeat;
@@ -113,7 +113,7 @@ impl Liveness {
         let Some(epoch) = epoch.filter(|epoch| *epoch == broker.epoch) else {
             return (rejected(ErrorCode::StaleBrokerEpoch), None);
         };
-        self.last_heartbeat_ms.insert(id, now_ms);
+        self.last_heartbeat.insert(id, now);
         self.unheard.remove(&id);
         let is_caught_up = if broker.is_fenced {
             applied >= *self.must_show.entry(id).or_insert(last)
@@ -130,7 +130,7 @@ impl Liveness {
         let change = if wants_shutdown && !broker.in_controlled_shutdown {
             Some(LivenessChange::ShutDown { id, epoch })
         } else if broker.is_fenced && is_caught_up && !wants_shutdown {
-            self.stirred_ms = now_ms;
+            self.stirred_at = now;
             Some(LivenessChange::Unfence { id, epoch })
         } else {
             None
@@ -143,7 +143,7 @@ impl Liveness {
     pub fn on_peers_lost(
         &mut self,
         lost: &mut BTreeMap<BrokerId, BrokerEpoch>,
-        now_ms: i64,
+        now: MonotonicMs,
         image: &MetadataImage,
     ) -> Option<LivenessChange> {
         let unfenced = |id: &BrokerId| image.broker(*id).filter(|broker| !broker.is_fenced);
@@ -152,30 +152,30 @@ impl Liveness {
         if lost.is_empty() || self.unheard.iter().any(|id| !lost.contains_key(id)) {
             return None;
         }
-        self.stirred_ms = now_ms;
+        self.stirred_at = now;
         let fencing = |(id, epoch)| {
-            let silent_ms = self.last_heartbeat_ms.get(&id).map_or(0, |last_ms| now_ms - last_ms);
+            let silent_ms = self.last_heartbeat.get(&id).map_or(0, |last| now - *last);
             Fencing { id, epoch, why: "process exited", silent_ms }
         };
         Some(LivenessChange::Fence(std::mem::take(lost).into_iter().map(fencing).collect()))
     }
 
-    pub fn on_tick(&mut self, now_ms: i64, image: &MetadataImage) -> Vec<LivenessChange> {
-        self.ignore_own_pause(now_ms);
+    pub fn on_tick(&mut self, now: MonotonicMs, image: &MetadataImage) -> Vec<LivenessChange> {
+        self.ignore_own_pause(now);
         let mut silent = Vec::new();
         for broker in image.brokers().filter(|broker| !broker.is_fenced) {
-            let last_heartbeat_ms = *self.last_heartbeat_ms.entry(broker.id).or_insert(now_ms);
-            let silent_ms = now_ms - last_heartbeat_ms;
+            let last_heartbeat = *self.last_heartbeat.entry(broker.id).or_insert(now);
+            let silent_ms = now - last_heartbeat;
             if silent_ms > SILENCE_MS_MAX {
                 let (id, epoch, why) = (broker.id, broker.epoch, "missed heartbeats");
                 silent.push(Fencing { id, epoch, why, silent_ms });
-                self.stirred_ms = now_ms;
+                self.stirred_at = now;
             }
         }
         let mut changes =
             Vec::from_iter((!silent.is_empty()).then_some(LivenessChange::Fence(silent)));
-        if changes.is_empty() && now_ms - self.stirred_ms > BALANCE_AFTER_MS {
-            self.stirred_ms = now_ms;
+        if changes.is_empty() && now - self.stirred_at > BALANCE_AFTER_MS {
+            self.stirred_at = now;
             if !unbalanced(image, 1).is_empty() {
                 changes.push(LivenessChange::PreferLeaders);
             }
@@ -185,13 +185,13 @@ impl Liveness {
 
     /// If the controller itself was paused (by the scheduler or a slow disk), brokers are not
     /// fenced for that time.
-    fn ignore_own_pause(&mut self, now_ms: i64) {
-        let absent_ms = now_ms - self.ticked_ms;
+    fn ignore_own_pause(&mut self, now: MonotonicMs) {
+        let absent_ms = now - self.ticked_at;
         if absent_ms > SILENCE_MS_MAX / 2 {
-            self.last_heartbeat_ms.values_mut().for_each(|last_heartbeat_ms| {
-                *last_heartbeat_ms = now_ms.min(*last_heartbeat_ms + absent_ms);
+            self.last_heartbeat.values_mut().for_each(|last_heartbeat| {
+                *last_heartbeat = now.min(last_heartbeat.after(absent_ms));
             });
         }
-        self.ticked_ms = now_ms;
+        self.ticked_at = now;
     }
 }

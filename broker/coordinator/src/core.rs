@@ -6,11 +6,10 @@
 use std::collections::{HashMap, VecDeque};
 
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{LeaderEpoch, TopicId};
+use varve_protocol::vocabulary::{LeaderEpoch, Now, TopicId};
 
 use super::batch::{LogAppend, Operation};
 use super::state_machine::{AppendId, Effect, StateMachine, Token};
-use super::time::Now;
 
 /// The coordinator of one partition. `R` receives the response to a request.
 #[derive(Debug)]

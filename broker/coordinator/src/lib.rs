@@ -15,7 +15,7 @@ pub mod groups;
 mod marker;
 mod placement;
 mod state_machine;
-mod time;
+mod timers;
 pub mod transactions;
 mod versioned;
 
@@ -26,4 +26,4 @@ pub use self::placement::partition_of;
 pub use self::state_machine::{
     AppendId, Effect, LogRecord, LogReplay, Phase, StateMachine, Token, VerifiedTransaction,
 };
-pub use self::time::{Millis, Now, Timers};
+pub use self::timers::Timers;

@@ -15,11 +15,12 @@ use std::fmt;
 use bytes::Bytes;
 use varve_metadata::topic_config::ConfigLayers;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{LeaderEpoch, ProducerEpoch, ProducerId, TopicId};
+use varve_protocol::vocabulary::{
+    LeaderEpoch, MonotonicMs, Now, ProducerEpoch, ProducerId, TopicId,
+};
 use varve_storage::TransactionCheck;
 
 use super::marker::TransactionMarker;
-use super::time::{Millis, Now};
 
 /// A replicated state machine.
 ///
@@ -65,7 +66,7 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     fn on_appended(&mut self, now: Now, id: AppendId, result: Result<(), ErrorCode>);
 
     /// When [`StateMachine::on_tick`] has something to do.
-    fn next_deadline(&self) -> Option<Millis>;
+    fn next_deadline(&self) -> Option<MonotonicMs>;
 
     /// Time has passed.
     fn on_tick(&mut self, now: Now);

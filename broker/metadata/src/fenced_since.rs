@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerId, MonotonicMs};
 
 use super::broker_image::BrokerImage;
 use super::image::MetadataImage;
@@ -15,30 +15,29 @@ use super::image::MetadataImage;
 /// replica (sarama) keep trying a dead one for as long as it is listed.
 const LISTED_MS: i64 = 3_000;
 
-/// Since when brokers are fenced, as this broker's metadata showed it. All times are by the
-/// monotonic clock.
+/// Since when brokers are fenced, as this broker's metadata showed it.
 #[derive(Debug, Default)]
 pub struct FencedSince {
     /// One entry for each fenced broker.
-    since_ms: BTreeMap<BrokerId, i64>,
+    since: BTreeMap<BrokerId, MonotonicMs>,
 }
 
 impl FencedSince {
     /// Takes note of the brokers of a new image.
-    pub fn on_image(&mut self, image: &MetadataImage, now_ms: i64) {
+    pub fn on_image(&mut self, image: &MetadataImage, now: MonotonicMs) {
         let mut fenced = BTreeMap::new();
         for broker in image.brokers().filter(|broker| broker.is_fenced) {
-            let since_ms = self.since_ms.get(&broker.id).copied();
-            fenced.insert(broker.id, since_ms.unwrap_or(now_ms));
+            let since = self.since.get(&broker.id).copied();
+            fenced.insert(broker.id, since.unwrap_or(now));
         }
-        self.since_ms = fenced;
+        self.since = fenced;
     }
 
     /// Whether the broker is listed.
     #[must_use]
-    pub fn is_listed(&self, broker: &BrokerImage, now_ms: i64) -> bool {
-        let since_ms = self.since_ms.get(&broker.id);
-        !broker.is_fenced || since_ms.is_some_and(|since_ms| now_ms - since_ms < LISTED_MS)
+    pub fn is_listed(&self, broker: &BrokerImage, now: MonotonicMs) -> bool {
+        let since = self.since.get(&broker.id);
+        !broker.is_fenced || since.is_some_and(|since| now - *since < LISTED_MS)
     }
 }
 
@@ -71,7 +70,10 @@ mod tests {
 
     #[track_caller]
     fn check(fenced_since: &FencedSince, image: &MetadataImage, now_ms: i64, is_listed: bool) {
-        assert_eq!(fenced_since.is_listed(image.broker(ID).unwrap(), now_ms), is_listed);
+        assert_eq!(
+            fenced_since.is_listed(image.broker(ID).unwrap(), MonotonicMs(now_ms)),
+            is_listed
+        );
     }
 
     /// The time counted from the first question, so that a broker which had been dead for an hour
@@ -80,12 +82,12 @@ mod tests {
     fn a_dead_broker_is_soon_removed_from_the_list() {
         let mut fenced_since = FencedSince::default();
         let (alive, dead) = (image(1, false), image(1, true));
-        fenced_since.on_image(&alive, 0);
+        fenced_since.on_image(&alive, MonotonicMs(0));
         check(&fenced_since, &alive, 0, true);
-        fenced_since.on_image(&dead, 1_000);
+        fenced_since.on_image(&dead, MonotonicMs(1_000));
         check(&fenced_since, &dead, 1_000 + LISTED_MS - 1, true);
         check(&fenced_since, &dead, 1_000 + LISTED_MS, false);
-        fenced_since.on_image(&dead, 5_000);
+        fenced_since.on_image(&dead, MonotonicMs(5_000));
         check(&fenced_since, &dead, 5_000, false);
     }
 
@@ -93,12 +95,12 @@ mod tests {
     #[test]
     fn a_broker_that_starts_is_listed_again_once_it_serves() {
         let mut fenced_since = FencedSince::default();
-        fenced_since.on_image(&image(1, true), 0);
-        fenced_since.on_image(&image(2, true), LISTED_MS);
+        fenced_since.on_image(&image(1, true), MonotonicMs(0));
+        fenced_since.on_image(&image(2, true), MonotonicMs(LISTED_MS));
         check(&fenced_since, &image(2, true), LISTED_MS, false);
-        fenced_since.on_image(&image(2, false), LISTED_MS);
+        fenced_since.on_image(&image(2, false), MonotonicMs(LISTED_MS));
         check(&fenced_since, &image(2, false), LISTED_MS, true);
-        fenced_since.on_image(&image(2, true), 2 * LISTED_MS);
+        fenced_since.on_image(&image(2, true), MonotonicMs(2 * LISTED_MS));
         check(&fenced_since, &image(2, true), 2 * LISTED_MS, true);
     }
 }

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use varve_protocol::vocabulary::{BrokerId, TimestampMs};
+use varve_protocol::vocabulary::{BrokerId, MonotonicMs, Now, TimestampMs};
 
 /// Two clocks agree if they differ by at most this.
 const SKEW_MS_MAX: u64 = 30_000;
@@ -20,7 +20,7 @@ const SAMPLE_AGE_MS_MAX: i64 = 3_000;
 /// After a start, the other brokers need a moment for their first heartbeats.
 const REPORT_AFTER_MS: i64 = 10_000;
 
-/// What a broker knows about the clocks of the cluster. `now_ms` is always the monotonic clock.
+/// What a broker knows about the clocks of the cluster.
 #[derive(Debug, Default)]
 pub struct ClusterClock {
     /// Guards the reference; held for a copy.
@@ -35,23 +35,23 @@ enum Reference {
     /// There are no other brokers.
     #[default]
     Alone,
-    /// No cluster time has arrived. The first response without one came at `since_ms`.
-    Unknown { since_ms: Option<i64> },
+    /// No cluster time has arrived. The first response without one came at `since`.
+    Unknown { since: Option<MonotonicMs> },
     /// The last cluster time, minus the monotonic clock at its arrival.
     Known { offset_ms: i64 },
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Sample {
-    /// The wall clock of the broker, minus `received_ms`.
+    /// The wall clock of the broker, minus `received_at`.
     offset_ms: i64,
-    received_ms: i64,
+    received_at: MonotonicMs,
 }
 
 impl ClusterClock {
     /// This broker is part of a cluster. Its clock is not trusted until the cluster time arrives.
     pub fn require_majority(&self) {
-        *self.reference.lock() = Reference::Unknown { since_ms: None };
+        *self.reference.lock() = Reference::Unknown { since: None };
     }
 
     /// Processes the wall clock in a heartbeat, on the controller. Returns the cluster time, if more
@@ -61,14 +61,14 @@ impl ClusterClock {
         broker: BrokerId,
         wall: Option<TimestampMs>,
         broker_count: usize,
-        now_ms: i64,
+        now: MonotonicMs,
     ) -> Option<TimestampMs> {
         let mut samples = self.samples.lock();
         if let Some(wall) = wall {
-            let offset_ms = wall.0.saturating_sub(now_ms);
-            samples.insert(broker, Sample { offset_ms, received_ms: now_ms });
+            let offset_ms = wall.0.saturating_sub(now.0);
+            samples.insert(broker, Sample { offset_ms, received_at: now });
         }
-        samples.retain(|_, sample| now_ms - sample.received_ms <= SAMPLE_AGE_MS_MAX);
+        samples.retain(|_, sample| now - sample.received_at <= SAMPLE_AGE_MS_MAX);
         let mut offsets: Vec<i64> = samples.values().map(|sample| sample.offset_ms).collect();
         drop(samples);
         offsets.sort_unstable();
@@ -76,47 +76,47 @@ impl ClusterClock {
         let median = *offsets.get(offsets.len().saturating_sub(1) / 2)?;
         let agreeing = offsets.iter().filter(|offset| offset.abs_diff(median) <= SKEW_MS_MAX);
         let has_majority = agreeing.count() > broker_count.max(offsets.len()) / 2;
-        has_majority.then_some(TimestampMs(median.saturating_add(now_ms)))
+        has_majority.then_some(TimestampMs(median.saturating_add(now.0)))
     }
 
     /// Processes the controller's response to a heartbeat. If it has no cluster time, the last one
     /// stays valid.
-    pub fn on_response(&self, cluster_time: Option<TimestampMs>, now_ms: i64) {
+    pub fn on_response(&self, cluster_time: Option<TimestampMs>, now: MonotonicMs) {
         let mut reference = self.reference.lock();
         match (cluster_time, &mut *reference) {
             (Some(time), reference) => {
-                *reference = Reference::Known { offset_ms: time.0.saturating_sub(now_ms) };
+                *reference = Reference::Known { offset_ms: time.0.saturating_sub(now.0) };
             }
-            (None, Reference::Unknown { since_ms }) => *since_ms = since_ms.or(Some(now_ms)),
+            (None, Reference::Unknown { since }) => *since = since.or(Some(now)),
             (None, _) => {}
         }
     }
 
-    /// How far `wall` is ahead of the cluster time. `None` if that is unknown.
-    pub fn skew_ms(&self, wall: TimestampMs, now_ms: i64) -> Option<i64> {
+    /// How far the wall clock is ahead of the cluster time. `None` if that is unknown.
+    pub fn skew_ms(&self, now: Now) -> Option<i64> {
         match *self.reference.lock() {
             Reference::Alone => Some(0),
             Reference::Unknown { .. } => None,
             Reference::Known { offset_ms } => {
-                Some(wall.0.saturating_sub(now_ms).saturating_sub(offset_ms))
+                Some(now.wall.0.saturating_sub(now.monotonic.0).saturating_sub(offset_ms))
             }
         }
     }
 
     /// Whether data may expire by this reading of the wall clock.
-    pub fn is_trusted(&self, wall: TimestampMs, now_ms: i64) -> bool {
-        self.skew_ms(wall, now_ms).is_some_and(|skew_ms| skew_ms.unsigned_abs() <= SKEW_MS_MAX)
+    pub fn is_trusted(&self, now: Now) -> bool {
+        self.skew_ms(now).is_some_and(|skew_ms| skew_ms.unsigned_abs() <= SKEW_MS_MAX)
     }
 
     /// Whether an operator must check the clocks. Unlike the opposite of [`Self::is_trusted`], this
     /// is false while the broker starts.
-    pub fn is_wrong(&self, wall: TimestampMs, now_ms: i64) -> bool {
+    pub fn is_wrong(&self, now: Now) -> bool {
         let reference = *self.reference.lock();
         match reference {
-            Reference::Unknown { since_ms } => {
-                since_ms.is_some_and(|since_ms| now_ms - since_ms >= REPORT_AFTER_MS)
+            Reference::Unknown { since } => {
+                since.is_some_and(|since| now.monotonic - since >= REPORT_AFTER_MS)
             }
-            Reference::Alone | Reference::Known { .. } => !self.is_trusted(wall, now_ms),
+            Reference::Alone | Reference::Known { .. } => !self.is_trusted(now),
         }
     }
 }
@@ -139,7 +139,12 @@ mod tests {
         let clock = ClusterClock::default();
         let mut time = None;
         for (id, wall) in (1..).zip(walls) {
-            time = clock.on_heartbeat(BrokerId(id), Some(TimestampMs(*wall)), broker_count, 7);
+            time = clock.on_heartbeat(
+                BrokerId(id),
+                Some(TimestampMs(*wall)),
+                broker_count,
+                MonotonicMs(7),
+            );
         }
         assert_eq!(time, expected.map(TimestampMs));
     }
@@ -160,7 +165,12 @@ mod tests {
     fn a_silent_broker_does_not_count() {
         let clock = ClusterClock::default();
         let beat = |id, now_ms| {
-            clock.on_heartbeat(BrokerId(id), Some(TimestampMs(RIGHT + now_ms)), 3, now_ms)
+            clock.on_heartbeat(
+                BrokerId(id),
+                Some(TimestampMs(RIGHT + now_ms)),
+                3,
+                MonotonicMs(now_ms),
+            )
         };
         assert_eq!(beat(1, 0), None);
         assert_eq!(beat(2, 1_000), Some(TimestampMs(RIGHT + 1_000)));
@@ -171,17 +181,17 @@ mod tests {
     fn a_jump_is_detected_without_another_heartbeat() {
         let clock = ClusterClock::default();
         let state = |wall, now_ms| {
-            let wall = TimestampMs(wall + now_ms);
-            (clock.is_trusted(wall, now_ms), clock.is_wrong(wall, now_ms))
+            let now = Now { monotonic: MonotonicMs(now_ms), wall: TimestampMs(wall + now_ms) };
+            (clock.is_trusted(now), clock.is_wrong(now))
         };
         assert_eq!(state(AHEAD, 0), (true, false), "a single broker");
         clock.require_majority();
-        clock.on_response(None, 0);
+        clock.on_response(None, MonotonicMs(0));
         assert_eq!(state(RIGHT, 1), (false, false));
         assert_eq!(state(RIGHT, REPORT_AFTER_MS), (false, true));
-        clock.on_response(Some(TimestampMs(RIGHT + 20_000)), 20_000);
+        clock.on_response(Some(TimestampMs(RIGHT + 20_000)), MonotonicMs(20_000));
         assert_eq!(state(AHEAD, 20_001), (false, true));
-        clock.on_response(None, 20_200);
+        clock.on_response(None, MonotonicMs(20_200));
         assert_eq!(state(RIGHT, 90_000), (true, false));
     }
 }

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use varve_protocol::vocabulary::TimestampMs;
+use varve_protocol::vocabulary::{MonotonicMs, Now, TimestampMs};
 
 use crate::current::with_environment;
 
@@ -28,12 +28,18 @@ pub fn since(began: Instant) -> Duration {
     now() - began
 }
 
-/// Returns the time of the monotonic clock, in milliseconds since the process started.
+/// Returns the time of the monotonic clock, as the pure cores take it.
 #[must_use]
-pub fn monotonic_ms() -> i64 {
+pub fn monotonic() -> MonotonicMs {
     let uptime = with_environment(|environment| {
         let started = environment.started();
         environment.now() - started
     });
-    i64::try_from(uptime.as_millis()).unwrap_or(i64::MAX)
+    MonotonicMs(i64::try_from(uptime.as_millis()).unwrap_or(i64::MAX))
+}
+
+/// Returns the times of both clocks.
+#[must_use]
+pub fn both() -> Now {
+    Now { monotonic: monotonic(), wall: wall() }
 }

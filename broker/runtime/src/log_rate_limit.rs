@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};
 
 use parking_lot::Mutex;
+use varve_protocol::vocabulary::MonotonicMs;
 
 const INTERVAL_MS: i64 = 10_000;
 
@@ -18,7 +19,7 @@ pub struct LogRateLimit<R> {
 /// The messages with one reason in the current interval.
 #[derive(Debug)]
 struct Logged {
-    began_ms: i64,
+    began_at: MonotonicMs,
     logged: u32,
     suppressed: u64,
 }
@@ -31,12 +32,12 @@ impl<R> LogRateLimit<R> {
 
     /// Returns `None` if the message must not be logged now. Otherwise returns how many messages
     /// with this reason were suppressed since the last one that was logged.
-    pub fn check(&self, reason: &R, now_ms: i64) -> Option<u64> {
+    pub fn check(&self, reason: &R, now: MonotonicMs) -> Option<u64> {
         let mut reasons = self.reasons.lock();
-        let new = Logged { began_ms: now_ms, logged: 0, suppressed: 0 };
+        let new = Logged { began_at: now, logged: 0, suppressed: 0 };
         let reason = reasons.entry(discriminant(reason)).or_insert(new);
-        if now_ms - reason.began_ms >= INTERVAL_MS {
-            (reason.began_ms, reason.logged) = (now_ms, 0);
+        if now - reason.began_at >= INTERVAL_MS {
+            (reason.began_at, reason.logged) = (now, 0);
         }
         if reason.logged == self.messages_max {
             reason.suppressed += 1;
@@ -55,12 +56,12 @@ mod tests {
     fn too_many_messages_are_suppressed_and_counted() {
         let limit = LogRateLimit::new(3);
         for now_ms in 0..3 {
-            assert_eq!(limit.check(&Some(1), now_ms), Some(0));
+            assert_eq!(limit.check(&Some(1), MonotonicMs(now_ms)), Some(0));
         }
-        assert_eq!(limit.check(&Some(1), 100), None);
-        assert_eq!(limit.check(&Some(2), INTERVAL_MS - 1), None);
-        assert_eq!(limit.check(&None, INTERVAL_MS - 1), Some(0), "another reason");
-        assert_eq!(limit.check(&Some(1), INTERVAL_MS), Some(2));
-        assert_eq!(limit.check(&Some(1), INTERVAL_MS + 1), Some(0));
+        assert_eq!(limit.check(&Some(1), MonotonicMs(100)), None);
+        assert_eq!(limit.check(&Some(2), MonotonicMs(INTERVAL_MS - 1)), None);
+        assert_eq!(limit.check(&None, MonotonicMs(INTERVAL_MS - 1)), Some(0), "another reason");
+        assert_eq!(limit.check(&Some(1), MonotonicMs(INTERVAL_MS)), Some(2));
+        assert_eq!(limit.check(&Some(1), MonotonicMs(INTERVAL_MS + 1)), Some(0));
     }
 }

@@ -65,7 +65,7 @@ impl Broker {
     /// the case while no other broker can be their leader.
     pub(crate) fn is_up_to_date(&self) -> bool {
         self.forwarder.is_none()
-            || self.lease.holds(clock::monotonic_ms())
+            || self.lease.holds(clock::monotonic())
             || sabotage::is_on(Sabotage::NoLease)
     }
 

@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
+use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::clock;
 
 /// An election timeout (500 ms), minus a margin for reading clocks. A heartbeat is sent every 200
@@ -32,27 +33,26 @@ const LEASE_DURATION_MS: i64 = 450;
 /// connection.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Times are milliseconds of this broker's monotonic clock.
 #[derive(Debug)]
 pub(crate) struct Lease {
     /// The end of the lease. `None` until a heartbeat has succeeded.
-    until_ms: watch::Sender<Option<i64>>,
+    until: watch::Sender<Option<MonotonicMs>>,
     is_given_up: AtomicBool,
 }
 
 impl Default for Lease {
     fn default() -> Self {
-        Self { until_ms: watch::Sender::new(None), is_given_up: AtomicBool::new(false) }
+        Self { until: watch::Sender::new(None), is_given_up: AtomicBool::new(false) }
     }
 }
 
 impl Lease {
     /// A heartbeat that was sent at this time has succeeded: this broker was not fenced.
-    pub(crate) fn on_heartbeat_response(&self, sent_ms: i64) {
-        let until_ms = Some(sent_ms.saturating_add(LEASE_DURATION_MS));
-        self.until_ms.send_if_modified(|known| {
-            let is_later = until_ms > *known;
-            *known = until_ms.max(*known);
+    pub(crate) fn on_heartbeat_response(&self, sent_at: MonotonicMs) {
+        let until = Some(sent_at.after(LEASE_DURATION_MS));
+        self.until.send_if_modified(|known| {
+            let is_later = until > *known;
+            *known = until.max(*known);
             is_later
         });
     }
@@ -62,26 +62,24 @@ impl Lease {
         self.is_given_up.store(true, Ordering::SeqCst);
     }
 
-    /// Whether data that was read before `now_ms` was the latest at that time. Call it after
+    /// Whether data that was read before `now` was the latest at that time. Call it after
     /// reading.
-    pub(crate) fn holds(&self, now_ms: i64) -> bool {
-        self.until_ms.borrow().is_some_and(|until_ms| now_ms < until_ms)
+    pub(crate) fn holds(&self, now: MonotonicMs) -> bool {
+        self.until.borrow().is_some_and(|until| now < until)
             && !self.is_given_up.load(Ordering::SeqCst)
     }
 
     /// The time since the last successful heartbeat was sent. `None` if none has succeeded.
-    pub(crate) fn silent_ms(&self, now_ms: i64) -> Option<i64> {
-        let until_ms = (*self.until_ms.borrow())?;
-        Some(now_ms.saturating_sub(until_ms.saturating_sub(LEASE_DURATION_MS)))
+    pub(crate) fn silent_ms(&self, now: MonotonicMs) -> Option<i64> {
+        let until = (*self.until.borrow())?;
+        Some(now - until + LEASE_DURATION_MS)
     }
 
     /// Waits until the lease is valid. Call it before reading.
     pub(crate) async fn wait_for_renewal(&self) {
-        let mut until_ms = self.until_ms.subscribe();
+        let mut until = self.until.subscribe();
         // The sender lives as long as `self`.
-        let _ = until_ms
-            .wait_for(|until_ms| until_ms.is_some_and(|ms| clock::monotonic_ms() < ms))
-            .await;
+        let _ = until.wait_for(|until| until.is_some_and(|until| clock::monotonic() < until)).await;
     }
 
     /// Like [`Self::wait_for_renewal`], but gives up after the time that a request may wait.
@@ -99,13 +97,13 @@ mod tests {
     #[test]
     fn the_lease_starts_when_the_confirmed_heartbeat_was_sent() {
         let lease = Lease::default();
-        assert!(!lease.holds(0));
-        lease.on_heartbeat_response(1_000);
-        assert!(lease.holds(1_000 + LEASE_DURATION_MS - 1));
-        assert!(!lease.holds(1_000 + LEASE_DURATION_MS));
-        assert_eq!(lease.silent_ms(1_700), Some(700));
+        assert!(!lease.holds(MonotonicMs(0)));
+        lease.on_heartbeat_response(MonotonicMs(1_000));
+        assert!(lease.holds(MonotonicMs(1_000 + LEASE_DURATION_MS - 1)));
+        assert!(!lease.holds(MonotonicMs(1_000 + LEASE_DURATION_MS)));
+        assert_eq!(lease.silent_ms(MonotonicMs(1_700)), Some(700));
         // A late response to an earlier heartbeat does not shorten the lease.
-        lease.on_heartbeat_response(900);
-        assert!(lease.holds(1_000 + LEASE_DURATION_MS - 1));
+        lease.on_heartbeat_response(MonotonicMs(900));
+        assert!(lease.holds(MonotonicMs(1_000 + LEASE_DURATION_MS - 1)));
     }
 }

@@ -1,7 +1,7 @@
 //! Scripted tests with one and three replicas, and the invariants under random steps.
 
 use proptest::prelude::*;
-use varve_protocol::vocabulary::{BrokerEpoch, Offset};
+use varve_protocol::vocabulary::{BrokerEpoch, MonotonicMs, Offset};
 
 use super::*;
 use crate::assignment::AckRule;
@@ -24,7 +24,11 @@ fn assignment(replicas: &[i32], isr: &[i32], partition_epoch: i32, rule: AckRule
 fn leader(replicas: &[i32], isr: &[i32], durability: Durability) -> LeaderReplica {
     let assignment = assignment(replicas, isr, 10, AckRule::default());
     let options = LeaderOptions { broker: BrokerId(1), assignment, durability, lag_ms_max: 100 };
-    LeaderReplica::new(options, Positions::recovered(Offset(0), Offset(0), Offset(0)), 0)
+    LeaderReplica::new(
+        options,
+        Positions::recovered(Offset(0), Offset(0), Offset(0)),
+        MonotonicMs(0),
+    )
 }
 
 /// Applies one input:
@@ -45,7 +49,7 @@ fn step(leader: &mut LeaderReplica, input: &str, now: &mut i64) -> Result<(), St
         "d" => leader.on_durable(Offset(number(rest))),
         "t" => {
             *now = number(rest);
-            leader.on_tick(*now);
+            leader.on_tick(MonotonicMs(*now));
         }
         "f" => {
             let (follower, ends) = rest.split_once(':').unwrap();
@@ -59,7 +63,7 @@ fn step(leader: &mut LeaderReplica, input: &str, now: &mut i64) -> Result<(), St
                 durable_end: Offset(number(durable_end)),
                 log_start: Offset(number(log_start)),
             };
-            leader.on_fetch(fetch, *now).map_err(|error| error.to_string())?;
+            leader.on_fetch(fetch, MonotonicMs(*now)).map_err(|error| error.to_string())?;
         }
         "c" => {
             let (isr, epoch) = rest.split_once('@').unwrap();
@@ -67,8 +71,8 @@ fn step(leader: &mut LeaderReplica, input: &str, now: &mut i64) -> Result<(), St
             let epoch = epoch.parse().unwrap();
             leader.on_isr_committed(isr, epoch).map_err(|error| error.to_string())?;
         }
-        "r" => leader.on_isr_rejected(*now),
-        "w" => leader.leave_isr(*now),
+        "r" => leader.on_isr_rejected(MonotonicMs(*now)),
+        "w" => leader.leave_isr(MonotonicMs(*now)),
         other => panic!("unknown input {other}"),
     }
     Ok(())
@@ -151,8 +155,11 @@ fn no_log_start_is_replicated_below_min_isr() {
     let assignment = assignment(&[1, 2, 3], &[1], 10, rule);
     let durability = Durability::Disk;
     let options = LeaderOptions { broker: BrokerId(1), assignment, durability, lag_ms_max: 100 };
-    let mut leader =
-        LeaderReplica::new(options, Positions::recovered(Offset(0), Offset(5), Offset(5)), 0);
+    let mut leader = LeaderReplica::new(
+        options,
+        Positions::recovered(Offset(0), Offset(5), Offset(5)),
+        MonotonicMs(0),
+    );
     leader.on_log_start(Offset(4));
     assert!(!leader.is_log_start_replicated(Offset(4)));
     for input in ["f2:5/5^4", "c1,2@11"] {
@@ -349,8 +356,11 @@ fn nobody_joins_on_records_before_the_epoch() {
     };
     // Records up to offset 4 are known to be committed. An earlier leader has written those up to
     // 8.
-    let mut leader =
-        LeaderReplica::new(options, Positions::recovered(Offset(0), Offset(4), Offset(8)), 0);
+    let mut leader = LeaderReplica::new(
+        options,
+        Positions::recovered(Offset(0), Offset(4), Offset(8)),
+        MonotonicMs(0),
+    );
     leader.on_epoch_confirmed();
     assert!(!leader.is_high_watermark_current());
     check(
@@ -367,10 +377,10 @@ fn nobody_joins_on_records_before_the_epoch() {
 fn min_isr_is_checked_against_the_minimal_isr() {
     let mut leader = leader(&[1, 2], &[1, 2], Durability::Disk);
     let rule = AckRule { replicas_min: 2, domains_min: 1 };
-    leader.on_assignment(assignment(&[1, 2], &[1, 2], 10, rule), 0);
+    leader.on_assignment(assignment(&[1, 2], &[1, 2], 10, rule), MonotonicMs(0));
     assert!(!leader.is_under_min_in_sync());
     leader.on_appended(Offset(1));
-    leader.on_tick(1_000);
+    leader.on_tick(MonotonicMs(1_000));
     assert!(leader.is_under_min_in_sync());
 }
 
@@ -380,18 +390,18 @@ fn min_isr_is_checked_against_the_minimal_isr() {
 fn nothing_is_committed_below_min_in_sync() {
     let mut leader = leader(&[1, 2], &[1, 2], Durability::Disk);
     let rule = AckRule { replicas_min: 2, domains_min: 1 };
-    leader.on_assignment(assignment(&[1, 2], &[1], 11, rule), 0);
+    leader.on_assignment(assignment(&[1, 2], &[1], 11, rule), MonotonicMs(0));
     leader.on_appended(Offset(3));
     leader.on_durable(Offset(3));
     assert_eq!(drain(&mut leader), "");
-    leader.on_assignment(assignment(&[1], &[1], 12, rule), 0);
+    leader.on_assignment(assignment(&[1], &[1], 12, rule), MonotonicMs(0));
     assert_eq!(drain(&mut leader), "hw=3");
 }
 
 #[test]
 fn a_reassigned_follower_is_forgotten() {
     let mut leader = leader(&[1, 2], &[1, 2], Durability::Disk);
-    leader.on_assignment(assignment(&[1, 3], &[1], 11, AckRule::default()), 0);
+    leader.on_assignment(assignment(&[1, 3], &[1], 11, AckRule::default()), MonotonicMs(0));
     check(
         leader,
         "a2 ->
@@ -460,11 +470,11 @@ proptest! {
                         durable_end,
                         log_start: Offset(0),
                     };
-                    let _ = leader.on_fetch(fetch, now);
+                    let _ = leader.on_fetch(fetch, MonotonicMs(now));
                 }
                 Step::Tick(by) => {
                     now += by;
-                    leader.on_tick(now);
+                    leader.on_tick(MonotonicMs(now));
                 }
                 Step::Commit => {
                     if let Some(IsrProposal { isr, .. }) = proposal.take() {
@@ -475,7 +485,7 @@ proptest! {
                 }
                 Step::Reject => {
                     if proposal.take().is_some() {
-                        leader.on_isr_rejected(now);
+                        leader.on_isr_rejected(MonotonicMs(now));
                     }
                 }
             }
@@ -497,7 +507,7 @@ proptest! {
                 }
             }
             if leader.is_settled() {
-                leader.on_tick(now + 1_000_000);
+                leader.on_tick(MonotonicMs(now + 1_000_000));
                 prop_assert!(!leader.has_effects());
             }
             prop_assert_eq!(leader.positions().high_watermark, high_watermark);

@@ -1,5 +1,7 @@
 //! Tests of role changes.
 
+use varve_protocol::vocabulary::{MonotonicMs, Offset};
+
 use super::*;
 use crate::assignment::AckRule;
 
@@ -25,7 +27,8 @@ fn replica() -> Replica {
 fn check(steps: &[(Option<i32>, i32, i32, RoleChange)]) {
     let mut replica = replica();
     for (leader, leader_epoch, partition_epoch, expected) in steps {
-        let change = replica.on_assignment(assignment(*leader, *leader_epoch, *partition_epoch), 0);
+        let change = replica
+            .on_assignment(assignment(*leader, *leader_epoch, *partition_epoch), MonotonicMs(0));
         assert_eq!(change, *expected, "at {leader_epoch}/{partition_epoch}");
         assert_eq!(replica.positions().high_watermark, Offset(3));
         assert_eq!(replica.positions().log_end, Offset(8));
@@ -55,11 +58,14 @@ fn a_leader_outside_the_isr_is_ignored() {
     let mut replica = replica();
     let mut corrupt = assignment(Some(1), 1, 1);
     corrupt.isr = [BrokerId(2)].into();
-    assert_eq!(replica.on_assignment(corrupt.clone(), 0), RoleChange::NoLeader);
-    assert_eq!(replica.on_assignment(assignment(Some(1), 2, 2), 0), RoleChange::BecameLeader);
+    assert_eq!(replica.on_assignment(corrupt.clone(), MonotonicMs(0)), RoleChange::NoLeader);
+    assert_eq!(
+        replica.on_assignment(assignment(Some(1), 2, 2), MonotonicMs(0)),
+        RoleChange::BecameLeader
+    );
     corrupt.leader_epoch = LeaderEpoch(2);
     corrupt.partition_epoch = 3;
-    assert_eq!(replica.on_assignment(corrupt, 0), RoleChange::NoLeader);
+    assert_eq!(replica.on_assignment(corrupt, MonotonicMs(0)), RoleChange::NoLeader);
 }
 
 #[test]
@@ -67,9 +73,9 @@ fn what_was_only_in_the_page_cache_is_not_durable_in_the_next_role() {
     let settings =
         ReplicaSettings { broker: BrokerId(1), durability: Durability::PageCache, lag_ms_max: 100 };
     let mut replica = Replica::new(settings, Positions::recovered(Offset(0), Offset(0), Offset(0)));
-    replica.on_assignment(assignment(Some(1), 1, 1), 0);
+    replica.on_assignment(assignment(Some(1), 1, 1), MonotonicMs(0));
     replica.leader_mut().unwrap().on_appended(Offset(5));
     assert_eq!(replica.positions().durable_end, Offset(5));
-    replica.on_assignment(assignment(Some(2), 2, 2), 0);
+    replica.on_assignment(assignment(Some(2), 2, 2), MonotonicMs(0));
     assert_eq!(replica.positions().durable_end, Offset(0));
 }

@@ -1,14 +1,13 @@
 //! OffsetCommit's checks, and the expiry of committed offsets.
 
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId};
+use varve_protocol::vocabulary::{Now, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId};
 use varve_replication::sabotage::{self, Sabotage};
 
 use super::group::{Group, State};
 use super::offsets::{Committed, Positions};
 use super::step::Step;
 use super::subscription;
-use crate::time::Now;
 
 /// An OffsetCommit request. The caller has already rejected unknown topics and texts that are too
 /// long.

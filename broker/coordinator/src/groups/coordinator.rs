@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use varve_metadata::topic_config::ConfigLayers;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{ProducerId, TopicId};
+use varve_protocol::vocabulary::{MonotonicMs, Now, ProducerId, TopicId};
 
 use super::effect::{Effect, GroupEvent, JoinResponse, Response, SyncResponse};
 use super::group::{Group, State, StateName};
@@ -20,7 +20,6 @@ use super::settings::GroupSettings;
 use super::step::{Outbox, Step};
 use super::timer::Timer;
 use crate::state_machine::{AppendId, Phase, StateMachine};
-use crate::time::{Millis, Now};
 
 mod members;
 mod positions;
@@ -259,7 +258,7 @@ impl StateMachine for Coordinator {
         }
     }
 
-    fn next_deadline(&self) -> Option<Millis> {
+    fn next_deadline(&self) -> Option<MonotonicMs> {
         self.out.timers.next()
     }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::TimestampMs;
+use varve_protocol::vocabulary::{MonotonicMs, Now, TimestampMs};
 
 use super::effect::{JoinResponse, JoinedMember, RebalanceCause, SyncResponse};
 use super::ids::{GroupId, MemberId};
@@ -19,7 +19,6 @@ use super::step::Step;
 use super::subscription;
 use super::timer::Timer;
 use crate::state_machine::{AppendId, Token};
-use crate::time::{Millis, Now};
 
 /// How many generations can be assigned above the last stored one.
 ///
@@ -63,7 +62,7 @@ pub(super) enum State {
 #[derive(Debug)]
 pub(super) struct JoinPhase {
     /// When the phase ends, or when the initial delay is checked again.
-    pub(super) deadline: Option<Millis>,
+    pub(super) deadline: Option<MonotonicMs>,
     /// Set in the first rebalance of an empty group, which waits for more members.
     pub(super) initial: Option<InitialDelay>,
     /// The phase is over and waits for the generation's reservation.
@@ -82,7 +81,7 @@ pub(super) struct InitialDelay {
 #[derive(Debug, Default)]
 pub(super) struct SyncPhase {
     pub(super) unsynced: BTreeSet<MemberId>,
-    pub(super) deadline: Option<Millis>,
+    pub(super) deadline: Option<MonotonicMs>,
 }
 
 /// A state's name, as DescribeGroups and ListGroups spell it.

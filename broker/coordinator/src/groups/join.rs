@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::MonotonicMs;
 
 use super::effect::{GroupEvent, JoinResponse, RebalanceCause};
 use super::group::{GENERATION_STRIDE, Group, InitialDelay, JoinPhase, State, SyncPhase};
@@ -14,7 +15,6 @@ use super::step::Step;
 use super::subscription;
 use super::timer::Timer;
 use crate::state_machine::Token;
-use crate::time::Millis;
 
 /// A JoinGroup request.
 #[derive(Clone, Debug)]
@@ -234,7 +234,7 @@ impl Group {
     }
 
     /// Handles the timer of the join phase.
-    pub(super) fn on_join_timer(&mut self, step: &mut Step<'_>, entry: Millis) {
+    pub(super) fn on_join_timer(&mut self, step: &mut Step<'_>, entry: MonotonicMs) {
         let State::PreparingRebalance(phase) = &mut self.state else { return };
         if phase.deadline != Some(entry) {
             return;

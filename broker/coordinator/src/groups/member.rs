@@ -1,11 +1,11 @@
 //! One member of a group.
 
 use bytes::Bytes;
+use varve_protocol::vocabulary::MonotonicMs;
 
 use super::effect::JoinedMember;
 use super::ids::MemberId;
 use crate::state_machine::Token;
-use crate::time::Millis;
 
 /// An assignor that a member supports, with the member's metadata for the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,14 +76,14 @@ impl Member {
 /// A deadline that moves often, behind a timer that is armed seldom.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct MemberSession {
-    deadline: Millis,
+    deadline: MonotonicMs,
     /// The one timer entry that counts.
-    armed: Option<Millis>,
+    armed: Option<MonotonicMs>,
 }
 
 impl MemberSession {
     /// Moves the deadline; the caller arms a timer when one is returned.
-    pub(super) fn extend(&mut self, deadline: Millis) -> Option<Millis> {
+    pub(super) fn extend(&mut self, deadline: MonotonicMs) -> Option<MonotonicMs> {
         self.deadline = deadline;
         if self.armed.is_some_and(|armed| armed <= deadline) {
             return None;
@@ -93,7 +93,7 @@ impl MemberSession {
     }
 
     /// A timer entry came due.
-    pub(super) fn on_timer(&mut self, entry: Millis, now: Millis) -> SessionTimer {
+    pub(super) fn on_timer(&mut self, entry: MonotonicMs, now: MonotonicMs) -> SessionTimer {
         if self.armed != Some(entry) {
             return SessionTimer::Stale;
         }
@@ -112,7 +112,7 @@ pub(super) enum SessionTimer {
     /// The entry was superseded.
     Stale,
     /// The deadline has moved; arm again.
-    Rearm(Millis),
+    Rearm(MonotonicMs),
     /// The deadline has passed.
     Expired,
 }

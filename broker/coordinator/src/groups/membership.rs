@@ -1,6 +1,7 @@
 //! Heartbeat, LeaveGroup, and expired sessions.
 
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::MonotonicMs;
 
 use super::effect::{GroupEvent, RebalanceCause};
 use super::group::{Group, State};
@@ -8,7 +9,6 @@ use super::ids::MemberId;
 use super::member::SessionTimer;
 use super::step::Step;
 use super::timer::Timer;
-use crate::time::Millis;
 
 /// A Heartbeat request.
 #[derive(Clone, Debug)]
@@ -124,7 +124,12 @@ impl Group {
     }
 
     /// Handles a session timer.
-    pub(super) fn on_session_timer(&mut self, step: &mut Step<'_>, id: &MemberId, entry: Millis) {
+    pub(super) fn on_session_timer(
+        &mut self,
+        step: &mut Step<'_>,
+        id: &MemberId,
+        entry: MonotonicMs,
+    ) {
         let now = step.now.monotonic;
         let session = match (self.members.get_mut(id), self.pending_members.get_mut(id)) {
             (Some(member), _) => &mut member.session,

@@ -45,4 +45,3 @@ pub use sync::Sync;
 
 pub use super::placement::partition_of;
 pub use super::state_machine::{AppendId, Token};
-pub use super::time::{Millis, Now};

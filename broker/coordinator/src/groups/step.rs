@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use varve_protocol::vocabulary::Now;
+
 use super::effect::{Effect, GroupEvent, JoinResponse, Response, SyncResponse};
 use super::pending::Pending;
 use super::records::CoordinatorRecord;
@@ -9,7 +11,7 @@ use super::settings::GroupSettings;
 use super::timer::Timer;
 use crate::marker::TransactionMarker;
 use crate::state_machine::{AppendId, Token, VerifiedTransaction};
-use crate::time::{Now, Timers};
+use crate::timers::Timers;
 
 /// The effects, deadlines and pending appends of a coordinator.
 #[derive(Debug, Default)]

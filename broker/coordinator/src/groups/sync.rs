@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::MonotonicMs;
 
 use super::effect::{GroupEvent, RebalanceCause, SyncResponse};
 use super::group::{Group, State};
@@ -11,7 +12,6 @@ use super::ids::MemberId;
 use super::pending::{Pending, metadata_error};
 use super::step::Step;
 use crate::state_machine::Token;
-use crate::time::Millis;
 
 /// A SyncGroup request.
 #[derive(Clone, Debug)]
@@ -163,7 +163,7 @@ impl Group {
     }
 
     /// Handles the timer of the sync phase: removes members that have not sent SyncGroup.
-    pub(super) fn on_sync_timer(&mut self, step: &mut Step<'_>, entry: Millis) {
+    pub(super) fn on_sync_timer(&mut self, step: &mut Step<'_>, entry: MonotonicMs) {
         let (State::CompletingRebalance { sync, .. } | State::Stable(sync)) = &mut self.state
         else {
             return;

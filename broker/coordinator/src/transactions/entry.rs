@@ -3,13 +3,12 @@
 use std::collections::VecDeque;
 
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::TimestampMs;
+use varve_protocol::vocabulary::{MonotonicMs, TimestampMs};
 
 use super::request::{Request, Response};
 use super::state::TransactionState;
 use super::transaction::Transaction;
 use crate::state_machine::Token;
-use crate::time::Millis;
 
 /// Requests of one transactional ID that wait for its running append.
 const WAITING_REQUESTS_MAX: usize = 256;
@@ -23,10 +22,10 @@ pub(super) struct Entry {
     /// Requests that arrived during the append, with the clients that wait for the response.
     waiting: VecDeque<(Request, Vec<Token>)>,
     /// When the coordinator has to abort the transaction, or to repeat its own failed append.
-    pub(super) deadline: Option<Millis>,
+    pub(super) deadline: Option<MonotonicMs>,
     /// The earliest timer of this entry. Each transaction sets a deadline, but most do not need a
     /// new timer.
-    pub(super) timer: Option<Millis>,
+    pub(super) timer: Option<MonotonicMs>,
     pub(super) are_markers_written: bool,
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use varve_metadata::topic_config::ConfigLayers;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs, TopicId};
+use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Now, TimestampMs, TopicId};
 use varve_replication::sabotage::{self, Sabotage};
 
 use super::entry::{Entry, Pending};
@@ -21,7 +21,7 @@ use super::settings::{TRANSACTIONAL_ID_BYTES_MAX, TransactionSettings};
 use super::state::TransactionState;
 use super::transaction::{Decision, Transaction};
 use crate::state_machine::{self, AppendId, Phase, StateMachine, Token};
-use crate::time::{Millis, Now, Timers};
+use crate::timers::Timers;
 
 mod queries;
 
@@ -355,7 +355,7 @@ impl StateMachine for TransactionMachine {
         }
     }
 
-    fn next_deadline(&self) -> Option<Millis> {
+    fn next_deadline(&self) -> Option<MonotonicMs> {
         self.timers.next()
     }
 

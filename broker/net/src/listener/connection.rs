@@ -17,8 +17,7 @@ use varve_runtime::spawn::Tasks;
 use varve_runtime::{Executor, Socket, clock};
 
 use super::frame_reader::{Frame, FrameError, FrameReader};
-use super::transfer_progress::Transferred;
-use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress};
+use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress, Transferred};
 use super::transport::{Incoming, Outgoing};
 use super::{Handled, Peer, Response, ResponseFuture, ServerLimits, ServerMemory, Service};
 
@@ -102,7 +101,7 @@ impl<S> ListenerContext<S> {
     /// many log messages with this reason were suppressed since the last one.
     pub(super) fn on_rejected(&self, reason: RejectReason) -> Option<u64> {
         self.connections().rejected(reason);
-        self.rejection_log_limit.check(&reason, clock::monotonic_ms())
+        self.rejection_log_limit.check(&reason, clock::monotonic())
     }
 }
 
@@ -415,12 +414,12 @@ impl<'a, S: Service, R: Incoming, W: Outgoing> Connection<'a, S, R, W> {
                 let moved = sent.value();
                 total.add(moved - counted);
                 counted = moved;
-                let now_ms = clock::monotonic_ms();
+                let now = clock::monotonic();
                 let transfer_progress =
-                    transfer_progress.get_or_insert_with(|| TransferProgress::begin(now_ms));
+                    transfer_progress.get_or_insert_with(|| TransferProgress::begin(now));
                 let is_short = memory.responses.is_short() || self.reader.holds_contended_memory();
                 match transfer_progress.check_progress(
-                    now_ms,
+                    now,
                     Transferred { done: moved, whole: response.len as u64 },
                     limits.transfer,
                     is_short,

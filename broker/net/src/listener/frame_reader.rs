@@ -17,13 +17,13 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use thiserror::Error;
 use tokio::time::{Instant, Sleep};
+use varve_protocol::vocabulary::MonotonicMs;
 use varve_runtime::clock;
 use varve_runtime::memory::{MemoryBudget, MemoryPermit, RequestReservation, buffer_capacity};
 use varve_runtime::metrics::Counter;
 
 use super::ServerLimits;
-use super::transfer_progress::Transferred;
-use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress};
+use super::transfer_progress::{CHECK_INTERVAL, TransferError, TransferProgress, Transferred};
 use super::transport::Incoming;
 use super::wake_threshold::{self, EVERY_BYTE};
 
@@ -93,7 +93,7 @@ pub struct FrameReader<'a, R> {
     arrival: Option<RequestReservation>,
     transfer_progress: TransferProgress,
     /// When the reader began to wait for memory.
-    waits_since_ms: Option<i64>,
+    waits_since: Option<MonotonicMs>,
     /// The timer of the next progress check. Set while a frame is arriving.
     check_timer: Option<Pin<Box<Sleep>>>,
     /// How many bytes must arrive before the transport wakes the reader. Never more than the rest
@@ -116,8 +116,8 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
             received,
             buffer: BytesMut::new(),
             arrival: None,
-            transfer_progress: TransferProgress::begin(0),
-            waits_since_ms: None,
+            transfer_progress: TransferProgress::begin(MonotonicMs(0)),
+            waits_since: None,
             check_timer: None,
             wake_threshold: EVERY_BYTE,
             has_had_frame: false,
@@ -231,17 +231,17 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
     async fn grow(&mut self, wanted: usize, bytes: usize) {
         let size = (buffer_capacity(wanted) + REQUEST_BYTES) as u64;
         let arrival = self.arrival.get_or_insert_with(|| self.budget.begin(size));
-        let since_ms = *self.waits_since_ms.get_or_insert_with(clock::monotonic_ms);
+        let since = *self.waits_since.get_or_insert_with(clock::monotonic);
         arrival.grow(bytes as u64).await;
-        self.transfer_progress.exclude_own_delay(clock::monotonic_ms() - since_ms);
-        self.waits_since_ms = None;
+        self.transfer_progress.exclude_own_delay(clock::monotonic() - since);
+        self.waits_since = None;
     }
 
     /// Waits for more bytes. Returns how many were received.
     async fn receive(&mut self, wanted: usize) -> Result<usize, FrameError> {
         if self.buffer.is_empty() {
             let count = self.incoming.receive(&mut self.buffer).await?;
-            self.transfer_progress = TransferProgress::begin(clock::monotonic_ms());
+            self.transfer_progress = TransferProgress::begin(clock::monotonic());
             return Ok(count);
         }
         let check_timer =
@@ -270,19 +270,19 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
                 () = check_timer.as_mut() => {}
             }
             check_timer.as_mut().reset(Instant::from(clock::now()) + CHECK_INTERVAL);
-            let (now_ms, arrived) = (clock::monotonic_ms(), self.buffer.len());
+            let (now, arrived) = (clock::monotonic(), self.buffer.len());
             let moved = Transferred { done: arrived as u64, whole: wanted as u64 };
             let transfer = self.limits.transfer;
             let is_short =
                 self.limits.closes_slow_peers && self.arrival.is_some() && self.budget.is_short();
-            match self.transfer_progress.check_progress(now_ms, moved, transfer, is_short) {
+            match self.transfer_progress.check_progress(now, moved, transfer, is_short) {
                 Ok(()) => {}
                 Err(TransferError::Stalled) => return Err(FrameError::Stalled(transfer)),
                 Err(TransferError::TooSlow) => {
                     return Err(FrameError::TooSlow { arrived, size: wanted });
                 }
             }
-            if self.transfer_progress.is_silent(now_ms)
+            if self.transfer_progress.is_silent(now)
                 && let Some(arrival) = &mut self.arrival
             {
                 arrival.defer();
@@ -307,7 +307,7 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
             // An idle connection holds no buffer.
             self.buffer = BytesMut::new();
         } else {
-            self.transfer_progress = TransferProgress::begin(clock::monotonic_ms());
+            self.transfer_progress = TransferProgress::begin(clock::monotonic());
         }
         if wanted <= TINY_BYTES {
             return Frame { bytes, permit };

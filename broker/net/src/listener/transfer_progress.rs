@@ -6,6 +6,8 @@
 
 use std::time::Duration;
 
+use varve_protocol::vocabulary::MonotonicMs;
+
 /// How often a long transfer is checked.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A transfer is never too slow in this initial time. Later, it may pause for less than this.
@@ -14,9 +16,9 @@ const GRACE_MS: i64 = 1_000;
 /// The progress of a request or a response. Times are milliseconds of the monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct TransferProgress {
-    began_ms: i64,
-    moved_ms: i64,
-    /// Bytes transferred at `moved_ms`.
+    began_at: MonotonicMs,
+    moved_at: MonotonicMs,
+    /// Bytes transferred at `moved_at`.
     done: u64,
 }
 
@@ -37,14 +39,14 @@ pub(super) struct Transferred {
 }
 
 impl TransferProgress {
-    pub(super) fn begin(now_ms: i64) -> TransferProgress {
-        TransferProgress { began_ms: now_ms, moved_ms: now_ms, done: 0 }
+    pub(super) fn begin(now: MonotonicMs) -> TransferProgress {
+        TransferProgress { began_at: now, moved_at: now, done: 0 }
     }
 
     /// Excludes a delay that this broker caused, so that it does not count against the peer.
     pub(super) fn exclude_own_delay(&mut self, waited_ms: i64) {
-        self.began_ms += waited_ms;
-        self.moved_ms += waited_ms;
+        self.began_at = self.began_at.after(waited_ms);
+        self.moved_at = self.moved_at.after(waited_ms);
     }
 
     /// Whether the transfer was still in progress at a check.
@@ -53,8 +55,8 @@ impl TransferProgress {
     }
 
     /// Whether no byte was transferred since the last check interval.
-    pub(super) fn is_silent(&self, now_ms: i64) -> bool {
-        now_ms - self.moved_ms >= CHECK_INTERVAL.as_millis().try_into().unwrap_or(i64::MAX)
+    pub(super) fn is_silent(&self, now: MonotonicMs) -> bool {
+        now - self.moved_at >= CHECK_INTERVAL.as_millis().try_into().unwrap_or(i64::MAX)
     }
 
     /// Checks a transfer. `is_short` means that other requests wait for memory.
@@ -63,20 +65,20 @@ impl TransferProgress {
     /// [`TransferError`].
     pub(super) fn check_progress(
         &mut self,
-        now_ms: i64,
+        now: MonotonicMs,
         Transferred { done, whole }: Transferred,
         transfer: Duration,
         is_short: bool,
     ) -> Result<(), TransferError> {
         if done != self.done {
-            (self.done, self.moved_ms) = (done, now_ms);
+            (self.done, self.moved_at) = (done, now);
         }
         let transfer_ms = u64::try_from(transfer.as_millis()).unwrap_or(u64::MAX);
-        let silent_ms = now_ms - self.moved_ms;
+        let silent_ms = now - self.moved_at;
         if u64::try_from(silent_ms).unwrap_or(0) >= transfer_ms {
             return Err(TransferError::Stalled);
         }
-        let elapsed_ms = u64::try_from(now_ms - self.began_ms - GRACE_MS).unwrap_or(0);
+        let elapsed_ms = u64::try_from(now - self.began_at - GRACE_MS).unwrap_or(0);
         // Computed in `u128`, because the product may exceed 64 bits.
         let due = u128::from(whole) * u128::from(elapsed_ms) / u128::from(transfer_ms.max(1));
         if is_short && (silent_ms >= GRACE_MS || u128::from(done) < due) {
@@ -96,13 +98,16 @@ mod tests {
     /// aborted.
     #[track_caller]
     fn check(step: u64, is_short: bool, expected: Option<(i64, TransferError)>) {
-        let mut transfer_progress = TransferProgress::begin(0);
+        let mut transfer_progress = TransferProgress::begin(MonotonicMs(0));
         let mut given_up = None;
         for second in 1_i64..=300 {
             let moved = Transferred { done: step * second.unsigned_abs(), whole: 3_000_000 };
-            if let Err(why) =
-                transfer_progress.check_progress(second * 1_000, moved, TRANSFER, is_short)
-            {
+            if let Err(why) = transfer_progress.check_progress(
+                MonotonicMs(second * 1_000),
+                moved,
+                TRANSFER,
+                is_short,
+            ) {
                 given_up = Some((second, why));
                 break;
             }
@@ -122,17 +127,20 @@ mod tests {
 
     #[test]
     fn waiting_for_this_broker_does_not_count() {
-        let mut transfer_progress = TransferProgress::begin(0);
+        let mut transfer_progress = TransferProgress::begin(MonotonicMs(0));
         transfer_progress.exclude_own_delay(60_000);
         assert_eq!(
             transfer_progress.check_progress(
-                60_900,
+                MonotonicMs(60_900),
                 Transferred { done: 0, whole: 100 },
                 TRANSFER,
                 true
             ),
             Ok(())
         );
-        assert!(!transfer_progress.is_silent(60_050) && transfer_progress.is_silent(60_100));
+        assert!(
+            !transfer_progress.is_silent(MonotonicMs(60_050))
+                && transfer_progress.is_silent(MonotonicMs(60_100))
+        );
     }
 }

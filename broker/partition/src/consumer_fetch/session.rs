@@ -17,7 +17,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::fetch::PartitionData;
-use varve_protocol::vocabulary::{Offset, TopicId};
+use varve_protocol::vocabulary::{MonotonicMs, Offset, TopicId};
 use varve_runtime::memory::{MemoryBudget, MemoryPermit};
 
 use crate::shard::{Waiter, WatchGuard};
@@ -139,8 +139,8 @@ struct FetchSession {
 #[derive(Debug)]
 struct Entry {
     session: Arc<Mutex<FetchSession>>,
-    created_ms: i64,
-    used_ms: i64,
+    created_at: MonotonicMs,
+    used_at: MonotonicMs,
     /// The number of partitions at the last use.
     size: usize,
     /// Invariant: holds the memory for `size` partitions.
@@ -178,7 +178,7 @@ impl SessionCache {
     pub fn resolve(
         &self,
         request: SessionRequest,
-        now_ms: i64,
+        now: MonotonicMs,
     ) -> Result<(RequestSession, Vec<MarkedPartition>), ErrorCode> {
         let SessionRequest { id, epoch, uses_ids, conditions, partitions, forgotten } = request;
         if epoch == INITIAL_EPOCH || epoch == FINAL_EPOCH {
@@ -196,7 +196,7 @@ impl SessionCache {
         let (session, is_in_use) = {
             let mut sessions = self.sessions.lock();
             let entry = sessions.get_mut(&id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
-            entry.used_ms = now_ms;
+            entry.used_at = now;
             // `Waiter::take_changed` returns each change only once, so two requests at the same
             // time would miss changes.
             let is_in_use = Arc::strong_count(&entry.session) > 1;
@@ -237,7 +237,7 @@ impl SessionCache {
         &self,
         request: RequestSession,
         mut results: Vec<(MarkedPartition, PartitionData)>,
-        now_ms: i64,
+        now: MonotonicMs,
         draw: impl FnMut() -> i32,
     ) -> (i32, Vec<(PartitionKey, PartitionData)>) {
         let RequestSession { kind, session, .. } = request;
@@ -251,7 +251,7 @@ impl SessionCache {
         drop(locked);
         let id = match kind {
             SessionKind::Sessionless => NO_SESSION,
-            SessionKind::New => self.keep(session, now_ms, draw).unwrap_or(NO_SESSION),
+            SessionKind::New => self.keep(session, now, draw).unwrap_or(NO_SESSION),
             SessionKind::Incremental { id } => id,
         };
         (id, results.into_iter().map(|(partition, data)| (partition.key, data)).collect())
@@ -261,13 +261,13 @@ impl SessionCache {
     fn keep(
         &self,
         session: Arc<Mutex<FetchSession>>,
-        now_ms: i64,
+        now: MonotonicMs,
         mut draw: impl FnMut() -> i32,
     ) -> Option<i32> {
         let size = session.lock().order.len();
         let mut sessions = self.sessions.lock();
         while sessions.len() >= self.sessions_max || !self.has_memory(size) {
-            if !evict(&mut sessions, size, now_ms) {
+            if !evict(&mut sessions, size, now) {
                 return None;
             }
         }
@@ -278,7 +278,7 @@ impl SessionCache {
             }
         };
         let memory = self.memory.hold(size as u64 * PARTITION_BYTES);
-        sessions.insert(id, Entry { session, created_ms: now_ms, used_ms: now_ms, size, memory });
+        sessions.insert(id, Entry { session, created_at: now, used_at: now, size, memory });
         Some(id)
     }
 
@@ -460,12 +460,12 @@ fn next_epoch(epoch: i32) -> i32 {
 /// Makes room for a session of `size` partitions. Evicts the session that was idle longest, if it
 /// was idle long enough. Otherwise evicts the smallest old session, if it is smaller than the new
 /// one.
-fn evict(sessions: &mut BTreeMap<i32, Entry>, size: usize, now_ms: i64) -> bool {
-    let is_old = |since_ms: i64| now_ms.saturating_sub(since_ms) > EVICTION_MS;
-    let silent = sessions.iter().min_by_key(|(_, entry)| entry.used_ms);
-    let silent = silent.filter(|(_, entry)| is_old(entry.used_ms)).map(|(id, _)| *id);
+fn evict(sessions: &mut BTreeMap<i32, Entry>, size: usize, now: MonotonicMs) -> bool {
+    let is_old = |since: MonotonicMs| now - since > EVICTION_MS;
+    let silent = sessions.iter().min_by_key(|(_, entry)| entry.used_at);
+    let silent = silent.filter(|(_, entry)| is_old(entry.used_at)).map(|(id, _)| *id);
     let small = || {
-        let old = sessions.iter().filter(|(_, entry)| is_old(entry.created_ms));
+        let old = sessions.iter().filter(|(_, entry)| is_old(entry.created_at));
         let small = old.min_by_key(|(_, entry)| entry.size);
         small.filter(|(_, entry)| entry.size < size).map(|(id, _)| *id)
     };

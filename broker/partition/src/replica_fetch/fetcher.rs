@@ -193,8 +193,8 @@ impl Fetcher {
                 silence.set(tokio::time::sleep(RESPONSE_TIMEOUT));
             }
             let is_appending = appending.is_some();
-            let resume = self.plan.next_resume_ms().map(|until_ms| {
-                let left_ms = until_ms - clock::monotonic_ms();
+            let resume = self.plan.next_resume().map(|until| {
+                let left_ms = until - clock::monotonic();
                 Duration::from_millis(u64::try_from(left_ms).unwrap_or(0))
             });
             tokio::select! {
@@ -218,7 +218,7 @@ impl Fetcher {
                 // The updates are taken above.
                 () = self.inbox.woken() => {}
                 () = tokio::time::sleep(resume.unwrap_or_default()), if resume.is_some() => {
-                    self.plan.resume(clock::monotonic_ms());
+                    self.plan.resume(clock::monotonic());
                 }
                 () = silence.as_mut(), if !is_appending && !in_flight.is_empty() => {
                     // A large response may take longer than this to arrive. The reader limits that
@@ -283,13 +283,13 @@ impl Fetcher {
         if response.error_code != 0 {
             return Err(Ended::Rejected(ErrorCode::from_code(response.error_code)));
         }
-        let now_ms = clock::monotonic_ms();
+        let now = clock::monotonic();
         let had_nothing = response.partitions.iter().all(|partition| partition.records.is_empty());
         let mut appends = Vec::with_capacity(response.partitions.len());
         for partition in response.partitions {
-            appends.extend(self.plan.on_response(number, partition, now_ms));
+            appends.extend(self.plan.on_response(number, partition, now));
         }
-        self.progress.extend(self.plan.unacknowledged_progress(had_nothing, now_ms));
+        self.progress.extend(self.plan.unacknowledged_progress(had_nothing, now));
         if appends.is_empty() {
             return Ok(None);
         }
@@ -306,12 +306,12 @@ impl Fetcher {
         tps: &[TopicIdPartition],
         results: Vec<Result<FetchPosition, ReplicaAppendError>>,
     ) {
-        let now_ms = clock::monotonic_ms();
+        let now = clock::monotonic();
         for (tp, result) in tps.iter().zip(results) {
             if let Err(error) = &result {
                 self.log_rejection(tp, error);
             }
-            self.plan.on_appended(tp, result, now_ms);
+            self.plan.on_appended(tp, result, now);
         }
     }
 

@@ -21,7 +21,9 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::replica_fetch::{
     ForgottenPartition, ReplicaFetchPartition, ReplicaFetchedPartition,
 };
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    LeaderEpoch, MonotonicMs, Offset, PartitionIndex, TopicIdPartition,
+};
 
 use crate::shard::{FetchPosition, Fetched, FollowerProgress, ReplicaAppend, ReplicaAppendError};
 
@@ -38,7 +40,7 @@ enum Stage {
     /// The shard is appending the response.
     Appending,
     /// The leader or the shard returned an error. The position is sent again after this time.
-    BackingOff { until_ms: i64 },
+    BackingOff { until: MonotonicMs },
 }
 
 #[derive(Clone, Debug)]
@@ -72,11 +74,11 @@ pub(crate) struct FetchPlan {
     /// Invariant: the partitions in stage `Unsent`.
     unsent: BTreeSet<TopicIdPartition>,
     /// Invariant: the partitions in stage `BackingOff`, by the end of their backoff.
-    backing_off: BTreeSet<(i64, TopicIdPartition)>,
+    backing_off: BTreeSet<(MonotonicMs, TopicIdPartition)>,
     /// All partitions for which [`PlannedFetch::unacknowledged`] returns progress, and maybe others.
     unacknowledged: BTreeSet<TopicIdPartition>,
     /// When [`Self::unacknowledged_progress`] last checked the partitions.
-    resent_ms: i64,
+    resent_at: MonotonicMs,
 }
 
 impl FetchPlan {
@@ -175,7 +177,7 @@ impl FetchPlan {
         &mut self,
         number: u64,
         response: ReplicaFetchedPartition,
-        now_ms: i64,
+        now: MonotonicMs,
     ) -> Option<ReplicaAppend> {
         let partition = PartitionIndex(response.partition);
         let tp = TopicIdPartition { topic_id: response.topic_id, partition };
@@ -184,7 +186,7 @@ impl FetchPlan {
             return None;
         }
         let Some(fetched) = read_response(response) else {
-            self.back_off(&tp, now_ms);
+            self.back_off(&tp, now);
             return None;
         };
         if let Fetched::Records { high_watermark, .. } = &fetched {
@@ -213,7 +215,7 @@ impl FetchPlan {
         &mut self,
         tp: &TopicIdPartition,
         result: Result<FetchPosition, ReplicaAppendError>,
-        now_ms: i64,
+        now: MonotonicMs,
     ) {
         let Some(planned) = self.planned.get_mut(tp) else { return };
         if planned.stage != Stage::Appending {
@@ -245,7 +247,7 @@ impl FetchPlan {
                     self.forgotten.insert(*tp);
                 }
             }
-            Err(_) => self.back_off(tp, now_ms),
+            Err(_) => self.back_off(tp, now),
         }
     }
 
@@ -255,12 +257,12 @@ impl FetchPlan {
     pub(crate) fn unacknowledged_progress(
         &mut self,
         had_nothing: bool,
-        now_ms: i64,
+        now: MonotonicMs,
     ) -> Vec<FollowerProgress> {
-        if !had_nothing && now_ms - self.resent_ms < RESEND_INTERVAL_MS {
+        if !had_nothing && now - self.resent_at < RESEND_INTERVAL_MS {
             return Vec::new();
         }
-        self.resent_ms = now_ms;
+        self.resent_at = now;
         let mut pending = Vec::new();
         self.unacknowledged.retain(|tp| {
             let progress = self.planned.get(tp).and_then(PlannedFetch::unacknowledged);
@@ -271,14 +273,14 @@ impl FetchPlan {
     }
 
     /// When the next backoff ends.
-    pub(crate) fn next_resume_ms(&self) -> Option<i64> {
-        self.backing_off.first().map(|(until_ms, _)| *until_ms)
+    pub(crate) fn next_resume(&self) -> Option<MonotonicMs> {
+        self.backing_off.first().map(|(until, _)| *until)
     }
 
     /// Ends the backoffs whose time has passed.
-    pub(crate) fn resume(&mut self, now_ms: i64) {
-        while let Some(&(until_ms, tp)) = self.backing_off.first()
-            && until_ms <= now_ms
+    pub(crate) fn resume(&mut self, now: MonotonicMs) {
+        while let Some(&(until, tp)) = self.backing_off.first()
+            && until <= now
         {
             self.backing_off.pop_first();
             let planned = self.planned.get_mut(&tp).expect("a partition in backoff is followed");
@@ -287,20 +289,19 @@ impl FetchPlan {
         }
     }
 
-    fn back_off(&mut self, tp: &TopicIdPartition, now_ms: i64) {
+    fn back_off(&mut self, tp: &TopicIdPartition, now: MonotonicMs) {
         let planned = self.planned.get_mut(tp).expect("the caller found it");
         planned.failures = planned.failures.saturating_add(1);
         let delay = BACKOFF.delay_after(planned.failures, Jitter::NONE);
-        let until_ms = now_ms.saturating_add(delay.as_millis() as i64);
-        planned.stage = Stage::BackingOff { until_ms };
-        self.backing_off.insert((until_ms, *tp));
+        let until = now.after(delay.as_millis() as i64);
+        planned.stage = Stage::BackingOff { until };
+        self.backing_off.insert((until, *tp));
     }
 
     fn end_backoff(&mut self, tp: &TopicIdPartition) {
-        if let Some(PlannedFetch { stage: Stage::BackingOff { until_ms }, .. }) =
-            self.planned.get(tp)
+        if let Some(PlannedFetch { stage: Stage::BackingOff { until }, .. }) = self.planned.get(tp)
         {
-            self.backing_off.remove(&(*until_ms, *tp));
+            self.backing_off.remove(&(*until, *tp));
         }
     }
 }
@@ -385,10 +386,10 @@ mod tests {
         plan.on_follow(at(1, 7));
         assert_eq!(request(&mut plan, 1), "0@5,1@7|");
         assert!(!plan.has_updates());
-        let append = plan.on_response(1, records(0), 0).unwrap();
+        let append = plan.on_response(1, records(0), MonotonicMs(0)).unwrap();
         assert_eq!(append.fetch_offset, Offset(5));
         assert!(!plan.has_updates(), "the response is with the shard");
-        plan.on_appended(&tp(0), Ok(at(0, 9)), 0);
+        plan.on_appended(&tp(0), Ok(at(0, 9)), MonotonicMs(0));
         assert_eq!(request(&mut plan, 2), "0@9|");
         plan.on_unfollow(&tp(1));
         assert_eq!(request(&mut plan, 3), "|1");
@@ -401,14 +402,14 @@ mod tests {
         request(&mut plan, 1);
         plan.on_follow(at(0, 4));
         assert_eq!(request(&mut plan, 2), "0@4|0", "the session starts again");
-        assert_eq!(plan.on_response(1, records(0), 0), None);
-        assert!(plan.on_response(2, records(0), 0).is_some());
+        assert_eq!(plan.on_response(1, records(0), MonotonicMs(0)), None);
+        assert!(plan.on_response(2, records(0), MonotonicMs(0)).is_some());
         plan.on_follow(at(0, 3));
-        plan.on_appended(&tp(0), Ok(at(0, 9)), 0);
+        plan.on_appended(&tp(0), Ok(at(0, 9)), MonotonicMs(0));
         assert_eq!(request(&mut plan, 3), "0@3|0");
         plan.on_unfollow(&tp(0));
-        assert_eq!(plan.on_response(3, records(0), 0), None);
-        plan.on_appended(&tp(0), Ok(at(0, 9)), 0);
+        assert_eq!(plan.on_response(3, records(0), MonotonicMs(0)), None);
+        plan.on_appended(&tp(0), Ok(at(0, 9)), MonotonicMs(0));
         assert!(plan.is_empty());
     }
 
@@ -419,7 +420,7 @@ mod tests {
             plan.on_follow(at(partition, 5));
         }
         request(&mut plan, 1);
-        plan.on_response(1, records(1), 0);
+        plan.on_response(1, records(1), MonotonicMs(0));
         plan.on_unfollow(&tp(2));
         let progress = FollowerProgress {
             partition: tp(0),
@@ -432,7 +433,7 @@ mod tests {
         assert!(plan.on_progress(progress));
         assert_eq!(plan.on_connected(), [progress]);
         assert_eq!(request(&mut plan, 2), "0@5|");
-        plan.on_appended(&tp(1), Ok(at(1, 8)), 0);
+        plan.on_appended(&tp(1), Ok(at(1, 8)), MonotonicMs(0));
         assert_eq!(request(&mut plan, 3), "1@8|");
     }
 
@@ -453,20 +454,20 @@ mod tests {
         }
         request(&mut plan, 1);
         // The leader's high watermark is 3.
-        plan.on_response(1, records(0), 0);
+        plan.on_response(1, records(0), MonotonicMs(0));
         plan.on_unfollow(&tp(1));
         for _ in 0..2 {
-            assert_eq!(plan.unacknowledged_progress(true, 0), [progress(2, 3)]);
+            assert_eq!(plan.unacknowledged_progress(true, MonotonicMs(0)), [progress(2, 3)]);
         }
         plan.on_progress(progress(0, 5));
-        assert!(plan.unacknowledged_progress(false, 499).is_empty());
+        assert!(plan.unacknowledged_progress(false, MonotonicMs(499)).is_empty());
         let both = [progress(0, 5), progress(2, 3)];
-        assert_eq!(plan.unacknowledged_progress(false, 500), both);
+        assert_eq!(plan.unacknowledged_progress(false, MonotonicMs(500)), both);
         // A new leader has not received anything.
         plan.on_follow(at(2, 3));
-        assert_eq!(plan.unacknowledged_progress(true, 501), [progress(0, 5)]);
+        assert_eq!(plan.unacknowledged_progress(true, MonotonicMs(501)), [progress(0, 5)]);
         plan.on_progress(progress(2, 3));
-        assert_eq!(plan.unacknowledged_progress(true, 502), both);
+        assert_eq!(plan.unacknowledged_progress(true, MonotonicMs(502)), both);
     }
 
     #[test]
@@ -477,26 +478,31 @@ mod tests {
         for backoff_ms in [10, 20, 40, 80, 160, 320, 640, 1_000, 1_000] {
             plan.take_request(1);
             assert_eq!(
-                plan.on_response(1, rejection(0, ErrorCode::UnknownLeaderEpoch), now_ms),
+                plan.on_response(
+                    1,
+                    rejection(0, ErrorCode::UnknownLeaderEpoch),
+                    MonotonicMs(now_ms)
+                ),
                 None
             );
-            assert_eq!(plan.next_resume_ms(), Some(now_ms + backoff_ms));
-            plan.resume(now_ms + backoff_ms - 1);
+            assert_eq!(plan.next_resume(), Some(MonotonicMs(now_ms + backoff_ms)));
+            plan.resume(MonotonicMs(now_ms + backoff_ms - 1));
             assert!(!plan.has_updates());
             now_ms += backoff_ms;
-            plan.resume(now_ms);
+            plan.resume(MonotonicMs(now_ms));
             assert!(plan.has_updates());
         }
         plan.take_request(1);
-        let out = plan.on_response(1, rejection(0, ErrorCode::OffsetOutOfRange), 0).unwrap();
+        let out =
+            plan.on_response(1, rejection(0, ErrorCode::OffsetOutOfRange), MonotonicMs(0)).unwrap();
         assert_eq!(out.fetched, Fetched::OutOfRange { log_start: Offset(0) });
-        plan.on_appended(&tp(0), Err(ReplicaAppendError::DiskFull), now_ms);
-        assert_eq!(plan.next_resume_ms(), Some(now_ms + 1_000));
+        plan.on_appended(&tp(0), Err(ReplicaAppendError::DiskFull), MonotonicMs(now_ms));
+        assert_eq!(plan.next_resume(), Some(MonotonicMs(now_ms + 1_000)));
         plan.on_follow(at(0, 6));
-        assert_eq!(plan.next_resume_ms(), None);
+        assert_eq!(plan.next_resume(), None);
         plan.take_request(2);
-        plan.on_response(2, records(0), 0);
-        plan.on_appended(&tp(0), Err(ReplicaAppendError::NotFollower), 0);
+        plan.on_response(2, records(0), MonotonicMs(0));
+        plan.on_appended(&tp(0), Err(ReplicaAppendError::NotFollower), MonotonicMs(0));
         assert!(plan.is_empty());
     }
 
@@ -506,10 +512,10 @@ mod tests {
         plan.on_follow(at(0, 5));
         plan.take_request(1);
         let updates = ReplicaFetchedPartition { records: RecordSet::default(), ..records(0) };
-        assert!(plan.on_response(1, updates, 0).is_some());
-        plan.on_appended(&tp(0), Ok(at(0, 5)), 0);
+        assert!(plan.on_response(1, updates, MonotonicMs(0)).is_some());
+        plan.on_appended(&tp(0), Ok(at(0, 5)), MonotonicMs(0));
         assert!(!plan.has_updates());
-        assert!(plan.on_response(2, records(0), 0).is_some());
+        assert!(plan.on_response(2, records(0), MonotonicMs(0)).is_some());
     }
 
     /// A log that was dropped because it ended before the leader's log start has no last epoch.
@@ -519,10 +525,10 @@ mod tests {
         plan.on_follow(at(0, 5));
         plan.take_request(1);
         let updates = ReplicaFetchedPartition { records: RecordSet::default(), ..records(0) };
-        assert!(plan.on_response(1, updates, 0).is_some());
+        assert!(plan.on_response(1, updates, MonotonicMs(0)).is_some());
         let dropped = FetchPosition { last_fetched_epoch: LeaderEpoch(-1), ..at(0, 5) };
-        plan.on_appended(&tp(0), Ok(dropped), 0);
+        plan.on_appended(&tp(0), Ok(dropped), MonotonicMs(0));
         assert_eq!(request(&mut plan, 2), "0@5|");
-        assert!(plan.on_response(2, records(0), 0).is_some());
+        assert!(plan.on_response(2, records(0), MonotonicMs(0)).is_some());
     }
 }

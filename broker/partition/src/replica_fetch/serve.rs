@@ -137,7 +137,7 @@ impl LeaderSession {
             }
         };
         let mut state = self.state.lock();
-        if state.session.is_positions_update_due(has_timed_out, clock::monotonic_ms()) {
+        if state.session.is_positions_update_due(has_timed_out, clock::monotonic()) {
             state.send_positions(&mut responses);
         }
         ReplicaFetchResponse { error_code: 0, partitions: responses }
@@ -314,8 +314,7 @@ fn read_throttled(
     limits: Option<&FetchLimits>,
 ) -> ReadOutcome {
     let tp = target.handle.partition();
-    let throttle =
-        limits.and_then(|limits| Some((limits, limits.room(&tp, clock::monotonic_ms())?)));
+    let throttle = limits.and_then(|limits| Some((limits, limits.room(&tp, clock::monotonic())?)));
     let Some((limits, room)) = throttle else { return read_target(target, bytes_max, is_first) };
     let has_records = target.position.fetch_offset < target.handle.reader().log_end();
     if room == 0 && has_records && target.has_positions {

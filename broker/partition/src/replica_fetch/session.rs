@@ -16,7 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 
 use crate::shard::{REPAIR_EPOCH, ReplicaRole};
@@ -70,7 +70,7 @@ pub(crate) struct FetchSession {
     /// other slots are marked when their leader positions change.
     outdated: BTreeSet<u32>,
     /// When the leader's positions were last sent for all waiting partitions.
-    positions_sent_ms: i64,
+    positions_sent_at: MonotonicMs,
 }
 
 impl FetchSession {
@@ -197,10 +197,14 @@ impl FetchSession {
     /// all waiting partitions. It must if the fetch timed out without records, and otherwise at
     /// regular intervals. Without the interval, busy partitions would delay the positions of idle
     /// ones.
-    pub(crate) fn is_positions_update_due(&mut self, waited_in_vain: bool, now_ms: i64) -> bool {
-        let is_due = waited_in_vain || now_ms - self.positions_sent_ms >= POSITIONS_INTERVAL_MS;
+    pub(crate) fn is_positions_update_due(
+        &mut self,
+        waited_in_vain: bool,
+        now: MonotonicMs,
+    ) -> bool {
+        let is_due = waited_in_vain || now - self.positions_sent_at >= POSITIONS_INTERVAL_MS;
         if is_due {
-            self.positions_sent_ms = now_ms;
+            self.positions_sent_at = now;
         }
         is_due
     }
@@ -352,12 +356,12 @@ mod tests {
     fn a_busy_connection_sends_positions_periodically() {
         let mut session = FetchSession::default();
         let due: Vec<i64> = (10_000..12_000)
-            .filter(|now_ms| session.is_positions_update_due(false, *now_ms))
+            .filter(|now_ms| session.is_positions_update_due(false, MonotonicMs(*now_ms)))
             .collect();
         assert_eq!(due, [10_000, 10_500, 11_000, 11_500]);
         assert!(
-            session.is_positions_update_due(true, 12_001)
-                && !session.is_positions_update_due(false, 12_400)
+            session.is_positions_update_due(true, MonotonicMs(12_001))
+                && !session.is_positions_update_due(false, MonotonicMs(12_400))
         );
     }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::{FOLLOWER_THROTTLE, LEADER_THROTTLE};
-use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, MonotonicMs, TopicIdPartition};
 
 const LEADER_REPLICAS: &str = "leader.replication.throttled.replicas";
 const FOLLOWER_REPLICAS: &str = "follower.replication.throttled.replicas";
@@ -37,16 +37,16 @@ struct Buckets {
 #[derive(Debug, Default, Clone, Copy)]
 struct Bucket {
     bytes: i64,
-    filled_ms: i64,
+    filled_at: MonotonicMs,
 }
 
 impl Bucket {
-    fn fill(&mut self, rate: i64, now_ms: i64) -> i64 {
-        let passed_ms = (now_ms - self.filled_ms).clamp(0, 60_000);
+    fn fill(&mut self, rate: i64, now: MonotonicMs) -> i64 {
+        let passed_ms = (now - self.filled_at).clamp(0, 60_000);
         let gained = rate.saturating_mul(passed_ms) / 1_000;
         // If less than one byte was gained, the elapsed time counts for the next call.
         if gained > 0 || passed_ms == 60_000 {
-            self.filled_ms = now_ms;
+            self.filled_at = now;
             self.bytes = self.bytes.saturating_add(gained).min(rate);
         }
         self.bytes
@@ -87,12 +87,12 @@ impl FetchLimits {
     }
 
     /// The number of bytes of a partition that may be sent now. `None` if it is not throttled.
-    pub(crate) fn room(&self, tp: &TopicIdPartition, now_ms: i64) -> Option<usize> {
+    pub(crate) fn room(&self, tp: &TopicIdPartition, now: MonotonicMs) -> Option<usize> {
         let (by_leader, by_follower) = self.rates(tp);
         let mut buckets = self.throttle.buckets.lock();
-        let of_leader = by_leader.map(|rate| buckets.leader.fill(rate, now_ms));
+        let of_leader = by_leader.map(|rate| buckets.leader.fill(rate, now));
         let of_follower = by_follower
-            .map(|rate| buckets.followers.entry(self.follower).or_default().fill(rate, now_ms));
+            .map(|rate| buckets.followers.entry(self.follower).or_default().fill(rate, now));
         let least = of_leader.into_iter().chain(of_follower).min()?;
         Some(usize::try_from(least).unwrap_or(0))
     }
@@ -131,13 +131,13 @@ impl FetchLimits {
 
 #[cfg(test)]
 mod tests {
-    use varve_protocol::vocabulary::{PartitionIndex, TopicId};
-
-    use super::*;
     use varve_metadata::record::{
         ConfigRecord, ConfigTarget, MetadataRecord, PartitionChangeRecord, PartitionRecord,
         TopicRecord,
     };
+    use varve_protocol::vocabulary::{PartitionIndex, TopicId};
+
+    use super::*;
 
     const TIP: TopicIdPartition =
         TopicIdPartition { topic_id: TopicId(1), partition: PartitionIndex(0) };
@@ -173,12 +173,16 @@ mod tests {
         let topic = ConfigTarget::Topic(TIP.topic_id);
         assert!(limits(&image(&[config(topic, LEADER_REPLICAS, "*")])).is_none());
         let rated = image(&[config(ConfigTarget::Broker(BrokerId(1)), LEADER_THROTTLE, "1000")]);
-        assert_eq!(limits(&rated).unwrap().room(&TIP, 100_000), None);
+        assert_eq!(limits(&rated).unwrap().room(&TIP, MonotonicMs(100_000)), None);
         // The list that has no rate, and a list with another partition and another broker.
         for (list, named) in [(FOLLOWER_REPLICAS, "*"), (LEADER_REPLICAS, "1:1,0:2")] {
             let mut named_too = rated.clone();
             named_too.apply_all(&[config(topic, list, named)]).unwrap();
-            assert_eq!(limits(&named_too).unwrap().room(&TIP, 100_000), None, "{named}");
+            assert_eq!(
+                limits(&named_too).unwrap().room(&TIP, MonotonicMs(100_000)),
+                None,
+                "{named}"
+            );
         }
     }
 
@@ -191,12 +195,12 @@ mod tests {
         ] {
             let configs = [config(ConfigTarget::Cluster, rate, "1000"), config(topic, list, item)];
             let limits = limits(&image(&configs)).unwrap();
-            assert_eq!(limits.room(&TIP, 100_000), Some(1_000));
+            assert_eq!(limits.room(&TIP, MonotonicMs(100_000)), Some(1_000));
             limits.spend(&TIP, 1_600);
-            assert_eq!(limits.room(&TIP, 100_000), Some(0));
-            assert_eq!(limits.room(&TIP, 100_500), Some(0));
-            assert_eq!(limits.room(&TIP, 101_000), Some(400));
-            assert_eq!(limits.room(&TIP, 190_000), Some(1_000));
+            assert_eq!(limits.room(&TIP, MonotonicMs(100_000)), Some(0));
+            assert_eq!(limits.room(&TIP, MonotonicMs(100_500)), Some(0));
+            assert_eq!(limits.room(&TIP, MonotonicMs(101_000)), Some(400));
+            assert_eq!(limits.room(&TIP, MonotonicMs(190_000)), Some(1_000));
         }
     }
 
@@ -207,10 +211,10 @@ mod tests {
             config(ConfigTarget::Cluster, LEADER_THROTTLE, "10"),
             config(topic, LEADER_REPLICAS, "*"),
         ]);
-        assert_eq!(limits(&image).unwrap().room(&TIP, 100_000), Some(10));
+        assert_eq!(limits(&image).unwrap().room(&TIP, MonotonicMs(100_000)), Some(10));
         let mut record = PartitionChangeRecord::new(TIP.topic_id, TIP.partition);
         record.isr = Some(vec![BrokerId(1), BrokerId(2)]);
         image.apply_all(&[MetadataRecord::PartitionChange(record)]).unwrap();
-        assert_eq!(limits(&image).unwrap().room(&TIP, 100_000), None);
+        assert_eq!(limits(&image).unwrap().room(&TIP, MonotonicMs(100_000)), None);
     }
 }

@@ -69,7 +69,7 @@ pub fn start_append(
     timeout: Duration,
 ) -> StartedAppend {
     let timeout_ms = i64::try_from(timeout.as_millis()).unwrap_or(i64::MAX);
-    let deadline_ms = clock::monotonic_ms().saturating_add(timeout_ms);
+    let deadline = clock::monotonic().after(timeout_ms);
     let mut started = StartedAppend {
         unsent: Vec::new(),
         parts: Vec::new(),
@@ -108,7 +108,7 @@ pub fn start_append(
             None
         };
         let (response, responded) = PendingResponse::channel();
-        let command = Command::Append { items, origin, acks, deadline_ms, response };
+        let command = Command::Append { items, origin, acks, deadline, response };
         started.parts.push((responded, indexes));
         // If the shard has stopped, the command is dropped, and the response channel closes.
         let message = Message::Append(command, Arc::clone(&started.stamps), queued);

@@ -10,15 +10,15 @@ use varve_protocol::records::{
     validate_batch,
 };
 use varve_protocol::vocabulary::{
-    Acks, BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId,
-    TopicIdPartition,
+    Acks, BrokerEpoch, BrokerId, LeaderEpoch, MonotonicMs, Now, Offset, PartitionIndex,
+    TimestampMs, TopicId, TopicIdPartition,
 };
 use varve_protocol::wire::RecordSet;
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{AppendOrigin, LogShard, ReadError, SimDisk};
 
 use super::command::{AppendItem, Command, DeleteRecordsError, Effect, NewLog, Outcome};
-use super::core::{CoreSettings, Now, ShardCore};
+use super::core::{CoreSettings, ShardCore};
 use super::replica::{
     DurableProgress, FetchPosition, Fetched, IsrResponse, IsrResult, PartitionRole, ProposedIsr,
     ReplicaAppend, ReplicaRack, ReplicaRole,
@@ -88,7 +88,7 @@ impl Node {
     }
 
     fn command(&mut self, command: Command<u32>, now_ms: i64) {
-        let now = Now { wall: TimestampMs(1_000 + now_ms), monotonic_ms: now_ms };
+        let now = Now { wall: TimestampMs(1_000 + now_ms), monotonic: MonotonicMs(now_ms) };
         self.core.on_command(command, now);
         self.drain();
     }
@@ -136,7 +136,7 @@ impl Node {
 
     /// Runs a turn of maintenance.
     fn maintain(&mut self, now_ms: i64) {
-        let now = Now { wall: TimestampMs(1_000 + now_ms), monotonic_ms: now_ms };
+        let now = Now { wall: TimestampMs(1_000 + now_ms), monotonic: MonotonicMs(now_ms) };
         for job in self.core.poll_maintenance(now) {
             self.core.on_maintained(job.run(), now).unwrap();
         }
@@ -277,9 +277,9 @@ impl ShardCluster {
     fn produce(&mut self, at: i32, response: u32, acks: Acks, value: &str) {
         let batch = batch(value);
         let items = vec![AppendItem { partition: TIP, batch, epoch: None, transaction: None }];
-        let (origin, deadline_ms) = (AppendOrigin::Leader, self.now_ms + 10_000);
+        let (origin, deadline) = (AppendOrigin::Leader, MonotonicMs(self.now_ms + 10_000));
         let now_ms = self.now_ms;
-        let command = Command::Append { items, origin, acks, deadline_ms, response };
+        let command = Command::Append { items, origin, acks, deadline, response };
         self.node(at).command(command, now_ms);
     }
 
@@ -349,7 +349,8 @@ impl ShardCluster {
 
     fn tick(&mut self, by_ms: i64) {
         self.now_ms += by_ms;
-        let now = Now { wall: TimestampMs(1_000 + self.now_ms), monotonic_ms: self.now_ms };
+        let now =
+            Now { wall: TimestampMs(1_000 + self.now_ms), monotonic: MonotonicMs(self.now_ms) };
         for node in self.nodes.values_mut() {
             node.core.on_tick(now);
             node.drain();

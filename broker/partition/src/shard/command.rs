@@ -5,7 +5,7 @@ use std::sync::Arc;
 use thiserror::Error;
 use varve_protocol::records::{BatchHeader, ValidatedBatch};
 use varve_protocol::vocabulary::{
-    Acks, BrokerEpoch, BrokerId, LeaderEpoch, Offset, TimestampMs, TopicIdPartition,
+    Acks, BrokerEpoch, BrokerId, LeaderEpoch, MonotonicMs, Offset, TimestampMs, TopicIdPartition,
 };
 use varve_storage::config::LogConfig;
 use varve_storage::{
@@ -45,8 +45,7 @@ pub enum Command<A> {
         items: Vec<AppendItem>,
         origin: AppendOrigin,
         acks: Acks,
-        /// The deadline, in milliseconds of the monotonic clock.
-        deadline_ms: i64,
+        deadline: MonotonicMs,
         response: A,
     },
     /// Remembers that a client's batch was rejected before it reached the shard. It has no response.
@@ -68,8 +67,7 @@ pub enum Command<A> {
     DeleteRecords {
         partition: TopicIdPartition,
         before: Option<Offset>,
-        /// The deadline, in milliseconds of the monotonic clock.
-        deadline_ms: i64,
+        deadline: MonotonicMs,
         response: A,
     },
     /// Returns the state of a log's idempotent producers.

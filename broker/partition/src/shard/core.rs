@@ -22,9 +22,10 @@ mod truncation;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use pending_deletion::PendingDeletion;
 use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::{
-    Acks, BrokerId, LeaderEpoch, Offset, TimestampMs, TopicIdPartition,
+    Acks, BrokerId, LeaderEpoch, MonotonicMs, Now, Offset, TopicIdPartition,
 };
 use varve_replication::sabotage::{self, Sabotage};
 use varve_replication::{IsrProposal, LeaderReplica};
@@ -40,21 +41,11 @@ use super::requests::Requests;
 use crate::shard::partition::{
     Partition, RecoveredLog, ReplicaEffect, WaitingAppend, is_retriable,
 };
-use pending_deletion::PendingDeletion;
 
 /// The interval between two checks for lagging followers.
 const FOLLOWERS_CHECK_MS: i64 = 500;
 /// The interval at which a follower outside the ISR repeats its progress report.
 const PROGRESS_REPEAT_MS: i64 = 1_000;
-
-/// The time of an input.
-#[derive(Clone, Copy, Debug)]
-pub struct Now {
-    /// For record timestamps and retention.
-    pub wall: TimestampMs,
-    /// For deadlines.
-    pub monotonic_ms: i64,
-}
 
 /// The state of a log shard. `A` identifies the receiver of a response.
 #[derive(Debug)]
@@ -70,8 +61,8 @@ pub struct ShardCore<D: Disk, A> {
     /// Bounded by the requests that are in progress.
     deletions: Vec<PendingDeletion<A>>,
     effects: Vec<Effect<A>>,
-    followers_checked_ms: Option<i64>,
-    progress_repeated_ms: Option<i64>,
+    followers_checked_at: Option<MonotonicMs>,
+    progress_repeated_at: Option<MonotonicMs>,
 }
 
 /// The settings that stay the same while a shard runs.
@@ -93,8 +84,8 @@ impl<D: Disk, A> ShardCore<D, A> {
             requests: Requests::default(),
             deletions: Vec::new(),
             effects: Vec::new(),
-            followers_checked_ms: None,
-            progress_repeated_ms: None,
+            followers_checked_at: None,
+            progress_repeated_at: None,
             logs,
         };
         let opened: Vec<_> =
@@ -170,8 +161,8 @@ impl<D: Disk, A> ShardCore<D, A> {
     /// Processes one command.
     pub fn on_command(&mut self, command: Command<A>, now: Now) {
         match command {
-            Command::Append { items, origin, acks, deadline_ms, response } => {
-                self.on_append(items, origin, acks, deadline_ms, response, now);
+            Command::Append { items, origin, acks, deadline, response } => {
+                self.on_append(items, origin, acks, deadline, response, now);
             }
             Command::NoteRejection { partition, header, error } => {
                 self.on_rejected(&partition, &header, &error, now);
@@ -202,8 +193,8 @@ impl<D: Disk, A> ShardCore<D, A> {
                 let results = configs.into_iter().map(change).collect();
                 self.respond(response, Outcome::LogsChanged(results));
             }
-            Command::DeleteRecords { partition, before, deadline_ms, response } => {
-                self.on_delete_records(&partition, before, deadline_ms, response);
+            Command::DeleteRecords { partition, before, deadline, response } => {
+                self.on_delete_records(&partition, before, deadline, response);
             }
             Command::DescribeProducers { partition, response } => {
                 let producers = self.logs.log(&partition).map(varve_storage::Log::producers);
@@ -225,7 +216,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             }
             Command::IsrResponses { responses } => self.on_isr_responses(responses, now),
         }
-        self.settle_deletions(now.monotonic_ms);
+        self.settle_deletions(now.monotonic);
     }
 
     /// Returns a job that makes all appends since the last commit durable. `None` while another
@@ -329,15 +320,15 @@ impl<D: Disk, A> ShardCore<D, A> {
 
     /// Advances the clock. Requests whose deadline has passed get a response.
     pub(crate) fn on_tick(&mut self, now: Now) {
-        for (to, results) in self.requests.take_expired(now.monotonic_ms) {
+        for (to, results) in self.requests.take_expired(now.monotonic) {
             self.respond(to, Outcome::Appended(results));
         }
-        self.settle_deletions(now.monotonic_ms);
-        let is_due = |last_ms: Option<i64>, interval_ms: i64| {
-            last_ms.is_none_or(|last_ms| now.monotonic_ms.saturating_sub(last_ms) >= interval_ms)
+        self.settle_deletions(now.monotonic);
+        let is_due = |last: Option<MonotonicMs>, interval_ms: i64| {
+            last.is_none_or(|last| now.monotonic - last >= interval_ms)
         };
-        if is_due(self.followers_checked_ms, FOLLOWERS_CHECK_MS) {
-            self.followers_checked_ms = Some(now.monotonic_ms);
+        if is_due(self.followers_checked_at, FOLLOWERS_CHECK_MS) {
+            self.followers_checked_at = Some(now.monotonic);
             let unsettled = self.unsettled();
             self.check_followers(&unsettled, now);
             self.retry_log_starts(&unsettled);
@@ -346,8 +337,8 @@ impl<D: Disk, A> ShardCore<D, A> {
             }
             self.repair_all(&unsettled, now);
         }
-        if is_due(self.progress_repeated_ms, PROGRESS_REPEAT_MS) {
-            self.progress_repeated_ms = Some(now.monotonic_ms);
+        if is_due(self.progress_repeated_at, PROGRESS_REPEAT_MS) {
+            self.progress_repeated_at = Some(now.monotonic);
             let unsettled = self.unsettled();
             self.repeat_progress(&unsettled);
         }
@@ -385,11 +376,11 @@ impl<D: Disk, A> ShardCore<D, A> {
         items: Vec<AppendItem>,
         origin: AppendOrigin,
         acks: Acks,
-        deadline_ms: i64,
+        deadline: MonotonicMs,
         response: A,
         now: Now,
     ) {
-        let request = self.requests.open(items.len(), deadline_ms, response);
+        let request = self.requests.open(items.len(), deadline, response);
         for (index, item) in items.into_iter().enumerate() {
             let (tp, header) = (item.partition, item.batch.header);
             let result = self.append(item, origin, acks, now);
@@ -426,9 +417,9 @@ impl<D: Disk, A> ShardCore<D, A> {
         };
         if is_retriable(error) {
             let is_next = log.continues_producer(header);
-            partition.rejections.on_rejected(header, is_next, error, now.monotonic_ms);
+            partition.rejections.on_rejected(header, is_next, error, now.monotonic);
         } else {
-            partition.rejections.on_handled(header, now.monotonic_ms);
+            partition.rejections.on_handled(header, now.monotonic);
         }
     }
 
@@ -449,7 +440,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             return Err(ProduceError::NotEnoughReplicas);
         }
         let leader_epoch = leader.epoch();
-        if let Some(error) = partition.rejections.error_for(&batch.header, now.monotonic_ms)
+        if let Some(error) = partition.rejections.error_for(&batch.header, now.monotonic)
             && !self.logs.log(&tp).is_some_and(|log| log.continues_producer(&batch.header))
         {
             return Err(error.clone());
@@ -457,7 +448,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let appended =
             self.logs.append(&tp, &batch, leader_epoch, origin, transaction, now.wall)?;
         let log_end = self.logs.log(&tp).expect("it was just appended to").log_end();
-        partition.rejections.on_handled(&batch.header, now.monotonic_ms);
+        partition.rejections.on_handled(&batch.header, now.monotonic);
         partition.leader_mut().expect("it leads the partition").on_appended(log_end);
         let until = appended.last_offset + 1;
         let is_committed = partition.high_watermark() >= until;

@@ -27,10 +27,10 @@ impl PartitionHandle {
         timeout: Duration,
     ) -> Result<StartedDeletion, DeleteRecordsError> {
         let timeout_ms = i64::try_from(timeout.as_millis()).unwrap_or(i64::MAX);
-        let deadline_ms = clock::monotonic_ms().saturating_add(timeout_ms);
+        let deadline = clock::monotonic().after(timeout_ms);
         let (response, responded) = PendingResponse::channel();
         let partition = self.partition();
-        let command = Command::DeleteRecords { partition, before, deadline_ms, response };
+        let command = Command::DeleteRecords { partition, before, deadline, response };
         let sent = self.queue().send(Message::Command(command)).await;
         sent.map_err(|_| DeleteRecordsError::ShuttingDown)?;
         Ok(StartedDeletion { responded })

@@ -61,5 +61,5 @@ pub use start::{ShardSettings, Shards};
 pub(crate) use watch::Watch;
 pub use watch::{Waiter, WatchGuard};
 
-pub use self::core::{CoreSettings, Now, ShardCore};
+pub use self::core::{CoreSettings, ShardCore};
 pub use command::{AppendItem, Command, Effect, NewLog, Outcome};

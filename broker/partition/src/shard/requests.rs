@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use varve_protocol::vocabulary::MonotonicMs;
+
 use super::command::{AppendResponse, ProduceError};
 
 type Results = Vec<Result<AppendResponse, ProduceError>>;
@@ -9,7 +11,7 @@ type Results = Vec<Result<AppendResponse, ProduceError>>;
 #[derive(Debug)]
 struct Request<A> {
     response: A,
-    deadline_ms: i64,
+    deadline: MonotonicMs,
     results: Vec<Option<Result<AppendResponse, ProduceError>>>,
     undecided: usize,
 }
@@ -21,12 +23,12 @@ pub(super) struct Requests<A> {
     open: BTreeMap<u64, Request<A>>,
     next: u64,
     /// No open request has an earlier deadline.
-    earliest_ms: i64,
+    earliest: MonotonicMs,
 }
 
 impl<A> Default for Requests<A> {
     fn default() -> Self {
-        Self { open: BTreeMap::new(), next: 0, earliest_ms: i64::MAX }
+        Self { open: BTreeMap::new(), next: 0, earliest: MonotonicMs::MAX }
     }
 }
 
@@ -35,13 +37,13 @@ impl<A> Requests<A> {
     ///
     /// # Panics
     /// If `count` is 0, because no batch would ever complete the request.
-    pub(super) fn open(&mut self, count: usize, deadline_ms: i64, response: A) -> u64 {
+    pub(super) fn open(&mut self, count: usize, deadline: MonotonicMs, response: A) -> u64 {
         assert!(count > 0, "a request has batches");
         let name = self.next;
         self.next += 1;
         let results = std::iter::repeat_with(|| None).take(count).collect();
-        self.open.insert(name, Request { response, deadline_ms, results, undecided: count });
-        self.earliest_ms = self.earliest_ms.min(deadline_ms);
+        self.open.insert(name, Request { response, deadline, results, undecided: count });
+        self.earliest = self.earliest.min(deadline);
         name
     }
 
@@ -64,14 +66,14 @@ impl<A> Requests<A> {
     }
 
     /// Removes and returns the requests whose deadline has passed.
-    pub(super) fn take_expired(&mut self, now_ms: i64) -> Vec<(A, Results)> {
-        if now_ms < self.earliest_ms {
+    pub(super) fn take_expired(&mut self, now: MonotonicMs) -> Vec<(A, Results)> {
+        if now < self.earliest {
             return Vec::new();
         }
         let expired: Vec<u64> = self
             .open
             .iter()
-            .filter(|(_, request)| request.deadline_ms <= now_ms)
+            .filter(|(_, request)| request.deadline <= now)
             .map(|(name, _)| *name)
             .collect();
         let taken = expired
@@ -79,8 +81,8 @@ impl<A> Requests<A> {
             .filter_map(|name| self.open.remove(&name))
             .map(Request::into_results)
             .collect();
-        let deadlines = self.open.values().map(|request| request.deadline_ms);
-        self.earliest_ms = deadlines.min().unwrap_or(i64::MAX);
+        let deadlines = self.open.values().map(|request| request.deadline);
+        self.earliest = deadlines.min().unwrap_or(MonotonicMs::MAX);
         taken
     }
 }

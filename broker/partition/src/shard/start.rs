@@ -102,7 +102,7 @@ impl Shards {
                 handles: HashMap::new(),
                 maintenance_jobs: 0,
                 unreadable_logs: 0,
-                maintained_ms: clock::monotonic_ms(),
+                maintained_at: clock::monotonic(),
                 has_failed: false,
             };
             // Publish the recovered partitions, so that they are ready for use on return.

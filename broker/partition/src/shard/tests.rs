@@ -7,14 +7,14 @@ use varve_protocol::records::{
     validate_batch,
 };
 use varve_protocol::vocabulary::{
-    Acks, BrokerId, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TimestampMs,
-    TopicId, TopicIdPartition,
+    Acks, BrokerId, LeaderEpoch, MonotonicMs, Now, Offset, PartitionIndex, ProducerEpoch,
+    ProducerId, TimestampMs, TopicId, TopicIdPartition,
 };
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{AppendError, AppendOrigin, Disk, LogShard, SimDisk, SpaceLimits};
 
 use super::command::{AppendItem, Command, Effect, NewLog, Outcome, ProduceError};
-use super::core::{CoreSettings, Now, ShardCore};
+use super::core::{CoreSettings, ShardCore};
 use super::replica::PartitionRole;
 
 fn tp(partition: i32) -> TopicIdPartition {
@@ -67,7 +67,7 @@ impl TestShard {
         };
         let wall = TimestampMs(1_000);
         let (logs, _) = LogShard::open(disk.clone(), ShardId(0), options, wall).unwrap();
-        let now = Now { wall, monotonic_ms: 0 };
+        let now = Now { wall, monotonic: MonotonicMs(0) };
         let settings = CoreSettings { broker: BrokerId(1), lag_ms_max: 1_000 };
         let mut core = ShardCore::new(settings, logs);
         let found: Vec<_> = core.partitions().collect();
@@ -80,7 +80,7 @@ impl TestShard {
     }
 
     fn now(&self) -> Now {
-        Now { wall: TimestampMs(1_000 + self.now_ms), monotonic_ms: self.now_ms }
+        Now { wall: TimestampMs(1_000 + self.now_ms), monotonic: MonotonicMs(self.now_ms) }
     }
 
     fn create(&mut self, partition: i32, config: LogConfig) {
@@ -108,7 +108,7 @@ impl TestShard {
             items,
             origin: AppendOrigin::Leader,
             acks,
-            deadline_ms: self.now_ms + 100,
+            deadline: MonotonicMs(self.now_ms + 100),
             response,
         };
         self.core.on_command(command, now);
@@ -250,7 +250,7 @@ fn records_are_deleted_up_to_the_high_watermark() {
     let delete = |before: Option<i64>, response| Command::DeleteRecords {
         partition: tp(0),
         before: before.map(Offset),
-        deadline_ms: 10_000,
+        deadline: MonotonicMs(10_000),
         response,
     };
     let now = world.now();
@@ -342,7 +342,8 @@ fn a_lost_log_continues_after_its_offsets() {
     assert!(matches!(read(4), Err(varve_storage::ReadError::Corrupt(_))));
     assert_eq!(read(5).unwrap(), Offset(6));
     let (partition, before, now) = (tp(0), Some(Offset(5)), world.now());
-    let delete = Command::DeleteRecords { partition, before, deadline_ms: 10_000, response: 8 };
+    let delete =
+        Command::DeleteRecords { partition, before, deadline: MonotonicMs(10_000), response: 8 };
     world.core.on_command(delete, now);
     assert_eq!(world.output(), "8:start=5");
     world.append(9, Acks::All, vec![(0, batch(1))]);

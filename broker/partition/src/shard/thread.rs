@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
-use varve_protocol::vocabulary::TopicIdPartition;
+use varve_protocol::vocabulary::{MonotonicMs, Now, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::metrics::{CrcSource, Metrics};
 use varve_runtime::{Executor, clock, spawn};
@@ -32,9 +32,8 @@ use varve_storage::{
 
 use super::command::{Command, Effect, Outcome};
 use super::commit_history::{CommitHistory, CommitTime};
-use super::core::{Now, ShardCore};
-use super::handle::ShardQueue;
-use super::handle::{PartitionHandle, Partitions};
+use super::core::ShardCore;
+use super::handle::{PartitionHandle, Partitions, ShardQueue};
 use super::message::{Message, Responder};
 use super::observer::{Replicas, ShardObserver};
 use super::queue_capacity::QueueCapacity;
@@ -80,7 +79,7 @@ pub(super) struct ShardThread {
     pub(super) maintenance_jobs: usize,
     /// This shard's part of the gauge.
     pub(super) unreadable_logs: u64,
-    pub(super) maintained_ms: i64,
+    pub(super) maintained_at: MonotonicMs,
     pub(super) has_failed: bool,
 }
 
@@ -104,7 +103,7 @@ impl ShardThread {
                 count = self.queue.recv_many(&mut batch, BATCH_MAX) => Some(count),
             };
 
-            let now = now();
+            let now = clock::both();
             let mut close = None;
             let has_only_replica_appends = !batch.is_empty() && batch.iter().all(is_replica_append);
             for message in batch.drain(..) {
@@ -219,7 +218,7 @@ impl ShardThread {
         storage.segments_deleted.add(segments_deleted);
         storage.compaction_runs.add(compaction_runs);
         storage.compaction_bytes_reclaimed.add(bytes_reclaimed);
-        if let Err(failed) = self.core.on_maintained(done, now()) {
+        if let Err(failed) = self.core.on_maintained(done, clock::both()) {
             self.note_failure(&failed);
         }
     }
@@ -242,14 +241,14 @@ impl ShardThread {
         if let Some(failed) = self.core.failure() {
             self.note_failure(&failed);
         }
-        if now.monotonic_ms - self.maintained_ms >= MAINTENANCE_MS {
+        if now.monotonic - self.maintained_at >= MAINTENANCE_MS {
             self.maintain(now);
         }
     }
 
     fn maintain(&mut self, now: Now) {
-        self.maintained_ms = now.monotonic_ms;
-        self.core.set_clock_trusted(self.clock.is_trusted(now.wall, now.monotonic_ms), now);
+        self.maintained_at = now.monotonic;
+        self.core.set_clock_trusted(self.clock.is_trusted(now), now);
         for job in self.core.poll_maintenance(now) {
             self.start(job);
         }
@@ -397,7 +396,7 @@ impl ShardThread {
                 Some(Message::Committed(done, time)) => self.on_committed(done, time),
                 Some(Message::Maintained(done)) => self.on_maintained(*done),
                 Some(Message::Command(command) | Message::Append(command, _, _)) => {
-                    self.core.on_command(command, now());
+                    self.core.on_command(command, clock::both());
                 }
                 Some(Message::Close(_)) => {}
                 None => break,
@@ -509,8 +508,4 @@ async fn run_commit(
 
 fn is_replica_append(message: &Message) -> bool {
     matches!(message, Message::Command(Command::ReplicaAppend { .. }))
-}
-
-fn now() -> Now {
-    Now { wall: clock::wall(), monotonic_ms: clock::monotonic_ms() }
 }

@@ -20,4 +20,4 @@ pub mod transactions;
 
 #[cfg(test)]
 pub(crate) use load::load;
-pub use varve_coordinator::{AppendId, Now, Phase, StateMachine, TransactionMarker};
+pub use varve_coordinator::{AppendId, Phase, StateMachine, TransactionMarker};

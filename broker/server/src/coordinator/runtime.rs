@@ -11,10 +11,10 @@ use std::sync::{Arc, Weak};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
-use varve_coordinator::{Now, StateMachine, Token, partition_of};
+use varve_coordinator::{StateMachine, Token, partition_of};
 use varve_partition::shard::Partitions;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{LeaderEpoch, Now, PartitionIndex, TopicId, TopicIdPartition};
 use varve_runtime::spawn::Tasks;
 
 use super::kind::CoordinatorKind;

@@ -15,14 +15,12 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
-use varve_coordinator::{
-    AppendId, CoordinatorCore, LogAppend, Millis, Now, Output, Phase, StateMachine, Token,
-};
+use varve_coordinator::{AppendId, CoordinatorCore, LogAppend, Output, Phase, StateMachine, Token};
 use varve_metadata::MetadataImage;
 use varve_partition::shard::error_codes::produce_error;
 use varve_partition::shard::{PartitionHandle, Partitions, Waiter};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{Acks, LeaderEpoch, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{Acks, LeaderEpoch, MonotonicMs, Now, TopicId, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::clock;
 use varve_runtime::spawn::AbortOnPanic;
@@ -72,18 +70,18 @@ struct Inner<M: StateMachine> {
     core: CoordinatorCore<M, oneshot::Sender<M::Response>>,
     /// How many of its entries are included in the shared count.
     counted: usize,
-    expiry_checked_at: Millis,
+    expiry_checked_at: MonotonicMs,
     is_closing: bool,
 }
 
 impl<M: StateMachine> Inner<M> {
-    fn next_expiry_check(&self) -> Millis {
+    fn next_expiry_check(&self) -> MonotonicMs {
         let interval_ms = self.core.machine().expiration_ms() / EXPIRY_CHECKS_PER_EXPIRATION;
         self.expiry_checked_at.after(interval_ms.clamp(EXPIRY_CHECK_MS_MIN, EXPIRY_CHECK_MS_MAX))
     }
 
     /// When the task has to advance the clock of the state machine.
-    fn next_deadline(&self) -> Millis {
+    fn next_deadline(&self) -> MonotonicMs {
         let check = self.next_expiry_check();
         self.core.machine().next_deadline().map_or(check, |deadline| deadline.min(check))
     }
@@ -119,10 +117,6 @@ impl<M: StateMachine> DerefMut for Locked<'_, M> {
     }
 }
 
-fn now() -> Now {
-    Now { monotonic: Millis(clock::monotonic_ms()), wall: clock::wall() }
-}
-
 impl<K: CoordinatorKind> CoordinatorShard<K> {
     pub(super) fn new(
         partition: TopicIdPartition,
@@ -133,7 +127,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         let inner = Inner {
             core: CoordinatorCore::new(machine),
             counted: 0,
-            expiry_checked_at: now().monotonic,
+            expiry_checked_at: clock::monotonic(),
             is_closing: false,
         };
         Arc::new(Self {
@@ -209,7 +203,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
     pub(super) fn step<T>(&self, input: impl FnOnce(&mut K::Machine, Now) -> T) -> T {
         let mut inner = self.lock();
         let before = inner.next_deadline();
-        let result = input(inner.core.machine_mut(), now());
+        let result = input(inner.core.machine_mut(), clock::both());
         self.after_step(&mut inner, before);
         result
     }
@@ -227,14 +221,14 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
             let elsewhere = all.saturating_sub(inner.counted);
             inner.core.machine_mut().on_entries_elsewhere(elsewhere);
             let before = inner.next_deadline();
-            inner.core.ask(response, |machine, token| input(machine, now(), token));
+            inner.core.ask(response, |machine, token| input(machine, clock::both(), token));
             self.after_step(&mut inner, before);
             receiver
         };
         receiver.await.map_err(|_| ErrorCode::NotCoordinator)
     }
 
-    fn after_step(&self, inner: &mut Inner<K::Machine>, deadline_before: Millis) {
+    fn after_step(&self, inner: &mut Inner<K::Machine>, deadline_before: MonotonicMs) {
         let had_appends = inner.core.has_queued_appends();
         self.drain(inner);
         let is_sooner = inner.next_deadline() < deadline_before;
@@ -300,15 +294,15 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
     }
 
     /// Advances the clock of the state machine. Returns the time of the next call.
-    fn tick(&self) -> Millis {
+    fn tick(&self) -> MonotonicMs {
         let mut inner = self.lock();
-        let now = now();
+        let now = clock::both();
         inner.core.machine_mut().on_tick(now);
         if now.monotonic >= inner.next_expiry_check() {
             inner.expiry_checked_at = now.monotonic;
             let image = self.context.metadata.committed();
             let machine = inner.core.machine_mut();
-            if self.context.metadata.clock().is_trusted(now.wall, now.monotonic.0) {
+            if self.context.metadata.clock().is_trusted(now) {
                 machine.on_expiry_check(now, |name, id| is_live(&image, name, id));
             }
         }
@@ -327,7 +321,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
     async fn load(&self, epoch: LeaderEpoch) {
         let Some(handle) = self.readable_log(epoch).await else { return };
         let (reader, end) = (handle.reader().clone(), handle.high_watermark());
-        let began = now().monotonic;
+        let began = clock::monotonic();
         let read = move || reader.read_consistently(|| load(&reader, end));
         let loaded = varve_runtime::spawn::blocking(read).await;
         if self.on_read(epoch, &handle, loaded, began) {
@@ -355,7 +349,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
         epoch: LeaderEpoch,
         handle: &PartitionHandle,
         loaded: Result<LoadedLog<<K::Machine as StateMachine>::Replay>, LoadError>,
-        began: Millis,
+        began: MonotonicMs,
     ) -> bool {
         let mut inner = self.lock();
         if !inner.core.is_loading(epoch) {
@@ -373,14 +367,14 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
             }
         };
         let image = self.context.metadata.committed();
-        let now = now();
+        let now = clock::both();
         inner.core.on_loaded(now, log.replay, |name, id| is_live(&image, name, id));
         self.drain(&mut inner);
         self.phase_changed.notify_waiters();
         self.report(&LogEvent::Loaded {
             entries: inner.core.machine().entry_count(),
             records: log.records,
-            duration_ms: now.monotonic.0 - began.0,
+            duration_ms: now.monotonic - began,
         });
         true
     }
@@ -428,7 +422,7 @@ impl<K: CoordinatorKind> CoordinatorShard<K> {
             self.report(&LogEvent::AppendFailed(error));
         }
         let mut inner = self.lock();
-        inner.core.on_appended(now(), ids, results);
+        inner.core.on_appended(clock::both(), ids, results);
         self.drain(&mut inner);
     }
 }
@@ -468,8 +462,8 @@ async fn append_results(running_append: &mut Option<RunningAppend>) -> BatchResu
     }
 }
 
-async fn sleep_until(deadline: Millis) {
-    let ms = deadline.0.saturating_sub(now().monotonic.0);
+async fn sleep_until(deadline: MonotonicMs) {
+    let ms = deadline - clock::monotonic();
     tokio::time::sleep(Duration::from_millis(u64::try_from(ms).unwrap_or(0))).await;
 }
 

@@ -41,7 +41,7 @@ impl MonitoredBroker for BrokerMonitor {
     }
 
     fn monotonic_ms(&self) -> u64 {
-        u64::try_from(clock::monotonic_ms()).unwrap_or(0)
+        u64::try_from(clock::monotonic().0).unwrap_or(0)
     }
 
     fn fenced(&self) -> Option<&'static str> {
@@ -51,7 +51,7 @@ impl MonitoredBroker for BrokerMonitor {
         if own.is_some_and(|own| own.is_fenced) {
             return Some("the controller has fenced this broker");
         }
-        let silent_ms = broker.lease.silent_ms(clock::monotonic_ms());
+        let silent_ms = broker.lease.silent_ms(clock::monotonic());
         let is_silent =
             broker.forwarder.is_some() && silent_ms.is_none_or(|ms| ms > HEARTBEAT_SILENCE_MS_MAX);
         is_silent
@@ -116,7 +116,7 @@ impl MonitoredBroker for BrokerMonitor {
 
 impl Broker {
     fn write_clock(&self, out: &mut Exposition) {
-        let is_wrong = self.metadata.clock().is_wrong(clock::wall(), clock::monotonic_ms());
+        let is_wrong = self.metadata.clock().is_wrong(clock::both());
         let name = "varve_clock_alert";
         let help = "1 while the clock does not agree with a majority of the brokers, so nothing \
                     expires.";

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
-use varve_net::listener::ServeOptions;
-use varve_net::listener::{self, DescriptorPlan, ServerLimits, ServerMemory};
+use varve_net::listener::{self, DescriptorPlan, ServeOptions, ServerLimits, ServerMemory};
 use varve_partition::shard::Shards;
 use varve_runtime::clock;
 use varve_runtime::spawn::Tasks;
@@ -121,21 +120,21 @@ async fn retry_logs(broker: Arc<Broker>, mut stopped: watch::Receiver<bool>) {
 async fn record_runtime_heartbeats(broker: Arc<Broker>, mut stopped: watch::Receiver<bool>) {
     let mut beats = tokio::time::interval(RUNTIME_HEARTBEAT_INTERVAL);
     beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-    let mut last_ms = clock::monotonic_ms();
+    let mut last = clock::monotonic();
     loop {
         tokio::select! {
             biased;
             _ = stopped.wait_for(|stopped| *stopped) => return,
             _ = beats.tick() => {}
         }
-        let now_ms = clock::monotonic_ms();
+        let now = clock::monotonic();
         let runtime = &broker.metrics.runtime;
-        runtime.runtime_heartbeat_ms.set(u64::try_from(now_ms).unwrap_or(0).max(1));
+        runtime.runtime_heartbeat_ms.set(u64::try_from(now.0).unwrap_or(0).max(1));
         let beat_ms = i64::try_from(RUNTIME_HEARTBEAT_INTERVAL.as_millis()).unwrap_or(i64::MAX);
-        let stall_ms = u64::try_from(now_ms - last_ms - beat_ms).unwrap_or(0);
+        let stall_ms = u64::try_from(now - last - beat_ms).unwrap_or(0);
         if stall_ms > runtime.stall_ms_max.value() {
             runtime.stall_ms_max.set(stall_ms);
         }
-        last_ms = now_ms;
+        last = now;
     }
 }

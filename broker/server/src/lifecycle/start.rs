@@ -19,7 +19,7 @@ use varve_net::peers::PeersOptions;
 use varve_net::peers::{LocalIdentity, internal_address};
 use varve_partition::consumer_fetch::session::SessionCache;
 use varve_partition::shard::{ShardObserver, ShardSettings, Shards};
-use varve_protocol::vocabulary::{BrokerId, ClusterId, DirectoryId, IncarnationId};
+use varve_protocol::vocabulary::{BrokerId, ClusterId, DirectoryId, IncarnationId, MonotonicMs};
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
 use varve_runtime::spawn::{self, Tasks, Thread};
@@ -87,7 +87,7 @@ pub async fn launch(config: Arc<BrokerConfig>, setup: Setup) -> Result<Launched,
 pub(super) struct Bound {
     config: Arc<BrokerConfig>,
     setup: Setup,
-    began_ms: i64,
+    began_at: MonotonicMs,
     resources: Resources,
     descriptors: DescriptorPlan,
     data_dir: DataDir,
@@ -140,7 +140,7 @@ pub struct ServingEnded;
 
 impl Bound {
     pub(super) fn new(config: Arc<BrokerConfig>, setup: Setup) -> Result<Self, StartError> {
-        let began_ms = clock::monotonic_ms();
+        let began_at = clock::monotonic();
         let resources = with_environment(|environment| environment.resources());
         let shard_count = match config.shards {
             0 => (resources.processors / 2).clamp(1, DEFAULT_SHARDS_MAX) as u32,
@@ -161,7 +161,7 @@ impl Bound {
         let kafka = KafkaPorts::bind(&config)?;
         let (metrics, health) = (Arc::new(Metrics::new()), Arc::default());
         let monitor = Arc::new(BrokerMonitor { metrics, health, broker: OnceLock::new() });
-        Ok(Self { config, setup, began_ms, resources, descriptors, data_dir, kafka, monitor })
+        Ok(Self { config, setup, began_at, resources, descriptors, data_dir, kafka, monitor })
     }
 
     /// The data for the HTTP port.
@@ -278,7 +278,7 @@ impl Joined {
             Arc::clone(&metrics),
             MarkerSender::new(marker_writer.clone(), peers),
         );
-        let took_ms = clock::monotonic_ms() - bound.began_ms;
+        let took_ms = clock::monotonic() - bound.began_at;
         metrics.recovery.took_ms.set(u64::try_from(took_ms).unwrap_or(0));
         metrics.recovery.finish();
         let sessions_max = config.limits.fetch_sessions_max as usize;

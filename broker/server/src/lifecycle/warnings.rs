@@ -28,7 +28,7 @@ impl Broker {
                  see \"Recover from corrupt data\" in docs/operations.md"
             ));
         }
-        if self.metadata.clock().is_wrong(clock::wall(), clock::monotonic_ms()) {
+        if self.metadata.clock().is_wrong(clock::both()) {
             warnings.push(
                 "has paused compaction and expiry, because its clock does not agree with a \
                  majority of the brokers; synchronize the clocks"

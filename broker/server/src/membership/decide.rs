@@ -18,7 +18,7 @@ use varve_protocol::messages::{
     BrokerRegistrationRequest, BrokerRegistrationResponse,
 };
 use varve_protocol::vocabulary::{
-    BrokerId, DirectoryId, LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition,
+    BrokerId, DirectoryId, LeaderEpoch, MonotonicMs, PartitionIndex, TopicId, TopicIdPartition,
 };
 
 use crate::metadata_log::MetadataHandle;
@@ -61,11 +61,11 @@ pub(crate) async fn register(
     response
 }
 
-/// Handles a heartbeat that has arrived at `now_ms` of the monotonic clock.
+/// Handles a heartbeat that has arrived at `now`.
 pub(crate) async fn heartbeat(
     metadata: &MetadataHandle,
     request: &BrokerHeartbeatRequest,
-    now_ms: i64,
+    now: MonotonicMs,
 ) -> BrokerHeartbeatResponse {
     let heartbeat = Heartbeat {
         broker: BrokerId(request.broker_id),
@@ -79,7 +79,7 @@ pub(crate) async fn heartbeat(
             is_caught_up: response.is_caught_up,
             is_fenced: response.is_fenced,
             should_shut_down: response.may_end,
-            cluster_time_ms: cluster_time_ms(metadata, request, now_ms),
+            cluster_time_ms: cluster_time_ms(metadata, request, now),
             ..BrokerHeartbeatResponse::default()
         },
         Err(error) => BrokerHeartbeatResponse {
@@ -93,14 +93,14 @@ pub(crate) async fn heartbeat(
 fn cluster_time_ms(
     metadata: &MetadataHandle,
     request: &BrokerHeartbeatRequest,
-    now_ms: i64,
+    now: MonotonicMs,
 ) -> i64 {
     // The voters count even while they are down. Otherwise the first broker that starts would be a
     // majority.
     let alive = metadata.load().brokers().filter(|broker| !broker.is_fenced).count();
     let broker_count = alive.max(metadata.quorum_status().membership.voters.len());
     let (broker, wall) = (BrokerId(request.broker_id), time_in_message(request.wall_ms));
-    metadata.clock().on_heartbeat(broker, wall, broker_count, now_ms).map_or(-1, |time| time.0)
+    metadata.clock().on_heartbeat(broker, wall, broker_count, now).map_or(-1, |time| time.0)
 }
 
 /// Decides a leader's proposals for in-sync replicas (KIP-497), and takes the logs that replicas

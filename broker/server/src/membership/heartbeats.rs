@@ -53,23 +53,23 @@ pub(super) async fn send_heartbeats(
         if must_hand_over {
             broker.lease.give_up();
         }
-        let sent_ms = clock::monotonic_ms();
+        let sent_at = clock::monotonic();
         let response = send_heartbeat(metadata, &peers, must_hand_over).await;
         let Some(response) = response.filter(|response| response.error_code == 0) else { continue };
         let cluster_time = time_in_message(response.cluster_time_ms);
-        metadata.clock().on_response(cluster_time, clock::monotonic_ms());
+        metadata.clock().on_response(cluster_time, clock::monotonic());
         is_clock_wrong = log_clock_change(metadata.clock(), is_clock_wrong);
         is_fenced = response.is_fenced;
         if !is_fenced {
-            broker.lease.on_heartbeat_response(sent_ms);
+            broker.lease.on_heartbeat_response(sent_at);
         }
     }
 }
 
 /// Returns whether the wall clock is wrong, and logs it if that has changed.
 fn log_clock_change(cluster: &ClusterClock, was_wrong: bool) -> bool {
-    let (wall, now_ms) = (clock::wall(), clock::monotonic_ms());
-    let (is_wrong, skew_ms) = (cluster.is_wrong(wall, now_ms), cluster.skew_ms(wall, now_ms));
+    let now = clock::both();
+    let (is_wrong, skew_ms) = (cluster.is_wrong(now), cluster.skew_ms(now));
     match (was_wrong, is_wrong) {
         (false, true) => tracing::error!(
             skew_ms,
@@ -97,7 +97,7 @@ pub(super) async fn send_heartbeat(
         ..BrokerHeartbeatRequest::default()
     };
     if metadata.is_controller() {
-        return Some(decide::heartbeat(metadata, &request, clock::monotonic_ms()).await);
+        return Some(decide::heartbeat(metadata, &request, clock::monotonic()).await);
     }
     let controller = metadata.controller()?;
     peers.request(controller, &request, REQUEST_TIMEOUT).await.ok()

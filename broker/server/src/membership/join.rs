@@ -1,16 +1,16 @@
 //! Joins the cluster: registers this broker, and waits until its metadata contains the
 //! registration.
 
-use std::time::{Duration};
+use std::time::Duration;
 
-use varve_controller::{BrokerRegistration};
-use varve_protocol::error_code::{ErrorCode};
+use varve_controller::BrokerRegistration;
+use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
-use varve_runtime::{clock};
+use varve_runtime::clock;
 
-use crate::start_error::{JoinError};
-use super::member::{Membership};
+use super::member::Membership;
 use super::registration::{REQUEST_TIMEOUT, ask_registration, registration_request};
+use crate::start_error::JoinError;
 
 /// The backoff before another attempt to register.
 const REGISTER_BACKOFF: Duration = Duration::from_millis(50);
@@ -32,12 +32,12 @@ impl Membership {
         &self,
         registration: &BrokerRegistration,
     ) -> Result<(), JoinError> {
-        let began_ms = clock::monotonic_ms();
+        let began_at = clock::monotonic();
         let mut logged_ms = 0;
         let mut duplicate_since_ms = None;
         let mut rejected_since_ms = None;
         loop {
-            let waited_ms = clock::monotonic_ms() - began_ms;
+            let waited_ms = clock::monotonic() - began_at;
             if waited_ms > logged_ms + WAITING_LOG_INTERVAL_MS {
                 logged_ms = waited_ms;
                 self.log_missing_brokers();

@@ -163,7 +163,7 @@ impl InternalService {
     }
 
     fn log_rejection(&self, remote: &Peer, rejected: &HelloError) {
-        let suppressed = self.rejection_log_limit.check(rejected, clock::monotonic_ms());
+        let suppressed = self.rejection_log_limit.check(rejected, clock::monotonic());
         if let Some(suppressed) = suppressed {
             tracing::warn!(
                 remote_addr = %remote.remote, reason = %rejected, suppressed,
@@ -361,7 +361,7 @@ impl InternalService {
         };
         later(async move {
             let response =
-                decide::heartbeat(&metadata, &request, varve_runtime::clock::monotonic_ms()).await;
+                decide::heartbeat(&metadata, &request, varve_runtime::clock::monotonic()).await;
             respond::<BrokerHeartbeatRequest>(correlation_id, &response)
         })
     }

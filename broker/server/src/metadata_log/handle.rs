@@ -224,7 +224,7 @@ impl MetadataHandle {
 
     /// Whether clients see this broker in the metadata: it is alive, or was until recently.
     pub(crate) fn is_listed(&self, broker: &BrokerImage) -> bool {
-        self.shared.fenced_since.lock().is_listed(broker, clock::monotonic_ms())
+        self.shared.fenced_since.lock().is_listed(broker, clock::monotonic())
     }
 
     /// The comparison of this broker's wall clock with those of the other brokers.

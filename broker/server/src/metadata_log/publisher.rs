@@ -144,7 +144,7 @@ async fn retry(
 /// Replaces the image that the rest of the broker reads.
 fn show(shared: &MetadataState, image: &Arc<MetadataImage>, delta: &Delta) {
     if !delta.brokers.is_empty() {
-        shared.fenced_since.lock().on_image(image, clock::monotonic_ms());
+        shared.fenced_since.lock().on_image(image, clock::monotonic());
     }
     shared.image.store(Arc::clone(image));
 }

@@ -16,7 +16,7 @@ use varve_controller::{
     Change, ChangeError, EnsureClusterId, FailedLogs, IdSource, Liveness, RegisterBroker,
 };
 use varve_metadata::{Endpoint, MetadataImage};
-use varve_protocol::vocabulary::{BrokerId, DirectoryId, IncarnationId};
+use varve_protocol::vocabulary::{BrokerId, DirectoryId, IncarnationId, MonotonicMs};
 use varve_replication::quorum::{Quorum, QuorumOptions};
 use varve_runtime::clock;
 use varve_runtime::metrics::Histogram;
@@ -262,7 +262,7 @@ impl OpenedMetadata {
             is_controller: false,
             pending_heartbeats: PendingHeartbeats::default(),
             lost: BTreeMap::new(),
-            ticked_ms: 0,
+            ticked_at: MonotonicMs(0),
             shared: Arc::clone(&shared),
         };
         Ok(StartedMetadata { handle, writer, publisher: MetadataPublisher { batches, shared } })

@@ -16,7 +16,7 @@ use varve_controller::{
     EnsureClusterId, GrowInternalTopics, Heartbeat, HeartbeatOutcome, Liveness, LivenessChange,
 };
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, IncarnationId};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, IncarnationId, MonotonicMs};
 use varve_replication::quorum::QuorumStatus;
 use varve_runtime::{clock, with_environment};
 
@@ -55,7 +55,7 @@ pub struct MetadataWriter {
     /// Brokers whose processes have died and that are not fenced yet, as far as this broker knows.
     pub(super) lost: BTreeMap<BrokerId, BrokerEpoch>,
     /// When the last tick was seen.
-    pub(super) ticked_ms: i64,
+    pub(super) ticked_at: MonotonicMs,
     pub(super) shared: Arc<MetadataState>,
 }
 
@@ -66,7 +66,7 @@ impl MetadataWriter {
         let mut commands = Vec::with_capacity(BATCH_COMMANDS_MAX);
         let mut ticks = interval_at((clock::now() + QUORUM_TICK).into(), QUORUM_TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while self.step(clock::monotonic_ms()).await {
+        while self.step(clock::monotonic()).await {
             if self.node.must_restart() {
                 tracing::error!("exiting to discard the metadata; start the broker again");
                 return with_environment(|environment| environment.exit());
@@ -83,7 +83,7 @@ impl MetadataWriter {
                 let queued = std::iter::from_fn(|| self.commands.try_recv().ok());
                 commands.extend(queued.take(BATCH_COMMANDS_MAX));
             }
-            if !self.on_commands(&mut commands, has_ticked, clock::monotonic_ms()) {
+            if !self.on_commands(&mut commands, has_ticked, clock::monotonic()) {
                 return;
             }
         }
@@ -91,7 +91,7 @@ impl MetadataWriter {
 
     /// Does all pending work, first what the start has left. Returns false once the publisher has
     /// ended.
-    async fn step(&mut self, now_ms: i64) -> bool {
+    async fn step(&mut self, now: MonotonicMs) -> bool {
         if let Some(batch) = self.node.step(&*self.transport) {
             self.shared.committed.store(Arc::clone(&batch.image));
             self.backlog.push_back(batch);
@@ -100,14 +100,19 @@ impl MetadataWriter {
             return false;
         }
         self.publish();
-        self.follow_role(now_ms);
+        self.follow_role(now);
         self.pending_heartbeats.respond(self.node.confirmed());
         true
     }
 
     /// Processes commands. Returns false on a stop command. Ticks that were missed because of a
     /// slow disk count as one: a broker must not be fenced while its heartbeats wait in this queue.
-    fn on_commands(&mut self, commands: &mut Vec<Command>, has_ticked: bool, now_ms: i64) -> bool {
+    fn on_commands(
+        &mut self,
+        commands: &mut Vec<Command>,
+        has_ticked: bool,
+        now: MonotonicMs,
+    ) -> bool {
         let input = std::mem::take(&mut *self.shared.priority_input.lock());
         // These come before messages of the same brokers, and before anything that the quorum has
         // to make durable first.
@@ -132,7 +137,7 @@ impl MetadataWriter {
                 Command::Heartbeat(heartbeat, response) => {
                     self.lost.remove(&heartbeat.broker);
                     let wants_shutdown = heartbeat.wants_shutdown;
-                    let (responded, change) = self.on_heartbeat(heartbeat, now_ms);
+                    let (responded, change) = self.on_heartbeat(heartbeat, now);
                     own_changes.extend(change.map(queued_by_controller));
                     self.pending_heartbeats.push(responded, wants_shutdown, response);
                 }
@@ -143,28 +148,28 @@ impl MetadataWriter {
         }
         if has_ticked {
             // After the queued heartbeats, so that only brokers that sent none count as silent.
-            own_changes.extend(self.on_tick(now_ms));
+            own_changes.extend(self.on_tick(now));
         }
         if let Some(round) = self.pending_heartbeats.next_round() {
             self.node.confirm(round.number, round.is_urgent);
         }
-        own_changes.extend(self.fence_lost(now_ms).map(queued_by_controller));
+        own_changes.extend(self.fence_lost(now).map(queued_by_controller));
         changes.extend(own_changes);
         self.node.on_changes(changes);
         true
     }
 
-    fn on_tick(&mut self, now_ms: i64) -> Vec<Box<dyn QueuedChange>> {
+    fn on_tick(&mut self, now: MonotonicMs) -> Vec<Box<dyn QueuedChange>> {
         self.node.on_tick();
         self.node.admit_registered();
-        let has_stalled = now_ms - self.ticked_ms > STALL_MS_MAX;
-        self.ticked_ms = now_ms;
+        let has_stalled = now - self.ticked_at > STALL_MS_MAX;
+        self.ticked_at = now;
         let Some(image) = self.node.planned_image() else { return Vec::new() };
         if has_stalled {
             // Brokers are not fenced because this broker was slow.
-            self.liveness.on_elected(now_ms, image);
+            self.liveness.on_elected(now, image);
         }
-        let changes = self.liveness.on_tick(now_ms, image).into_iter().map(queued_by_controller);
+        let changes = self.liveness.on_tick(now, image).into_iter().map(queued_by_controller);
         let is_new = image.cluster_id().is_empty();
         let voter_count = self.status.borrow().membership.voters.len();
         let may_grow = !plan_internal_replicas(image, &self.shared.fixed, voter_count).is_empty();
@@ -174,11 +179,11 @@ impl MetadataWriter {
             .collect()
     }
 
-    fn follow_role(&mut self, now_ms: i64) {
+    fn follow_role(&mut self, now: MonotonicMs) {
         let leads = self.node.is_controller();
         if leads && !self.is_controller {
             if let Some(image) = self.node.planned_image() {
-                self.liveness.on_elected(now_ms, image);
+                self.liveness.on_elected(now, image);
                 if !image.brokers().any(|broker| broker.incarnation == self.incarnation) {
                     self.liveness.on_elected_after_start(image);
                 }
@@ -194,18 +199,18 @@ impl MetadataWriter {
 
     /// Fences brokers whose processes have died, if this broker is the controller. It may have
     /// become the controller because of such a death.
-    fn fence_lost(&mut self, now_ms: i64) -> Option<LivenessChange> {
-        self.liveness.on_peers_lost(&mut self.lost, now_ms, self.node.planned_image()?)
+    fn fence_lost(&mut self, now: MonotonicMs) -> Option<LivenessChange> {
+        self.liveness.on_peers_lost(&mut self.lost, now, self.node.planned_image()?)
     }
 
     fn on_heartbeat(
         &mut self,
         heartbeat: Heartbeat,
-        now_ms: i64,
+        now: MonotonicMs,
     ) -> (HeartbeatOutcome, Option<LivenessChange>) {
         if let Some(image) = self.node.planned_image() {
             let last = self.node.last_index();
-            return self.liveness.on_heartbeat(heartbeat, last, now_ms, image);
+            return self.liveness.on_heartbeat(heartbeat, last, now, image);
         }
         (HeartbeatOutcome::rejected(ErrorCode::NotController), None)
     }

@@ -2,7 +2,7 @@
 
 use varve_metadata::MetadataImage;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, MonotonicMs};
 
 use super::{alter, apply, check, epoch, fence, unfence, world};
 use crate::plan::plan_preferred_leaders;
@@ -11,7 +11,7 @@ use crate::{Heartbeat, Liveness, LivenessChange};
 /// The state of a controller that was elected at time 0.
 fn elected(image: &MetadataImage) -> Liveness {
     let mut liveness = Liveness::default();
-    liveness.on_elected(0, image);
+    liveness.on_elected(MonotonicMs(0), image);
     liveness
 }
 
@@ -29,7 +29,7 @@ fn receive_heartbeats(liveness: &mut Liveness, image: &MetadataImage, ids: &[i32
     for id in ids {
         let (broker, epoch) = (BrokerId(*id), epoch(image, *id));
         let heartbeat = Heartbeat { broker, epoch: Some(epoch), applied: 1, wants_shutdown: false };
-        let (response, change) = liveness.on_heartbeat(heartbeat, 1, now_ms, image);
+        let (response, change) = liveness.on_heartbeat(heartbeat, 1, MonotonicMs(now_ms), image);
         assert_eq!((response.code, change), (ErrorCode::None, None));
     }
 }
@@ -39,18 +39,23 @@ fn silent_brokers_are_fenced_after_a_timeout_and_dead_ones_at_once() {
     let image = world(&[&[1, 2, 3]], &[]);
     let mut liveness = elected(&image);
     for now_ms in (0..1_000).step_by(50) {
-        assert_eq!(liveness.on_tick(now_ms, &image), []);
+        assert_eq!(liveness.on_tick(MonotonicMs(now_ms), &image), []);
         receive_heartbeats(&mut liveness, &image, &[1, 2], now_ms);
     }
-    assert_eq!(fences(&liveness.on_tick(1_000, &image)), []);
-    assert_eq!(fences(&liveness.on_tick(1_050, &image)), [(3, "missed heartbeats")]);
+    assert_eq!(fences(&liveness.on_tick(MonotonicMs(1_000), &image)), []);
+    assert_eq!(fences(&liveness.on_tick(MonotonicMs(1_050), &image)), [(3, "missed heartbeats")]);
     let (id, epoch) = (BrokerId(2), epoch(&image, 2));
     // An earlier process of this broker has ended. The current one is alive.
     assert_eq!(
-        liveness.on_peers_lost(&mut [(id, BrokerEpoch(epoch.0 - 1))].into(), 1_050, &image),
+        liveness.on_peers_lost(
+            &mut [(id, BrokerEpoch(epoch.0 - 1))].into(),
+            MonotonicMs(1_050),
+            &image
+        ),
         None
     );
-    let change = liveness.on_peers_lost(&mut [(id, epoch)].into(), 1_050, &image).unwrap();
+    let change =
+        liveness.on_peers_lost(&mut [(id, epoch)].into(), MonotonicMs(1_050), &image).unwrap();
     assert_eq!(fences(&[change]), [(2, "process exited")]);
 }
 
@@ -61,9 +66,9 @@ fn after_a_power_failure_all_former_processes_are_fenced_together() {
     let mut liveness = elected(&image);
     liveness.on_elected_after_start(&image);
     let mut lost = [1, 2].map(|id| (BrokerId(id), epoch(&image, id))).into();
-    assert_eq!(liveness.on_peers_lost(&mut lost, 0, &image), None);
+    assert_eq!(liveness.on_peers_lost(&mut lost, MonotonicMs(0), &image), None);
     receive_heartbeats(&mut liveness, &image, &[3], 10);
-    let change = liveness.on_peers_lost(&mut lost, 10, &image).unwrap();
+    let change = liveness.on_peers_lost(&mut lost, MonotonicMs(10), &image).unwrap();
     assert_eq!(fences(&[change]), [(1, "process exited"), (2, "process exited")]);
 }
 
@@ -72,13 +77,13 @@ fn after_a_power_failure_all_former_processes_are_fenced_together() {
 fn a_controller_fences_nobody_because_of_its_own_pause() {
     let image = world(&[&[1, 2, 3]], &[]);
     let mut liveness = elected(&image);
-    assert_eq!(fences(&liveness.on_tick(50, &image)), []);
-    assert_eq!(fences(&liveness.on_tick(60_000, &image)), []);
+    assert_eq!(fences(&liveness.on_tick(MonotonicMs(50), &image)), []);
+    assert_eq!(fences(&liveness.on_tick(MonotonicMs(60_000), &image)), []);
     for now_ms in (60_050..=60_950).step_by(50) {
         receive_heartbeats(&mut liveness, &image, &[1, 3], now_ms);
-        assert_eq!(fences(&liveness.on_tick(now_ms, &image)), []);
+        assert_eq!(fences(&liveness.on_tick(MonotonicMs(now_ms), &image)), []);
     }
-    assert_eq!(fences(&liveness.on_tick(61_000, &image)), [(2, "missed heartbeats")]);
+    assert_eq!(fences(&liveness.on_tick(MonotonicMs(61_000), &image)), [(2, "missed heartbeats")]);
 }
 
 #[test]
@@ -91,7 +96,7 @@ fn preferred_leaders_return_once_the_cluster_is_stable() {
     let mut asked = Vec::new();
     for now_ms in (0..20_000).step_by(50) {
         receive_heartbeats(&mut liveness, &image, &[1, 2, 3], now_ms);
-        for change in liveness.on_tick(now_ms, &image) {
+        for change in liveness.on_tick(MonotonicMs(now_ms), &image) {
             assert_eq!(change, LivenessChange::PreferLeaders);
             asked.push(now_ms);
             let records = plan_preferred_leaders(&image);
@@ -112,7 +117,7 @@ fn fenced_brokers_are_unfenced_once_they_have_caught_up() {
     let (broker, epoch) = (BrokerId(3), epoch(&image, 3));
     let mut receive_heartbeat = |applied, last| {
         let heartbeat = Heartbeat { broker, epoch: Some(epoch), applied, wants_shutdown: false };
-        let (response, change) = liveness.on_heartbeat(heartbeat, last, 10, &image);
+        let (response, change) = liveness.on_heartbeat(heartbeat, last, MonotonicMs(10), &image);
         assert!(response.is_fenced);
         (response.is_caught_up, change.is_some())
     };

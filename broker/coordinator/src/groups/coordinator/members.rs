@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::Now;
 
 use super::super::effect::{Effect, JoinResponse, Response, SyncResponse};
 use super::super::group::Group;
@@ -15,7 +16,6 @@ use super::super::settings::TEXT_BYTES_MAX;
 use super::super::sync::Sync;
 use super::{Coordinator, step};
 use crate::state_machine::{Phase, Token};
-use crate::time::Now;
 
 impl Coordinator {
     pub fn on_join(&mut self, now: Now, mut join: Join, token: Token) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{ProducerId, TopicId};
+use varve_protocol::vocabulary::{Now, ProducerId, TopicId};
 
 use super::super::commit::Commit;
 use super::super::effect::{Effect, GroupEvent, Response};
@@ -16,7 +16,6 @@ use super::super::settings::TEXT_BYTES_MAX;
 use super::removal::tombstone;
 use super::{Coordinator, step};
 use crate::state_machine::Token;
-use crate::time::Now;
 
 impl Coordinator {
     /// OffsetCommit: one error code for all positions.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::vocabulary::Now;
 
 use super::super::effect::{Effect, Response};
 use super::super::group::{Group, State, StateName};
@@ -11,7 +12,6 @@ use super::super::pending::Pending;
 use super::super::records::CoordinatorRecord;
 use super::{Coordinator, step};
 use crate::state_machine::Token;
-use crate::time::Now;
 
 impl Coordinator {
     /// DeleteGroups, for one group.

@@ -9,7 +9,7 @@
 //! The state changes only when the log has accepted a batch.
 
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::ProducerId;
+use varve_protocol::vocabulary::{Now, ProducerId};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_storage::TransactionCheck;
 
@@ -23,7 +23,6 @@ use super::positions::commit_append;
 use super::{Coordinator, step};
 use crate::marker::TransactionMarker;
 use crate::state_machine::{Token, VerifiedTransaction};
-use crate::time::Now;
 
 impl Coordinator {
     /// TxnOffsetCommit: one error code for all offsets. See [`VerifiedTransaction`] for

@@ -12,12 +12,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::prelude::*;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{Offset, TimestampMs, TopicId};
+use varve_protocol::vocabulary::{MonotonicMs, Now, Offset, TimestampMs, TopicId};
 
 use super::log::{append_id, replay};
 use crate::groups::{
     AppendId, Commit, CommitOffset, Coordinator, Effect, GroupSettings, Heartbeat, Join,
-    JoinResponse, LeavingMember, Millis, Now, Protocol, Response, StateName, Sync, Token,
+    JoinResponse, LeavingMember, Protocol, Response, StateName, Sync, Token,
 };
 use crate::state_machine::StateMachine;
 
@@ -146,7 +146,7 @@ impl GroupModel {
     }
 
     fn now(&self) -> Now {
-        Now { monotonic: Millis(self.now_ms), wall: TimestampMs(self.now_ms) }
+        Now { monotonic: MonotonicMs(self.now_ms), wall: TimestampMs(self.now_ms) }
     }
 
     fn ask(&mut self, what: Asked) -> Token {

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId};
+use varve_protocol::vocabulary::{
+    MonotonicMs, Now, Offset, ProducerEpoch, ProducerId, TimestampMs, TopicId,
+};
 
 use super::log::{append_id, replay};
 use crate::TransactionMarker;
@@ -14,7 +16,7 @@ use crate::groups::records::CoordinatorRecord;
 use crate::groups::tests::VERIFIED;
 use crate::groups::{
     AppendId, Commit, CommitOffset, Coordinator, Effect, GroupEvent, GroupSettings, Heartbeat,
-    Join, LeavingMember, Millis, Now, Protocol, Response, Sync, Token, TransactionalCommit,
+    Join, LeavingMember, Protocol, Response, Sync, Token, TransactionalCommit,
 };
 use crate::state_machine::StateMachine;
 
@@ -115,7 +117,7 @@ impl Script {
     }
 
     fn now(&self) -> Now {
-        Now { monotonic: Millis(self.now_ms), wall: TimestampMs(self.now_ms + WALL_OFFSET_MS) }
+        Now { monotonic: MonotonicMs(self.now_ms), wall: TimestampMs(self.now_ms + WALL_OFFSET_MS) }
     }
 
     fn token(&mut self) -> Token {

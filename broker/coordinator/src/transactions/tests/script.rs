@@ -19,10 +19,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{LeaderEpoch, ProducerEpoch, ProducerId, TimestampMs};
+use varve_protocol::vocabulary::{
+    LeaderEpoch, MonotonicMs, Now, ProducerEpoch, ProducerId, TimestampMs,
+};
 
 use crate::state_machine::{AppendId, LogRecord, LogReplay, StateMachine, Token};
-use crate::time::{Millis, Now};
 use crate::transactions::event::{MarkerWork, TransactionEvent, TransactionalId};
 use crate::transactions::machine::{Effect, TransactionMachine};
 use crate::transactions::producer_identity::ProducerIdentity;
@@ -87,7 +88,7 @@ impl Script {
     }
 
     fn now(&self) -> Now {
-        Now { monotonic: Millis(self.now_ms), wall: TimestampMs(self.now_ms + WALL_OFFSET_MS) }
+        Now { monotonic: MonotonicMs(self.now_ms), wall: TimestampMs(self.now_ms + WALL_OFFSET_MS) }
     }
 
     /// Another election of this broker. Appends that are not durable are lost.

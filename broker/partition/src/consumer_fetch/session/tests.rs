@@ -1,6 +1,7 @@
 //! Sequences of requests and their expected responses.
 
 use bytes::Bytes;
+use varve_protocol::vocabulary::{MonotonicMs, Offset};
 use varve_protocol::wire::RecordSet;
 
 use super::*;
@@ -12,7 +13,7 @@ fn key(partition: i32) -> PartitionKey {
 
 fn requested(fetch_offset: i64) -> RequestedPartition {
     RequestedPartition {
-        fetch_offset,
+        fetch_offset: Offset(fetch_offset),
         bytes_max: 1,
         current_leader_epoch: -1,
         last_fetched_epoch: -1,
@@ -101,7 +102,7 @@ impl TestCache {
                 .collect(),
             forgotten: forgotten.iter().map(|partition| key(*partition)).collect(),
         };
-        let (session, partitions) = self.cache.resolve(request, self.now_ms)?;
+        let (session, partitions) = self.cache.resolve(request, MonotonicMs(self.now_ms))?;
         self.read.clear();
         let results = partitions.into_iter().map(|marked| {
             let data = self.read(&session, &marked);
@@ -113,7 +114,7 @@ impl TestCache {
             *next_id += 1;
             *next_id
         };
-        let (id, changed) = self.cache.finish(session, results, self.now_ms, draw);
+        let (id, changed) = self.cache.finish(session, results, MonotonicMs(self.now_ms), draw);
         Ok((id, changed.into_iter().map(|(key, _)| key.partition).collect()))
     }
 }
@@ -190,14 +191,14 @@ fn a_change_during_a_fetch_is_not_lost() {
         forgotten: Vec::new(),
     };
     let requested = vec![(key(0), requested(0))];
-    let (session, marked) = world.cache.resolve(request(1, requested), 0).unwrap();
+    let (session, marked) = world.cache.resolve(request(1, requested), MonotonicMs(0)).unwrap();
     let data = world.read(&session, &marked[0]);
     world.advance(0, 5);
-    world.cache.finish(session, vec![(marked[0].clone(), data)], 0, || 0);
+    world.cache.finish(session, vec![(marked[0].clone(), data)], MonotonicMs(0), || 0);
     assert_eq!(world.fetch(1, 2, &[], &[]), Ok((1, vec![0])));
     assert_eq!(world.fetch(1, 3, &[(0, 5)], &[]), Ok((1, vec![])));
     // The connection breaks while a request waits.
-    let (session, marked) = world.cache.resolve(request(4, Vec::new()), 0).unwrap();
+    let (session, marked) = world.cache.resolve(request(4, Vec::new()), MonotonicMs(0)).unwrap();
     world.advance(1, 5);
     assert_eq!((marked.len(), session.take_changed().len()), (0, 1));
     // Until the broker notices this, a request on another connection could miss the change.
@@ -243,7 +244,7 @@ fn ids_and_epochs_are_checked() {
         partitions: Vec::new(),
         forgotten: Vec::new(),
     };
-    let rejected = world.cache.resolve(by_id, 0).map(|_| ());
+    let rejected = world.cache.resolve(by_id, MonotonicMs(0)).map(|_| ());
     assert_eq!(rejected, Err(ErrorCode::FetchSessionTopicIdError));
 }
 

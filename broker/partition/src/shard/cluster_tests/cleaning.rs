@@ -1,6 +1,7 @@
 //! Replicas agree on what retention and compaction have deleted.
 
 use varve_protocol::records::{Batches, DecompressLimits};
+use varve_protocol::vocabulary::{MonotonicMs, Now, Offset, TimestampMs};
 use varve_storage::config::CleanupPolicy;
 use varve_storage::{Disk, DiskFile, OpenMode, list_set_aside};
 
@@ -30,7 +31,7 @@ fn maintain(cluster: &mut ShardCluster, id: i32, ahead_ms: i64, is_trusted: bool
     for _ in 0..3 {
         cluster.now_ms += 10_000;
         let wall = TimestampMs(1_000 + cluster.now_ms + ahead_ms);
-        let now = Now { wall, monotonic_ms: cluster.now_ms };
+        let now = Now { wall, monotonic: MonotonicMs(cluster.now_ms) };
         let node = cluster.node(id);
         node.core.set_clock_trusted(is_trusted, now);
         let mut jobs = node.core.poll_maintenance(now);
@@ -58,7 +59,8 @@ fn put(cluster: &mut ShardCluster, key: &str, value: Option<&str>, followers: &[
     let batch = validate_batch(builder.build().unwrap(), &ValidationLimits::default()).unwrap();
     let items = vec![AppendItem { partition: TIP, batch, epoch: None, transaction: None }];
     let (origin, acks, now_ms) = (AppendOrigin::Leader, Acks::Leader, cluster.now_ms);
-    let command = Command::Append { items, origin, acks, deadline_ms: now_ms, response: NOBODY };
+    let command =
+        Command::Append { items, origin, acks, deadline: MonotonicMs(now_ms), response: NOBODY };
     cluster.node(cluster.leader).command(command, now_ms);
     replicate(cluster, followers);
 }

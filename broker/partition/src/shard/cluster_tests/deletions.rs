@@ -1,5 +1,7 @@
 //! Logs whose start advances.
 
+use varve_protocol::vocabulary::{MonotonicMs, Offset};
+
 use super::*;
 
 /// DeleteRecords moves the log start into a batch while a follower is offline. The follower's log
@@ -15,16 +17,25 @@ fn a_log_is_fetched_anew_from_within_a_batch() {
     let batch = batch_of(&["a", "b", "c", "d", "e"]);
     let items = vec![AppendItem { partition: TIP, batch, epoch: None, transaction: None }];
     let origin = AppendOrigin::Leader;
-    let command =
-        Command::Append { items, origin, acks: Acks::Leader, deadline_ms: 10_000, response: 8 };
+    let command = Command::Append {
+        items,
+        origin,
+        acks: Acks::Leader,
+        deadline: MonotonicMs(10_000),
+        response: 8,
+    };
     cluster.node(1).command(command, now_ms);
     cluster.node(1).commit();
     cluster.catch_up(2);
     assert_eq!(cluster.node(1).core.high_watermark(&TIP), Some(Offset(6)));
     // Offset 3 is the third record of a batch of five.
     let before = Some(Offset(3));
-    let command =
-        Command::DeleteRecords { partition: TIP, before, deadline_ms: 10_000, response: NOBODY };
+    let command = Command::DeleteRecords {
+        partition: TIP,
+        before,
+        deadline: MonotonicMs(10_000),
+        response: NOBODY,
+    };
     cluster.node(1).command(command, now_ms);
     cluster.fetch(3);
     assert_eq!(cluster.node(3).position.unwrap().fetch_offset, Offset(3), "it was out of range");
@@ -53,7 +64,7 @@ fn a_deletion_waits_for_the_replicas_in_sync() {
     let delete = |before, response, deadline_ms| Command::DeleteRecords {
         partition: TIP,
         before: Some(Offset(before)),
-        deadline_ms,
+        deadline: MonotonicMs(deadline_ms),
         response,
     };
     let now_ms = cluster.now_ms;
@@ -92,8 +103,12 @@ fn a_follower_on_a_full_disk_deletes_once_there_is_space() {
     cluster.produce(1, 9, Acks::Leader, &"large ".repeat(5_000));
     let now_ms = cluster.now_ms;
     let before = Some(Offset(1));
-    let command =
-        Command::DeleteRecords { partition: TIP, before, deadline_ms: 10_000, response: 10 };
+    let command = Command::DeleteRecords {
+        partition: TIP,
+        before,
+        deadline: MonotonicMs(10_000),
+        response: 10,
+    };
     cluster.node(1).command(command, now_ms);
     cluster.output(1);
     cluster.output(2);

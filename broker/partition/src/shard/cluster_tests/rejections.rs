@@ -1,6 +1,6 @@
 //! Batches that follow a rejected one of the same idempotent producer.
 
-use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
+use varve_protocol::vocabulary::{MonotonicMs, ProducerEpoch, ProducerId};
 
 use super::*;
 
@@ -21,8 +21,8 @@ impl ShardCluster {
         let batch = validate_batch(builder.build().unwrap(), &limits).unwrap();
         let items = vec![AppendItem { partition: TIP, batch, epoch: None, transaction: None }];
         let (origin, now_ms) = (AppendOrigin::Leader, self.now_ms);
-        let deadline_ms = now_ms + 10_000;
-        let command = Command::Append { items, origin, acks, deadline_ms, response: 7 };
+        let deadline = MonotonicMs(now_ms + 10_000);
+        let command = Command::Append { items, origin, acks, deadline, response: 7 };
         self.node(at).command(command, now_ms);
         self.output(at)
     }

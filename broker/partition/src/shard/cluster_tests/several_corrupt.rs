@@ -1,5 +1,6 @@
 //! All replicas are corrupt at once, in random places. Each batch is intact on at least one of them.
 
+use varve_protocol::vocabulary::{MonotonicMs, Now, Offset, TimestampMs};
 use varve_storage::{Disk, DiskFile, OpenMode};
 
 use super::*;
@@ -77,7 +78,7 @@ impl Cluster {
         let mut disks = BTreeMap::new();
         for (id, mut node) in std::mem::take(&mut self.cluster.nodes) {
             for round in 1..=3 {
-                let now = Now { wall: TimestampMs(2_000), monotonic_ms: round * 20_000 };
+                let now = Now { wall: TimestampMs(2_000), monotonic: MonotonicMs(round * 20_000) };
                 for job in node.core.poll_maintenance(now) {
                     node.core.on_maintained(job.run(), now).unwrap();
                 }

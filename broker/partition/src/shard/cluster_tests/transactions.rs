@@ -1,7 +1,7 @@
 //! The last stable offset of leaders and followers.
 
 use varve_protocol::records::EndTransactionMarker;
-use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
+use varve_protocol::vocabulary::{MonotonicMs, ProducerEpoch, ProducerId};
 use varve_storage::{AbortedTransaction, TransactionCheck};
 
 use super::*;
@@ -43,9 +43,9 @@ impl ShardCluster {
         let batch = validate_batch(bytes, &limits).unwrap();
         let items = vec![AppendItem { partition: TIP, batch, epoch: None, transaction }];
         let (leader, now_ms) = (self.leader, self.now_ms);
-        let deadline_ms = now_ms + 10_000;
+        let deadline = MonotonicMs(now_ms + 10_000);
         let command =
-            Command::Append { items, origin, acks: Acks::Leader, deadline_ms, response: NOBODY };
+            Command::Append { items, origin, acks: Acks::Leader, deadline, response: NOBODY };
         self.node(leader).command(command, now_ms);
         self.node(leader).commit();
     }
@@ -111,8 +111,8 @@ fn records_of_an_open_transaction_can_be_deleted() {
         assert_eq!(cluster.stable(1), (1, 2));
         cluster.output(1);
         let now_ms = cluster.now_ms;
-        let deadline_ms = now_ms + 10_000;
-        let command = Command::DeleteRecords { partition: TIP, before, deadline_ms, response: 9 };
+        let deadline = MonotonicMs(now_ms + 10_000);
+        let command = Command::DeleteRecords { partition: TIP, before, deadline, response: 9 };
         cluster.node(1).command(command, now_ms);
         assert_eq!(cluster.output(1), "9:start=2");
         assert_eq!(cluster.stable(1), (2, 2));

@@ -11,11 +11,11 @@
 //! A log can still be older than the cleaned end, for example one from a backup. Such a follower
 //! detects this from the leader's response, and copies the log again.
 
-use varve_protocol::vocabulary::{BrokerId, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, Now, Offset, TopicIdPartition};
 use varve_replication::FollowerReplica;
 use varve_storage::{Disk, Doubt, Log, SetAsideReason};
 
-use super::{Now, ShardCore};
+use super::ShardCore;
 use crate::shard::command::Effect;
 use crate::shard::partition::Partition;
 use crate::shard::replica::ReplicaAppendError;

@@ -1,7 +1,7 @@
 //! DeleteRecords: the leader advances its log start, and responds once all in-sync replicas have
 //! done the same. So no later leader returns deleted records.
 
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{LeaderEpoch, MonotonicMs, Offset, TopicIdPartition};
 use varve_replication::LeaderReplica;
 use varve_storage::Disk;
 
@@ -14,7 +14,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         &mut self,
         tp: &TopicIdPartition,
         before: Option<Offset>,
-        deadline_ms: i64,
+        deadline: MonotonicMs,
         response: A,
     ) {
         match self.delete_records(tp, before) {
@@ -22,7 +22,7 @@ impl<D: Disk, A> ShardCore<D, A> {
                 let partition = *tp;
                 self.effects.push(Effect::LogStartAdvanced { partition });
                 let deletion =
-                    PendingDeletion { partition, leader_epoch, log_start, deadline_ms, response };
+                    PendingDeletion { partition, leader_epoch, log_start, deadline, response };
                 self.deletions.push(deletion);
             }
             Err(error) => self.respond(response, Outcome::RecordsDeleted(Err(error))),
@@ -51,10 +51,10 @@ impl<D: Disk, A> ShardCore<D, A> {
 
     /// Responds to the deletions that all in-sync replicas have applied, that can no longer
     /// succeed, or whose deadline has passed.
-    pub(super) fn settle_deletions(&mut self, now_ms: i64) {
+    pub(super) fn settle_deletions(&mut self, now: MonotonicMs) {
         let mut at = 0;
         while let Some(deletion) = self.deletions.get(at) {
-            match self.verdict(deletion, now_ms) {
+            match self.verdict(deletion, now) {
                 Some(result) => {
                     let response = self.deletions.swap_remove(at).response;
                     self.respond(response, Outcome::RecordsDeleted(result));
@@ -68,7 +68,7 @@ impl<D: Disk, A> ShardCore<D, A> {
     fn verdict(
         &self,
         deletion: &PendingDeletion<A>,
-        now_ms: i64,
+        now: MonotonicMs,
     ) -> Option<Result<Offset, DeleteRecordsError>> {
         let Some(partition) = self.partitions.get(&deletion.partition) else {
             return Some(Err(DeleteRecordsError::UnknownPartition));
@@ -78,6 +78,6 @@ impl<D: Disk, A> ShardCore<D, A> {
         if leader.is_log_start_replicated(deletion.log_start) {
             return Some(Ok(leader.positions().log_start));
         }
-        (now_ms >= deletion.deadline_ms).then_some(Err(DeleteRecordsError::TimedOut))
+        (now >= deletion.deadline).then_some(Err(DeleteRecordsError::TimedOut))
     }
 }

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use varve_protocol::vocabulary::{Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
 use varve_replication::{Divergence, LogReport, choose_divergence};
 use varve_storage::{Disk, Doubt, LogSetError, SetAsideReason};
 
+use super::ShardCore;
 use super::truncation::truncate;
-use super::{Now, ShardCore};
 use crate::shard::command::Effect;
 use crate::shard::partition::{Partition, StoredLog};
 use crate::shard::replica::{ProposedIsr, ReplicaAppendError};
@@ -41,7 +41,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             end: log.first_unreadable(partition.high_watermark()).unwrap_or(log.log_end()),
             doubt: log.doubt(),
         };
-        partition.candidacy.report(&stored, now.monotonic_ms)
+        partition.candidacy.report(&stored, now.monotonic)
     }
 
     /// An eligible replica had all committed records. If it lacks some, its disk is an old copy.

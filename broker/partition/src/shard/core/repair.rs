@@ -10,12 +10,12 @@
 
 use std::collections::BTreeSet;
 
-use varve_protocol::vocabulary::{Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
 use varve_storage::{Corruption, Disk};
 
+use super::ShardCore;
 use super::cleaning::accepts_copies;
 use super::position::fetch_position;
-use super::{Now, ShardCore};
 use crate::shard::command::Effect;
 use crate::shard::replica::{Fetched, ProposedIsr};
 
@@ -64,7 +64,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             let mut sources = partition.replicas().to_vec();
             sources.retain(|id| *id != self.settings.broker);
             let repair = partition.repair.get_or_insert_default();
-            repair.on_tick(&log.wanted_copies(), &sources, now.monotonic_ms);
+            repair.on_tick(&log.wanted_copies(), &sources, now.monotonic);
         } else if partition.repair.take().is_some() {
             tracing::warn!(partition = %tp, "repaired corrupt records, or removed their range");
             self.effects.push(Effect::CorruptionRepaired);
@@ -98,7 +98,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         }
         let is_usable = is_accepted
             && matches!(&it, Fetched::Records { records, .. } if log.add_copies(offset, records));
-        repair.on_response(is_usable, now.monotonic_ms);
+        repair.on_response(is_usable, now.monotonic);
         self.update_fetcher(tp);
     }
 
@@ -127,7 +127,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             && (view.isr.len() > 1 || leader.isr().is_pending())
         {
             // A leader has one proposal at a time.
-            leader.leave_isr(now.monotonic_ms);
+            leader.leave_isr(now.monotonic);
             self.advance(tp);
         } else {
             self.effects.push(Effect::ProposeIsr(ProposedIsr {

@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use varve_protocol::records::{BatchError, BatchHeader};
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    BrokerEpoch, BrokerId, LeaderEpoch, Now, Offset, TopicIdPartition,
+};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_replication::{
     FollowerFetch, FollowerReplica, FollowerStep, LeaderReplica, LeaderResponse,
@@ -10,9 +12,9 @@ use varve_replication::{
 };
 use varve_storage::{AppendBatchesError, Disk, Log, LogSetError, TruncateError};
 
+use super::ShardCore;
 use super::position::fetch_position;
 use super::truncation::truncate;
-use super::{Now, ShardCore};
 use crate::shard::command::{Effect, FollowerLag, Outcome, ProduceError};
 use crate::shard::partition::Partition;
 use crate::shard::replica::{
@@ -39,7 +41,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let was_fetching = partition.is_fetching();
         // With write caching, the log's durable end may be ahead of the one that the replica knows.
         partition.on_durable(log.durable_end());
-        let change = partition.on_role(role, now.monotonic_ms);
+        let change = partition.on_role(role, now.monotonic);
         match change {
             RoleChange::Stale => return Ok(()),
             RoleChange::Unchanged | RoleChange::NoLeader => {}
@@ -280,7 +282,7 @@ impl<D: Disk, A> ShardCore<D, A> {
                 continue;
             }
             let fetch = FollowerFetch { follower, broker_epoch, log_end, durable_end, log_start };
-            if let Err(error) = leader.on_fetch(fetch, now.monotonic_ms) {
+            if let Err(error) = leader.on_fetch(fetch, now.monotonic) {
                 tracing::warn!(partition = %tp, %follower, %error, "rejected follower progress");
             }
             leader.on_compacted(follower, compacted_end);
@@ -324,7 +326,7 @@ impl<D: Disk, A> ShardCore<D, A> {
                 // The controller rejected an older proposal. The current one is still pending, and
                 // the replicas that it adds may still be committed.
                 IsrResult::Rejected if asked != leader.isr().partition_epoch() => {}
-                IsrResult::Rejected => leader.on_isr_rejected(now.monotonic_ms),
+                IsrResult::Rejected => leader.on_isr_rejected(now.monotonic),
                 IsrResult::Stale => {}
             }
             self.advance(&tp);
@@ -338,7 +340,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         for tp in unsettled {
             let partition = self.partitions.get_mut(tp);
             let partition = partition.filter(|partition| partition.has_followers());
-            if partition.is_some_and(|partition| partition.on_tick(now.monotonic_ms)) {
+            if partition.is_some_and(|partition| partition.on_tick(now.monotonic)) {
                 self.advance(tp);
             }
         }

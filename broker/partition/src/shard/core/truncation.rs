@@ -1,9 +1,8 @@
 //! Truncates the logs of followers, and updates the positions of their replicas.
 
-use varve_protocol::vocabulary::Offset;
+use varve_protocol::vocabulary::{Now, Offset};
 use varve_storage::{Disk, Log, TruncateError};
 
-use super::Now;
 use crate::shard::partition::Partition;
 
 pub(super) fn truncate<D: Disk>(

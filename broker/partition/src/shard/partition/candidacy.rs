@@ -1,6 +1,6 @@
 //! What a replica reports for elections without an in-sync replica (`varve_replication::evidence`).
 
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, MonotonicMs, Offset};
 use varve_replication::{LogEnd, LogReport, LogState, Recovery};
 use varve_storage::{Doubt, EpochStart};
 
@@ -20,7 +20,7 @@ pub(crate) struct Candidacy {
     is_ahead: bool,
     recovery: Option<Recovery>,
     /// Since when the partition has had no leader while this replica is not in the ISR.
-    leaderless_since_ms: Option<i64>,
+    leaderless_since: Option<MonotonicMs>,
 }
 
 /// The state of a log on the disk.
@@ -44,12 +44,12 @@ impl Candidacy {
             newest_epoch,
             is_ahead: false,
             recovery: None,
-            leaderless_since_ms: None,
+            leaderless_since: None,
         }
     }
 
     /// The state after new metadata.
-    pub(super) fn with_role(self, role: &PartitionRole, now_ms: i64) -> Self {
+    pub(super) fn with_role(self, role: &PartitionRole, now: MonotonicMs) -> Self {
         let is_in_sync = role.isr.contains(&self.broker);
         let is_leaderless = role.leader.is_none() && !is_in_sync;
         Self {
@@ -60,7 +60,7 @@ impl Candidacy {
             is_in_sync,
             is_eligible: role.elr.contains(&self.broker),
             recovery: role.recovery,
-            leaderless_since_ms: is_leaderless.then(|| self.leaderless_since_ms.unwrap_or(now_ms)),
+            leaderless_since: is_leaderless.then(|| self.leaderless_since.unwrap_or(now)),
         }
     }
 
@@ -80,7 +80,7 @@ impl Candidacy {
     /// that is too low.
     pub(crate) fn is_election_due(&self) -> bool {
         self.is_ahead
-            || self.leaderless_since_ms.is_some()
+            || self.leaderless_since.is_some()
             || (!self.is_in_sync && self.undecided().is_some())
     }
 
@@ -102,8 +102,8 @@ impl Candidacy {
 
     /// The report for the controller: if the partition has no leader, or if this replica missed the
     /// election and has a better log.
-    pub(crate) fn report(&self, log: &StoredLog, now_ms: i64) -> Option<LogReport> {
-        let waited_ms = self.leaderless_since_ms.map_or(0, |since_ms| now_ms - since_ms);
+    pub(crate) fn report(&self, log: &StoredLog, now: MonotonicMs) -> Option<LogReport> {
+        let waited_ms = self.leaderless_since.map_or(0, |since| now - since);
         let report = LogReport {
             end: self.end_of(log),
             state: self.state(log.doubt),
@@ -112,7 +112,7 @@ impl Candidacy {
         };
         let elected = self.recovery.and_then(|recovery| recovery.log_end);
         let is_better = !self.is_in_sync && elected.is_some_and(|end| report.end.is_after(end));
-        (self.leaderless_since_ms.is_some() || is_better || self.is_ahead).then_some(report)
+        (self.leaderless_since.is_some() || is_better || self.is_ahead).then_some(report)
     }
 
     /// The end by which an election ranks the log. Nothing was committed since an undecided

@@ -10,7 +10,7 @@ mod rejections;
 mod repair;
 mod waiting;
 
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, MonotonicMs, Offset};
 use varve_replication::{
     AckRule, Assignment, Durability, Effect, FollowerReplica, IsrProposal, LeaderReplica,
     Positions, Replica, ReplicaSettings, Role, RoleChange,
@@ -94,11 +94,11 @@ impl Partition {
     }
 
     /// Applies the role that the metadata assigns.
-    pub(crate) fn on_role(&mut self, role: PartitionRole, now_ms: i64) -> RoleChange {
+    pub(crate) fn on_role(&mut self, role: PartitionRole, now: MonotonicMs) -> RoleChange {
         let (leader, isr) = (role.leader, role.isr.clone());
         let replicas = role.replicas.iter().map(|replica| replica.id).collect();
-        let candidacy = self.candidacy.with_role(&role, now_ms);
-        let change = self.replica.on_assignment(assignment(role), now_ms);
+        let candidacy = self.candidacy.with_role(&role, now);
+        let change = self.replica.on_assignment(assignment(role), now);
         if change != RoleChange::Stale {
             (self.leader, self.isr, self.replicas) = (leader, isr, replicas);
             self.candidacy = candidacy;
@@ -198,8 +198,8 @@ impl Partition {
 
     /// Advances the clock. Returns whether this broker leads the partition and has effects to
     /// perform.
-    pub(crate) fn on_tick(&mut self, now_ms: i64) -> bool {
-        self.replica.on_tick(now_ms);
+    pub(crate) fn on_tick(&mut self, now: MonotonicMs) -> bool {
+        self.replica.on_tick(now);
         self.replica.leader_mut().is_some_and(|leader| leader.has_effects())
     }
 

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use varve_protocol::records::BatchHeader;
+use varve_protocol::vocabulary::MonotonicMs;
 use varve_storage::AppendError;
 
 use crate::shard::ProduceError;
@@ -37,19 +38,23 @@ struct Rejection {
     last: i32,
     /// Why the batch at `first` was rejected.
     error: ProduceError,
-    rejected_ms: i64,
+    rejected_at: MonotonicMs,
 }
 
 impl Rejections {
     /// The error for a batch that follows a rejected one.
-    pub(crate) fn error_for(&self, header: &BatchHeader, now_ms: i64) -> Option<&ProduceError> {
+    pub(crate) fn error_for(
+        &self,
+        header: &BatchHeader,
+        now: MonotonicMs,
+    ) -> Option<&ProduceError> {
         if self.producers.is_empty() || !has_sequence(header) {
             return None;
         }
         let rejection = self.producers.get(&header.producer_id.0)?;
         let is_later = rejection.epoch == header.producer_epoch.0
             && is_after(header.base_sequence, rejection.first);
-        (is_later && !rejection.is_expired(now_ms)).then_some(&rejection.error)
+        (is_later && !rejection.is_expired(now)).then_some(&rejection.error)
     }
 
     /// A batch was rejected with a retriable error. `is_next` means that the log has all earlier
@@ -59,7 +64,7 @@ impl Rejections {
         header: &BatchHeader,
         is_next: bool,
         error: &ProduceError,
-        now_ms: i64,
+        now: MonotonicMs,
     ) {
         if !has_sequence(header) {
             return;
@@ -71,7 +76,7 @@ impl Rejections {
             if known.epoch > epoch {
                 return;
             }
-            if known.epoch == epoch && !known.is_expired(now_ms) {
+            if known.epoch == epoch && !known.is_expired(now) {
                 if is_after(known.last, last) {
                     last = known.last;
                 }
@@ -83,13 +88,13 @@ impl Rejections {
         } else if self.producers.len() >= PRODUCERS_MAX {
             self.remove_oldest();
         }
-        let rejection = Rejection { epoch, first, last, error: error.clone(), rejected_ms: now_ms };
+        let rejection = Rejection { epoch, first, last, error: error.clone(), rejected_at: now };
         self.producers.insert(producer, rejection);
     }
 
     /// A batch was appended, was a duplicate, or got an error that is not retriable. If later
     /// batches were rejected, the next one is now the lowest.
-    pub(crate) fn on_handled(&mut self, header: &BatchHeader, now_ms: i64) {
+    pub(crate) fn on_handled(&mut self, header: &BatchHeader, now: MonotonicMs) {
         if self.producers.is_empty() || !has_sequence(header) {
             return;
         }
@@ -103,14 +108,14 @@ impl Rejections {
         }
         if rejection.epoch == epoch && is_after(rejection.last, handled) {
             rejection.first = handled.wrapping_add(1) & i32::MAX;
-            rejection.rejected_ms = now_ms;
+            rejection.rejected_at = now;
             return;
         }
         self.producers.remove(&producer);
     }
 
     fn remove_oldest(&mut self) {
-        let oldest = self.producers.iter().min_by_key(|(_, rejection)| rejection.rejected_ms);
+        let oldest = self.producers.iter().min_by_key(|(_, rejection)| rejection.rejected_at);
         if let Some(producer) = oldest.map(|(producer, _)| *producer) {
             self.producers.remove(&producer);
         }
@@ -118,8 +123,8 @@ impl Rejections {
 }
 
 impl Rejection {
-    fn is_expired(&self, now_ms: i64) -> bool {
-        now_ms.saturating_sub(self.rejected_ms) >= EXPIRY_MS
+    fn is_expired(&self, now: MonotonicMs) -> bool {
+        now - self.rejected_at >= EXPIRY_MS
     }
 }
 
@@ -159,30 +164,30 @@ mod tests {
 
     fn rejected(sequence: i32) -> Rejections {
         let mut rejections = Rejections::default();
-        rejections.on_rejected(&header(7, 0, sequence), false, &ERROR, 0);
+        rejections.on_rejected(&header(7, 0, sequence), false, &ERROR, MonotonicMs(0));
         rejections
     }
 
     #[test]
     fn later_batches_are_rejected_until_the_earlier_ones_are_handled() {
         let mut rejections = rejected(5);
-        assert_eq!(rejections.error_for(&header(7, 0, 4), 1), None);
-        assert_eq!(rejections.error_for(&header(7, 0, 5), 1), None);
-        assert_eq!(rejections.error_for(&header(8, 0, 6), 1), None);
-        assert_eq!(rejections.error_for(&header(7, 0, 6), 1), Some(&ERROR));
-        rejections.on_rejected(&header(7, 0, 6), false, &ERROR, 1);
-        rejections.on_handled(&header(7, 0, 5), 2);
-        assert_eq!(rejections.error_for(&header(7, 0, 6), 2), None);
-        assert_eq!(rejections.error_for(&header(7, 0, 7), 2), Some(&ERROR));
-        rejections.on_handled(&header(7, 0, 6), 3);
+        assert_eq!(rejections.error_for(&header(7, 0, 4), MonotonicMs(1)), None);
+        assert_eq!(rejections.error_for(&header(7, 0, 5), MonotonicMs(1)), None);
+        assert_eq!(rejections.error_for(&header(8, 0, 6), MonotonicMs(1)), None);
+        assert_eq!(rejections.error_for(&header(7, 0, 6), MonotonicMs(1)), Some(&ERROR));
+        rejections.on_rejected(&header(7, 0, 6), false, &ERROR, MonotonicMs(1));
+        rejections.on_handled(&header(7, 0, 5), MonotonicMs(2));
+        assert_eq!(rejections.error_for(&header(7, 0, 6), MonotonicMs(2)), None);
+        assert_eq!(rejections.error_for(&header(7, 0, 7), MonotonicMs(2)), Some(&ERROR));
+        rejections.on_handled(&header(7, 0, 6), MonotonicMs(3));
         assert!(rejections.producers.is_empty());
     }
 
     #[test]
     fn a_new_epoch_forgets_the_rejection() {
         let mut rejections = rejected(5);
-        assert_eq!(rejections.error_for(&header(7, 1, 6), 1), None);
-        rejections.on_handled(&header(7, 1, 0), 1);
+        assert_eq!(rejections.error_for(&header(7, 1, 6), MonotonicMs(1)), None);
+        rejections.on_handled(&header(7, 1, 0), MonotonicMs(1));
         assert!(rejections.producers.is_empty());
     }
 
@@ -190,30 +195,33 @@ mod tests {
     fn a_rejection_expires() {
         let mut rejections = rejected(5);
         // Rejections of later batches do not extend the time.
-        rejections.on_rejected(&header(7, 0, 6), false, &ERROR, EXPIRY_MS - 1);
-        assert_eq!(rejections.error_for(&header(7, 0, 6), EXPIRY_MS - 1), Some(&ERROR));
-        assert_eq!(rejections.error_for(&header(7, 0, 6), EXPIRY_MS), None);
+        rejections.on_rejected(&header(7, 0, 6), false, &ERROR, MonotonicMs(EXPIRY_MS - 1));
+        assert_eq!(
+            rejections.error_for(&header(7, 0, 6), MonotonicMs(EXPIRY_MS - 1)),
+            Some(&ERROR)
+        );
+        assert_eq!(rejections.error_for(&header(7, 0, 6), MonotonicMs(EXPIRY_MS)), None);
     }
 
     #[test]
     fn sequences_wrap_around() {
         let mut rejections = rejected(i32::MAX);
-        assert_eq!(rejections.error_for(&header(7, 0, 0), 1), Some(&ERROR));
-        assert_eq!(rejections.error_for(&header(7, 0, i32::MAX - 1), 1), None);
-        rejections.on_rejected(&header(7, 0, 1), false, &ERROR, 1);
-        rejections.on_handled(&header(7, 0, i32::MAX), 1);
-        assert_eq!(rejections.error_for(&header(7, 0, 0), 1), None);
-        assert_eq!(rejections.error_for(&header(7, 0, 1), 1), Some(&ERROR));
+        assert_eq!(rejections.error_for(&header(7, 0, 0), MonotonicMs(1)), Some(&ERROR));
+        assert_eq!(rejections.error_for(&header(7, 0, i32::MAX - 1), MonotonicMs(1)), None);
+        rejections.on_rejected(&header(7, 0, 1), false, &ERROR, MonotonicMs(1));
+        rejections.on_handled(&header(7, 0, i32::MAX), MonotonicMs(1));
+        assert_eq!(rejections.error_for(&header(7, 0, 0), MonotonicMs(1)), None);
+        assert_eq!(rejections.error_for(&header(7, 0, 1), MonotonicMs(1)), Some(&ERROR));
     }
 
     #[test]
     fn the_oldest_rejection_is_forgotten_first() {
         let mut rejections = Rejections::default();
         for producer in 0..=PRODUCERS_MAX as i64 {
-            rejections.on_rejected(&header(producer, 0, 0), false, &ERROR, producer);
+            rejections.on_rejected(&header(producer, 0, 0), false, &ERROR, MonotonicMs(producer));
         }
         assert_eq!(rejections.producers.len(), PRODUCERS_MAX);
-        assert_eq!(rejections.error_for(&header(0, 0, 1), 1_000), None);
-        assert_eq!(rejections.error_for(&header(1, 0, 1), 1_000), Some(&ERROR));
+        assert_eq!(rejections.error_for(&header(0, 0, 1), MonotonicMs(1_000)), None);
+        assert_eq!(rejections.error_for(&header(1, 0, 1), MonotonicMs(1_000)), Some(&ERROR));
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use varve_protocol::vocabulary::{BrokerId, Offset};
+use varve_protocol::vocabulary::{BrokerId, MonotonicMs, Offset};
 
 /// The time for a response, and the backoff after a round without a usable one.
 const RETRY_MS: i64 = 2_000;
@@ -34,7 +34,7 @@ pub(crate) struct Repair {
     /// The rest of the round. The first request is in progress.
     round: VecDeque<CopyRequest>,
     /// The end of the request or the pause. `None` while idle.
-    deadline_ms: Option<i64>,
+    deadline: Option<MonotonicMs>,
     /// The last replica whose copies were usable. It is asked first.
     source: Option<BrokerId>,
 }
@@ -47,9 +47,9 @@ impl Repair {
 
     /// Advances the clock. The log waits for copies at `wanted`, and `sources` are the other
     /// replicas.
-    pub(crate) fn on_tick(&mut self, wanted: &[Offset], sources: &[BrokerId], now_ms: i64) {
+    pub(crate) fn on_tick(&mut self, wanted: &[Offset], sources: &[BrokerId], now: MonotonicMs) {
         let before = self.request();
-        let is_due = self.deadline_ms.is_none_or(|deadline_ms| now_ms >= deadline_ms);
+        let is_due = self.deadline.is_none_or(|deadline| now >= deadline);
         let silent = before.filter(|_| is_due).map(|request| request.source);
         self.round.retain(|CopyRequest { source, offset }| {
             wanted.contains(offset) && sources.contains(source) && Some(*source) != silent
@@ -61,17 +61,17 @@ impl Repair {
             self.round = sources.into_iter().flat_map(ask).collect();
         }
         if self.request() != before {
-            self.deadline_ms = Some(now_ms.saturating_add(RETRY_MS));
+            self.deadline = Some(now.after(RETRY_MS));
         }
     }
 
     /// The current request has got a response.
-    pub(crate) fn on_response(&mut self, is_usable: bool, now_ms: i64) {
+    pub(crate) fn on_response(&mut self, is_usable: bool, now: MonotonicMs) {
         let Some(request) = self.round.pop_front() else { return };
-        self.deadline_ms = Some(now_ms.saturating_add(RETRY_MS));
+        self.deadline = Some(now.after(RETRY_MS));
         if is_usable {
             self.round.clear();
-            (self.source, self.deadline_ms) = (Some(request.source), None);
+            (self.source, self.deadline) = (Some(request.source), None);
         }
     }
 }
@@ -88,14 +88,14 @@ mod tests {
         for line in script.lines() {
             let (input, expected) = line.split_once("->").unwrap();
             let words: Vec<_> = input.split_whitespace().collect();
-            let now_ms = words[0].parse().unwrap();
+            let now = MonotonicMs(words[0].parse().unwrap());
             match &words[1..] {
-                ["usable"] => repair.on_response(true, now_ms),
-                ["unusable"] => repair.on_response(false, now_ms),
+                ["usable"] => repair.on_response(true, now),
+                ["unusable"] => repair.on_response(false, now),
                 wanted => {
                     let wanted: Vec<_> =
                         wanted.iter().map(|it| Offset(it.parse().unwrap())).collect();
-                    repair.on_tick(&wanted, &[BrokerId(2), BrokerId(3)], now_ms);
+                    repair.on_tick(&wanted, &[BrokerId(2), BrokerId(3)], now);
                 }
             }
             let request = repair.request().map(|it| format!("{}@{}", it.source, it.offset));

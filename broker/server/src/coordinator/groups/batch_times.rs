@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 
-use varve_protocol::vocabulary::{Offset, TimestampMs, TopicIdPartition};
+use varve_protocol::vocabulary::{MonotonicMs, Offset, TimestampMs, TopicIdPartition};
 
 /// After this time, a timestamp is read again, because compaction may have removed the record.
 const REFRESH_MS: i64 = 600_000;
@@ -23,7 +23,7 @@ pub(super) struct BatchTimes {
 #[derive(Clone, Copy, Debug)]
 struct BatchTime {
     timestamp: TimestampMs,
-    read_ms: i64,
+    read_at: MonotonicMs,
 }
 
 impl BatchTimes {
@@ -36,14 +36,14 @@ impl BatchTimes {
     pub(super) fn find(
         &mut self,
         offset: PartitionOffset,
-        now_ms: i64,
+        now: MonotonicMs,
         read: impl FnOnce() -> Option<TimestampMs>,
     ) -> Option<TimestampMs> {
         let known = self.current.get(&offset).or_else(|| self.earlier.get(&offset)).copied();
-        let known = known.filter(|known| now_ms.saturating_sub(known.read_ms) < REFRESH_MS);
+        let known = known.filter(|known| now - known.read_at < REFRESH_MS);
         let found = match known {
             Some(known) => known,
-            None => BatchTime { timestamp: read()?, read_ms: now_ms },
+            None => BatchTime { timestamp: read()?, read_at: now },
         };
         self.current.insert(offset, found);
         Some(found.timestamp)
@@ -62,7 +62,7 @@ mod tests {
         let partition = TopicIdPartition { topic_id: TopicId(1), partition: PartitionIndex(0) };
         let mut read = Vec::new();
         for offset in offsets {
-            let found = times.find((partition, Offset(*offset)), now_ms, || {
+            let found = times.find((partition, Offset(*offset)), MonotonicMs(now_ms), || {
                 read.push(*offset);
                 Some(TimestampMs(offset * 10))
             });
@@ -84,7 +84,10 @@ mod tests {
     fn what_could_not_be_read_is_read_again() {
         let mut times = BatchTimes::default();
         let offset = (TopicIdPartition::default(), Offset(1));
-        assert_eq!(times.find(offset, 0, || None), None);
-        assert_eq!(times.find(offset, 0, || Some(TimestampMs(5))), Some(TimestampMs(5)));
+        assert_eq!(times.find(offset, MonotonicMs(0), || None), None);
+        assert_eq!(
+            times.find(offset, MonotonicMs(0), || Some(TimestampMs(5))),
+            Some(TimestampMs(5))
+        );
     }
 }

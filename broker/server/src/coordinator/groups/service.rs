@@ -5,15 +5,17 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use varve_config::BrokerConfig;
+use varve_coordinator::TransactionMarker;
 use varve_coordinator::groups::{
     Commit, Coordinator, GroupSettings, Join, JoinResponse, RebalanceCause, Response, StateName,
     Sync, SyncResponse, TEXT_BYTES_MAX, TransactionalCommit,
 };
-use varve_coordinator::{Millis, Now, TransactionMarker};
 use varve_metadata::MetadataImage;
 use varve_partition::shard::{PartitionHandle, Partitions};
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{
+    LeaderEpoch, Now, Offset, PartitionIndex, TopicId, TopicIdPartition,
+};
 use varve_runtime::clock;
 use varve_runtime::metrics::Metrics;
 use varve_storage::TransactionCheck;
@@ -271,7 +273,7 @@ impl GroupCoordinator {
                 .collect::<Vec<_>>()
         });
         let mut groups: Vec<GroupSnapshot> = groups.into_iter().flatten().flatten().collect();
-        let now = Now { monotonic: Millis(clock::monotonic_ms()), wall: clock::wall() };
+        let now = clock::both();
         // Not locked while it is used. A snapshot that is taken at the same time reads by itself.
         let mut batch_times = std::mem::take(&mut *self.batch_times.lock()).next_snapshot();
         for offset in groups.iter_mut().flat_map(|group| &mut group.offsets) {
@@ -323,7 +325,7 @@ fn age_ms(
     batch_times: &mut BatchTimes,
 ) -> Option<u64> {
     let read = || handle.reader().batch_timestamp(offset).ok().flatten();
-    let timestamp = batch_times.find((handle.partition(), offset), now.monotonic.0, read)?;
+    let timestamp = batch_times.find((handle.partition(), offset), now.monotonic, read)?;
     Some(u64::try_from(now.wall.0 - timestamp.0).unwrap_or(0))
 }
 

@@ -5,10 +5,10 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use varve_coordinator::{
-    AppendId, Effect, LogRecord, LogReplay, Millis, Now, Phase, StateMachine, Timers, Token,
+    AppendId, Effect, LogRecord, LogReplay, Phase, StateMachine, Timers, Token,
 };
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::TopicId;
+use varve_protocol::vocabulary::{MonotonicMs, Now, TopicId};
 
 /// The total after an addition, or why it failed.
 pub(super) type Total = Result<i64, ErrorCode>;
@@ -110,7 +110,7 @@ impl StateMachine for Counter {
         self.effects.extend(token.map(|token| Effect::Response { token, response }));
     }
 
-    fn next_deadline(&self) -> Option<Millis> {
+    fn next_deadline(&self) -> Option<MonotonicMs> {
         self.timers.next()
     }
 

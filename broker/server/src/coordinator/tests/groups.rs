@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use varve_coordinator::groups::{
-    AppendId, Commit, CommitOffset, Coordinator, Effect, GroupSettings, Join, Millis, Now,
-    Protocol, Response, StateName, Sync, Token, TransactionalCommit,
+    AppendId, Commit, CommitOffset, Coordinator, Effect, GroupSettings, Join, Protocol, Response,
+    StateName, Sync, Token, TransactionalCommit,
 };
 use varve_coordinator::{LogAppend, Operation, StateMachine, TransactionMarker};
 use varve_partition::shard::{
@@ -18,8 +18,8 @@ use varve_partition::shard::{
 };
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
-    Acks, BrokerId, LeaderEpoch, PartitionIndex, ProducerEpoch, ProducerId, TimestampMs, TopicId,
-    TopicIdPartition,
+    Acks, BrokerId, LeaderEpoch, MonotonicMs, Now, Offset, PartitionIndex, ProducerEpoch,
+    ProducerId, TimestampMs, TopicId, TopicIdPartition,
 };
 use varve_storage::config::{CleanupPolicy, LogConfig, ShardId, ShardOptions};
 use varve_storage::{LogShard, SimDisk, TransactionCheck};
@@ -134,7 +134,7 @@ impl GroupsOnDisk {
     }
 
     fn now(&self) -> Now {
-        Now { monotonic: Millis(self.now_ms), wall: TimestampMs(self.now_ms) }
+        Now { monotonic: MonotonicMs(self.now_ms), wall: TimestampMs(self.now_ms) }
     }
 
     fn ask(&mut self, what: Asked) -> Token {
@@ -301,7 +301,7 @@ impl GroupsOnDisk {
             items,
             origin: batch.origin(),
             acks: Acks::All,
-            deadline_ms: i64::MAX,
+            deadline: MonotonicMs::MAX,
             response: batch.ids(),
         };
         self.shard.on_command(command, at(self.now_ms));
@@ -424,8 +424,8 @@ impl GroupsOnDisk {
     }
 }
 
-fn at(now_ms: i64) -> shard::Now {
-    shard::Now { wall: TimestampMs(now_ms), monotonic_ms: now_ms }
+fn at(now_ms: i64) -> Now {
+    Now { wall: TimestampMs(now_ms), monotonic: MonotonicMs(now_ms) }
 }
 
 fn commit_request(group: u64, offset: i64) -> Commit {
@@ -438,7 +438,7 @@ fn commit_request(group: u64, offset: i64) -> Commit {
             topic: "t".to_owned(),
             topic_id: TopicId(1),
             partition: 0,
-            offset,
+            offset: Offset(offset),
             leader_epoch: -1,
             metadata: "x".repeat(usize::try_from(offset % 300).unwrap()),
         }],

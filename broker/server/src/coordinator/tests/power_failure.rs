@@ -1,13 +1,14 @@
 //! A counter on a simulated disk: only durable additions are acknowledged, and the next coordinator
 //! loads exactly these.
 
-use varve_coordinator::{AppendId, CoordinatorCore, Millis, Now, Output};
+use varve_coordinator::{AppendId, CoordinatorCore, Output};
 use varve_partition::shard::{
-    self, AppendItem, Command, CoreSettings, Effect, NewLog, Outcome, PartitionRole, ShardCore,
+    AppendItem, Command, CoreSettings, Effect, NewLog, Outcome, PartitionRole, ShardCore,
 };
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
-    Acks, BrokerId, LeaderEpoch, PartitionIndex, TimestampMs, TopicId, TopicIdPartition,
+    Acks, BrokerId, LeaderEpoch, MonotonicMs, Now, PartitionIndex, TimestampMs, TopicId,
+    TopicIdPartition,
 };
 use varve_storage::config::{ShardId, ShardOptions};
 use varve_storage::{AppendOrigin, LogConfig, LogShard, SimDisk};
@@ -17,8 +18,7 @@ use crate::coordinator::load;
 
 const PARTITION: TopicIdPartition =
     TopicIdPartition { topic_id: TopicId(7), partition: PartitionIndex(0) };
-const NOW: Now = Now { monotonic: Millis(1_000), wall: TimestampMs(1_000) };
-const SHARD_NOW: shard::Now = shard::Now { wall: TimestampMs(1_000), monotonic_ms: 1_000 };
+const NOW: Now = Now { monotonic: MonotonicMs(1_000), wall: TimestampMs(1_000) };
 
 /// A broker that leads the partition. Requests have numbers.
 struct Broker {
@@ -34,9 +34,9 @@ impl Broker {
         let settings = CoreSettings { broker: BrokerId(1), lag_ms_max: 30_000 };
         let mut shard = ShardCore::new(settings, logs);
         let logs = vec![NewLog { partition: PARTITION, config: LogConfig::default().into() }];
-        shard.on_command(Command::Create { logs, response: Vec::new() }, SHARD_NOW);
+        shard.on_command(Command::Create { logs, response: Vec::new() }, NOW);
         let roles = vec![PartitionRole::single_replica(PARTITION, BrokerId(1), epoch)];
-        shard.on_command(Command::SetRoles { roles, response: Vec::new() }, SHARD_NOW);
+        shard.on_command(Command::SetRoles { roles, response: Vec::new() }, NOW);
         shard.take_effects().for_each(drop);
         let mut broker = Self { disk, shard, core: CoordinatorCore::new(Counter::new()) };
         broker.elect(epoch);
@@ -76,10 +76,10 @@ impl Broker {
             }],
             origin: AppendOrigin::Coordinator,
             acks: Acks::All,
-            deadline_ms: i64::MAX,
+            deadline: MonotonicMs::MAX,
             response: ids.clone(),
         };
-        self.shard.on_command(command, SHARD_NOW);
+        self.shard.on_command(command, NOW);
         ids
     }
 

@@ -75,7 +75,7 @@ impl Handler for FetchRequest {
             metadata_index: broker.metadata.applied_index(),
         };
         let session = session_request(version, request, conditions);
-        let resolved = broker.fetch_sessions.resolve(session, clock::monotonic_ms());
+        let resolved = broker.fetch_sessions.resolve(session, clock::monotonic());
         let (session, partitions) = match resolved {
             Ok(resolved) => resolved,
             Err(code) => {
@@ -118,8 +118,8 @@ impl Handler for FetchRequest {
             results.push((target.marked, data));
         }
         let draw = || random::number() as i32;
-        let now_ms = clock::monotonic_ms();
-        let (session_id, changed) = broker.fetch_sessions.finish(session, results, now_ms, draw);
+        let now = clock::monotonic();
+        let (session_id, changed) = broker.fetch_sessions.finish(session, results, now, draw);
         let image = broker.metadata.load();
         let endpoints = hints.endpoints(&image, context.listener);
         let node_endpoints = endpoints.map(|(id, endpoint, rack)| NodeEndpoint {

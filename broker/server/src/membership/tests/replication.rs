@@ -198,7 +198,7 @@ impl IsrController for Controller {
     }
 
     fn registration(&self) -> (BrokerId, Option<BrokerEpoch>) {
-        (BrokerId(self.broker), self.epoch)
+        (BrokerId(self.broker), Some(BrokerEpoch(self.epoch)))
     }
 
     fn is_superseded(&self, proposal: &ProposedIsr) -> bool {
