@@ -1,4 +1,4 @@
-//! Measures appends, commits and reads on the disk of this machine.
+//! Measures appends, flushes and reads on the disk of this machine.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -57,9 +57,9 @@ impl Bench {
             .expect("appended");
     }
 
-    fn commit(&mut self) {
-        while let Some(job) = self.shard.take_commit() {
-            self.shard.finish_commit(job.run()).expect("durable");
+    fn flush(&mut self) {
+        while let Some(job) = self.shard.take_flush() {
+            self.shard.finish_flush(job.run()).expect("durable");
         }
         for job in self.shard.maintain(NOW) {
             self.shard.finish_maintenance(job.run()).expect("kept up");
@@ -84,7 +84,7 @@ fn append(criterion: &mut Criterion) {
                 bench.append(0, &batch);
                 count += 1;
                 if count.is_multiple_of(256) {
-                    bench.commit();
+                    bench.flush();
                 }
             });
         });
@@ -103,7 +103,7 @@ fn group_commit(criterion: &mut Criterion) {
                 for index in 0..bench.partitions.len() {
                     bench.append(index, &batch);
                 }
-                bench.commit();
+                bench.flush();
             });
         });
     }
@@ -116,7 +116,7 @@ fn read(criterion: &mut Criterion) {
     for _ in 0..1_024 {
         bench.append(0, &batch);
     }
-    bench.commit();
+    bench.flush();
     let reader = bench.shard.log(&bench.partitions[0]).expect("a log").reader();
     let end = reader.durable_end();
     let mut group = criterion.benchmark_group("read");

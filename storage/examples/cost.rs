@@ -1,4 +1,4 @@
-//! Measures the cost of storage: CPU seconds for each gigabyte, the latency of a commit, a thousand
+//! Measures the cost of storage: CPU seconds for each gigabyte, the latency of a flush, a thousand
 //! partitions with pending data, new segments, the memory of an idle partition, and a restart.
 //!
 //! `cargo run --release -p varve-storage --example cost -- DIR [WORK]`
@@ -62,9 +62,9 @@ impl Bench {
         self.shard.append(&tp(number), batch, LeaderEpoch(0), origin, None, NOW).unwrap();
     }
 
-    fn commit(&mut self) {
-        if let Some(job) = self.shard.take_commit() {
-            self.shard.finish_commit(job.run()).unwrap();
+    fn flush(&mut self) {
+        if let Some(job) = self.shard.take_flush() {
+            self.shard.finish_flush(job.run()).unwrap();
         }
         if self.shard.is_maintenance_due() {
             self.maintain();
@@ -78,7 +78,7 @@ impl Bench {
     }
 }
 
-fn bulk(dir: &str, batch_bytes: usize, per_commit: usize, gigabytes: f64) {
+fn bulk(dir: &str, batch_bytes: usize, per_flush: usize, gigabytes: f64) {
     let config = LogConfig { retention_bytes: 2 << 30, ..LogConfig::default() };
     let mut bench = Bench::open(dir, 6, &config);
     let batch = batch(batch_bytes);
@@ -87,12 +87,12 @@ fn bulk(dir: &str, batch_bytes: usize, per_commit: usize, gigabytes: f64) {
     let mut written = 0;
     let mut number = 0;
     while written < total {
-        for _ in 0..per_commit {
+        for _ in 0..per_flush {
             bench.append(number % 6, &batch);
             number += 1;
             written += batch.bytes.len();
         }
-        bench.commit();
+        bench.flush();
         if number % 512 == 0 {
             bench.maintain();
         }
@@ -100,7 +100,7 @@ fn bulk(dir: &str, batch_bytes: usize, per_commit: usize, gigabytes: f64) {
     let (took, after) = (start.elapsed().as_secs_f64(), cpu());
     let gb = written as f64 / 1e9;
     println!(
-        "bulk {batch_bytes} B x {per_commit} a commit: {:.0} MB/s, CPU {:.3} s/GB (user {:.3}, system {:.3})",
+        "bulk {batch_bytes} B x {per_flush} a flush: {:.0} MB/s, CPU {:.3} s/GB (user {:.3}, system {:.3})",
         gb * 1e3 / took,
         (after.0 - before.0 + after.1 - before.1) / gb,
         (after.0 - before.0) / gb,
@@ -115,8 +115,8 @@ fn latency(dir: &str) {
     for round in 0..20_000 {
         let start = Instant::now();
         bench.append(round % 6, &batch);
-        if let Some(job) = bench.shard.take_commit() {
-            bench.shard.finish_commit(job.run()).unwrap();
+        if let Some(job) = bench.shard.take_flush() {
+            bench.shard.finish_flush(job.run()).unwrap();
         }
         took.push(start.elapsed().as_nanos() as u64 / 1000);
         if bench.shard.is_maintenance_due() {
@@ -126,7 +126,7 @@ fn latency(dir: &str) {
     took.sort_unstable();
     let at = |part: f64| took[(took.len() as f64 * part) as usize];
     println!(
-        "1 KiB journal commit: p50 {} us, p99 {} us, p99.9 {} us, max {} us",
+        "1 KiB journal flush: p50 {} us, p99 {} us, p99.9 {} us, max {} us",
         at(0.5),
         at(0.99),
         at(0.999),
@@ -137,23 +137,23 @@ fn latency(dir: &str) {
 fn many(dir: &str, partitions: i32, bytes: usize, rounds: usize) {
     let mut bench = Bench::open(dir, partitions, &LogConfig::default());
     let batch = batch(bytes);
-    let mut commits = Vec::new();
+    let mut flushes = Vec::new();
     let (start, before) = (Instant::now(), cpu());
     for _ in 0..rounds {
         for number in 0..partitions {
             bench.append(number, &batch);
         }
-        let commit = Instant::now();
-        bench.commit();
-        commits.push(commit.elapsed().as_micros());
+        let flush = Instant::now();
+        bench.flush();
+        flushes.push(flush.elapsed().as_micros());
     }
     let (took, after) = (start.elapsed().as_secs_f64(), cpu());
     let gb = (rounds * partitions as usize * batch.bytes.len()) as f64 / 1e9;
-    commits.sort_unstable();
+    flushes.sort_unstable();
     println!(
-        "{partitions} dirty partitions of {bytes} B: commit p50 {} us, max {} us; {:.0} MB/s, CPU {:.2} s/GB",
-        commits[commits.len() / 2],
-        commits[commits.len() - 1],
+        "{partitions} dirty partitions of {bytes} B: flush p50 {} us, max {} us; {:.0} MB/s, CPU {:.2} s/GB",
+        flushes[flushes.len() / 2],
+        flushes[flushes.len() - 1],
         gb * 1e3 / took,
         (after.0 - before.0 + after.1 - before.1) / gb,
     );
@@ -176,22 +176,22 @@ fn roll(dir: &str) {
         let mut bench = Bench { shard };
         bench.shard.create_log(tp(0), config).unwrap();
         let batch = batch(1_000_000);
-        let (mut appends, mut commits, mut others) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut appends, mut flushes, mut others) = (Vec::new(), Vec::new(), Vec::new());
         for round in 0..1500 {
             let segments = bench.shard.log(&tp(0)).unwrap().reader().segment_count();
             let start = Instant::now();
             bench.append(0, &batch);
             let appended = start.elapsed().as_micros();
             let start = Instant::now();
-            let job = bench.shard.take_commit().unwrap();
-            bench.shard.finish_commit(job.run()).unwrap();
-            let committed = start.elapsed().as_micros();
+            let job = bench.shard.take_flush().unwrap();
+            bench.shard.finish_flush(job.run()).unwrap();
+            let flushed = start.elapsed().as_micros();
             if bench.shard.log(&tp(0)).unwrap().reader().segment_count() > segments {
                 appends.push(appended);
-                commits.push(committed);
+                flushes.push(flushed);
             } else {
                 others.push(appended);
-                others.push(committed);
+                others.push(flushed);
             }
             if round % 8 == 7 {
                 bench.maintain();
@@ -206,10 +206,10 @@ fn roll(dir: &str) {
             others.iter().skip(1).step_by(2).copied().collect(),
         );
         println!(
-            "{}: append that rolls (p50, max) {:?} us, its commit {:?} us; other appends {:?} us, commits {:?} us",
+            "{}: append that rolls (p50, max) {:?} us, its flush {:?} us; other appends {:?} us, flushes {:?} us",
             if fast_append_bytes == u64::MAX { "made when needed" } else { "prepared" },
             middle(appends),
-            middle(commits),
+            middle(flushes),
             middle(others.0),
             middle(others.1),
         );
@@ -264,10 +264,10 @@ fn idle(dir: &str) {
         }
         bench.append(number, &batch);
         if number % 500 == 0 {
-            bench.commit();
+            bench.flush();
         }
     }
-    bench.commit();
+    bench.flush();
     println!("{LOGS} logs made and written in {:.2} s", start.elapsed().as_secs_f64());
     bench.shard.close().unwrap();
     println!(
@@ -294,17 +294,17 @@ fn fill(dir: &str) {
         for number in 0..2000 {
             bench.append(number, &batch);
             if number % 50 == 0 {
-                bench.commit();
+                bench.flush();
             }
         }
-        bench.commit();
+        bench.flush();
     }
     let small = self::batch(1024);
     for _ in 0..3 {
         for number in 0..2000 {
             bench.append(number, &small);
         }
-        bench.commit();
+        bench.flush();
     }
     println!("filled; stops without closing");
     std::process::exit(0);

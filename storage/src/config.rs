@@ -143,12 +143,12 @@ pub struct ShardOptions {
     pub cluster_id: [u8; 16],
     /// The size of each of the journal's two files.
     pub journal_file_bytes: u64,
-    /// If the appends of one partition in one commit are at most this large, they go through the
-    /// journal. Otherwise the commit syncs the segment. 0 disables the journal.
+    /// If the appends of one partition in one flush are at most this large, they go through the
+    /// journal. Otherwise the flush syncs the segment. 0 disables the journal.
     pub journal_append_bytes_max: usize,
-    /// The maximum size of one commit in the journal. Further appends go directly to their
+    /// The maximum size of one flush in the journal. Further appends go directly to their
     /// segments.
-    pub journal_commit_bytes_max: usize,
+    pub journal_flush_bytes_max: usize,
     /// A checkpoint is due after this many bytes went directly to segments. It limits what a
     /// restart has to read again.
     pub checkpoint_bytes_max: u64,
@@ -192,7 +192,7 @@ impl Default for ShardOptions {
             cluster_id: [0; 16],
             journal_file_bytes: 32 << 20,
             journal_append_bytes_max: 64 << 10,
-            journal_commit_bytes_max: 8 << 20,
+            journal_flush_bytes_max: 8 << 20,
             checkpoint_bytes_max: 256 << 20,
             checkpoint_interval_ms: 10_000,
             open_files_max: 4_000,

@@ -14,7 +14,7 @@
 //!    end, for which the journal has no entries.
 //! 2. An append that was written directly to its segment is durable after the fdatasync of that
 //!    segment. The sync covers all earlier bytes of the file, including those of journalled
-//!    appends. So both kinds can be mixed in any order: a commit completes only when everything
+//!    appends. So both kinds can be mixed in any order: a flush completes only when everything
 //!    before it is durable, in the journal or in the segment.
 //! 3. Entries of a generation that a later segment has made void are skipped. The same rule applies
 //!    to segment files (`recovery/generations.rs`).
@@ -132,7 +132,7 @@ pub(crate) struct JournalWrite<D: Disk> {
     entries: Vec<OutgoingEntry>,
     /// The previous file, if it has marks that are not synced yet.
     previous_file: Option<Arc<D::File>>,
-    /// Whether the write must be synced before the commit completes.
+    /// Whether the write must be synced before the flush completes.
     pub(crate) must_sync: bool,
 }
 
@@ -287,7 +287,7 @@ impl<D: Disk> Journal<D> {
         self.other_last_sequence.is_some() || self.found.is_some()
     }
 
-    /// The maximum number of bytes that one commit can write now.
+    /// The maximum number of bytes that one flush can write now.
     pub(crate) fn room(&self) -> u64 {
         if self.found.is_some() {
             return 0;

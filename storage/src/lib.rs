@@ -6,7 +6,7 @@
 //! one sync. Readers ([`LogReader`]) can be used on any thread. FORMAT.md describes every byte on
 //! disk.
 //!
-//! The crate is synchronous. Long operations are returned as jobs ([`CommitJob`],
+//! The crate is synchronous. Long operations are returned as jobs ([`FlushJob`],
 //! [`MaintenanceJob`]), which the caller runs on its own threads. All disk access goes through one
 //! interface ([`Disk`]). It is implemented by a real disk ([`RealDisk`]) and by a simulated one
 //! that can lose power ([`SimDisk`]).
@@ -80,8 +80,8 @@ pub use set_aside::{
     set_aside_shards,
 };
 pub use shard::{
-    CommitDone, CommitJob, LogSetError, LogShard, MaintenanceDone, MaintenanceJob,
-    MaintenanceTally, TrackedMap,
+    FlushDone, FlushJob, LogSetError, LogShard, MaintenanceDone, MaintenanceJob, MaintenanceTally,
+    TrackedMap,
 };
 pub use tools::{
     CheckProgress, CheckReport, DumpLine, Problem, Remedy, Severity, check, dump, dump_records,

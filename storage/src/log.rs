@@ -62,7 +62,7 @@ pub(crate) use self::repair::RepairJob;
 pub use self::replicate::{AppendBatchesError, AppendedBatches};
 pub(crate) use self::shard_context::ShardContext;
 pub use self::truncate::TruncateError;
-pub(crate) use self::unsynced::LogCommit;
+pub(crate) use self::unsynced::LogFlush;
 
 /// A log rewrites its state file once it has more new epochs than this.
 const UNSAVED_EPOCHS_MAX: usize = 16;
@@ -309,7 +309,7 @@ impl<D: Disk> Log<D> {
 
 /// Appends, group commits and checkpoints.
 impl<D: Disk> Log<D> {
-    /// Appends a batch. Readers see it at once. It is durable after the next commit.
+    /// Appends a batch. Readers see it at once. It is durable after the next flush.
     pub(crate) fn append(
         &mut self,
         new: NewBatch<'_>,
@@ -349,7 +349,7 @@ impl<D: Disk> Log<D> {
             &config,
         )?;
         self.publish(&header, &head, marker, &config, now);
-        self.keep_for_commit(Bytes::copy_from_slice(&head), records, &config);
+        self.keep_for_flush(Bytes::copy_from_slice(&head), records, &config);
         Ok(Appended {
             base_offset: header.base_offset,
             last_offset: header.last_offset(),
@@ -360,7 +360,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Appends all batches that a follower has fetched. Readers see them at once. They are durable
-    /// after the next commit.
+    /// after the next flush.
     pub(crate) fn append_batches(
         &mut self,
         records: &Bytes,
@@ -413,7 +413,7 @@ impl<D: Disk> Log<D> {
             self.publish(header, head, marker_in(header, &bytes.slice(at..)), config, now);
             at += header.size();
         }
-        self.keep_for_commit(Bytes::new(), bytes, config);
+        self.keep_for_flush(Bytes::new(), bytes, config);
         Ok(())
     }
 
@@ -438,7 +438,7 @@ impl<D: Disk> Log<D> {
     }
 
     /// Decides how the last published batches become durable. `head` and `records` are their bytes.
-    fn keep_for_commit(&mut self, head: Bytes, records: Bytes, config: &LogConfig) {
+    fn keep_for_flush(&mut self, head: Bytes, records: Bytes, config: &LogConfig) {
         let segment = self.active.segment();
         if config.write_caching && !self.unsynced.has_pending() {
             self.unsynced.add_cached(segment);
@@ -505,14 +505,14 @@ impl<D: Disk> Log<D> {
         self.active.replace(segment, allocated, now_ms);
     }
 
-    /// See [`Unsynced::take_pending`]. The log is durable up to its current end once the commit has
+    /// See [`Unsynced::take_pending`]. The log is durable up to its current end once the flush has
     /// finished.
-    pub(crate) fn take_pending(&mut self, journal_bytes_max: u64) -> Option<LogCommit<D>> {
+    pub(crate) fn take_pending(&mut self, journal_bytes_max: u64) -> Option<LogFlush<D>> {
         self.unsynced.take_pending(journal_bytes_max, self.files.is_reset())
     }
 
-    /// A commit with this `end_offset` has finished. Returns the durable end. `None` if the log was
-    /// truncated since the commit was taken: the truncation has already made the remaining records
+    /// A flush with this `end_offset` has finished. Returns the durable end. `None` if the log was
+    /// truncated since the flush was taken: the truncation has already made the remaining records
     /// durable.
     pub(crate) fn on_durable(&mut self, generation: u32, end_offset: i64) -> Option<Offset> {
         self.unsynced.drop_synced();
@@ -733,7 +733,7 @@ impl<D: Disk> Log<D> {
     /// the current log end. Otherwise a leader that lost its leadership before it wrote anything
     /// would reject records of earlier epochs from its successor.
     ///
-    /// A commit that is in flight no longer reports a durable end for this log. The remaining
+    /// A flush that is in flight no longer reports a durable end for this log. The remaining
     /// records count as durable.
     ///
     /// Unreadable ranges do not prevent a truncation. Their parts below the offset remain.

@@ -1,7 +1,7 @@
 //! A log shard: the logs that one thread owns, and their shared journal.
 //!
 //! ```text
-//! append* ─► take_commit ─► CommitJob::run (sync thread) ─► finish_commit ─► durable ends
+//! append* ─► take_flush ─► FlushJob::run (sync thread) ─► finish_flush ─► durable ends
 //!            maintain ─► MaintenanceJob::run (maintenance thread) ─► finish_maintenance
 //! ```
 //! The shard's thread never waits for the disk, except in rare operations whose docs say so
@@ -10,10 +10,10 @@
 mod cache_window;
 mod checkpoints;
 mod clock;
-mod commit;
 mod compactions;
 mod confirmations;
 mod doubts;
+mod flush;
 mod job;
 mod maintain;
 mod removals;
@@ -33,9 +33,9 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs, TopicIdPartit
 use self::cache_window::CacheWindow;
 use self::checkpoints::Checkpoints;
 use self::clock::ShardClock;
-pub use self::commit::{CommitDone, CommitJob};
-use self::commit::{CommittedLog, Confirmation};
 use self::compactions::Compactions;
+use self::flush::{Confirmation, FlushedLog};
+pub use self::flush::{FlushDone, FlushJob};
 use self::job::RetainJob;
 pub use self::job::{MaintenanceDone, MaintenanceJob, MaintenanceTally};
 use self::removals::Removals;
@@ -94,12 +94,12 @@ pub struct LogShard<D: Disk> {
     /// others.
     cached: BTreeSet<TopicIdPartition>,
     journal: Journal<D>,
-    /// Logs with data for the next commit.
+    /// Logs with data for the next flush.
     dirty: Vec<TopicIdPartition>,
-    is_commit_in_flight: bool,
-    /// To be written with the next commit.
+    is_flush_in_flight: bool,
+    /// To be written with the next flush.
     marks: Vec<DurableMark>,
-    /// The marks must be committed now, even if nothing was appended.
+    /// The marks must be flushed now, even if nothing was appended.
     are_marks_due: bool,
     /// In the order of their requests; at most one for each log and epoch.
     confirmations: Vec<Confirmation>,
@@ -161,7 +161,7 @@ impl<D: Disk> LogShard<D> {
             cached: BTreeSet::new(),
             journal,
             dirty: Vec::new(),
-            is_commit_in_flight: false,
+            is_flush_in_flight: false,
             marks: Vec::new(),
             are_marks_due: false,
             confirmations: Vec::new(),
@@ -226,7 +226,7 @@ impl<D: Disk> LogShard<D> {
         self.context.disk().latch().failure()
     }
 
-    /// Creates the log of a partition. It is durable with its first commit. A power cut before that
+    /// Creates the log of a partition. It is durable with its first flush. A power cut before that
     /// may remove the empty log, which can then be created again.
     ///
     /// # Errors
@@ -343,7 +343,7 @@ impl<D: Disk> LogShard<D> {
         self.context.disk().latch().fail(&format!("{what} in shard {}", self.id), error)
     }
 
-    /// Appends a batch. It can be read at once, and is durable when a commit reports it.
+    /// Appends a batch. It can be read at once, and is durable when a flush reports it.
     ///
     /// A duplicate is not appended again. Its result has the offsets of the first append, which may
     /// not be committed yet. With `write.caching` the durable end moves with the append.
@@ -379,7 +379,7 @@ impl<D: Disk> LogShard<D> {
     }
 
     /// Appends batches that a follower fetched, unchanged. They can be read at once, and are
-    /// durable when a commit reports them.
+    /// durable when a flush reports them.
     ///
     /// # Errors
     /// [`AppendBatchesError`].
@@ -407,30 +407,30 @@ impl<D: Disk> LogShard<D> {
         appended
     }
 
-    /// Whether there is something to commit.
+    /// Whether there is something to flush.
     #[must_use]
     pub fn has_pending(&self) -> bool {
         !self.dirty.is_empty() || self.are_marks_due || self.due_confirmation_count() > 0
     }
 
-    /// Whether a commit is running.
+    /// Whether a flush is running.
     #[must_use]
-    pub fn is_commit_in_flight(&self) -> bool {
-        self.is_commit_in_flight
+    pub fn is_flush_in_flight(&self) -> bool {
+        self.is_flush_in_flight
     }
 
-    /// Returns a job that makes everything durable that was appended since the last commit. It can
-    /// run on any thread. `None` if there is nothing to commit, or another commit is running.
-    pub fn take_commit(&mut self) -> Option<CommitJob<D>> {
-        if self.is_commit_in_flight || !self.has_pending() {
+    /// Returns a job that makes everything durable that was appended since the last flush. It can
+    /// run on any thread. `None` if there is nothing to flush, or another flush is running.
+    pub fn take_flush(&mut self) -> Option<FlushJob<D>> {
+        if self.is_flush_in_flight || !self.has_pending() {
             return None;
         }
         let (confirmations, epochs) = self.take_confirmations();
         let mut entries: Vec<_> = self.take_marks().into_iter().chain(epochs).collect();
         let used: u64 = entries.iter().map(OutgoingEntry::size).sum();
-        let budget = self.journal.room().min(self.options.journal_commit_bytes_max as u64);
+        let budget = self.journal.room().min(self.options.journal_flush_bytes_max as u64);
         let mut budget = budget.saturating_sub(used);
-        let mut job = CommitJob::new(self.context.disk(), confirmations);
+        let mut job = FlushJob::new(self.context.disk(), confirmations);
         for tp in std::mem::take(&mut self.dirty) {
             let Some(log) = self.logs.get_mut(&tp) else { continue };
             let appends = job.add_log(log, budget);
@@ -442,7 +442,7 @@ impl<D: Disk> LogShard<D> {
         if !entries.is_empty() {
             job.set_journal_write(self.journal.prepare_write(entries));
         }
-        self.is_commit_in_flight = true;
+        self.is_flush_in_flight = true;
         Some(job)
     }
 
@@ -455,20 +455,20 @@ impl<D: Disk> LogShard<D> {
         (fits && !marks.is_empty()).then(|| encode_durable_marks(EntryKind::Marks, &marks))
     }
 
-    /// Processes a finished commit. Returns the logs whose durable end or confirmed epoch has
+    /// Processes a finished flush. Returns the logs whose durable end or confirmed epoch has
     /// moved, with their durable ends.
     ///
     /// # Errors
-    /// [`DirectoryFailed`]: nothing of the commit counts as durable, and nothing ever will again.
-    pub fn finish_commit(
+    /// [`DirectoryFailed`]: nothing of the flush counts as durable, and nothing ever will again.
+    pub fn finish_flush(
         &mut self,
-        done: CommitDone,
+        done: FlushDone,
     ) -> Result<Vec<(TopicIdPartition, Offset)>, DirectoryFailed> {
-        assert!(self.is_commit_in_flight);
-        self.is_commit_in_flight = false;
+        assert!(self.is_flush_in_flight);
+        self.is_flush_in_flight = false;
         let (logs, confirmations) = done.finish(&mut self.journal)?;
         let mut durable = Vec::with_capacity(logs.len());
-        for CommittedLog { end, is_direct } in logs {
+        for FlushedLog { end, is_direct } in logs {
             let Some(log) = self.logs.get_mut(&end.tp) else { continue };
             let Some(durable_end) = log.on_durable(end.generation, end.value) else { continue };
             durable.push((end.tp, durable_end));

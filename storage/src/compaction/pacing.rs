@@ -1,4 +1,4 @@
-//! Pauses of compaction, so that commits do not wait behind it.
+//! Pauses of compaction, so that flushes do not wait behind it.
 
 /// Bytes that compaction reads between two pauses. It writes at most as many.
 const PIECE_BYTES: usize = 64 << 10;

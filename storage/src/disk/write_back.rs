@@ -1,6 +1,6 @@
 //! Early write-back: written data starts to go to the disk long before it is synced.
 //!
-//! A sync of several megabytes keeps the disk busy, and delays every commit of the journal. So data
+//! A sync of several megabytes keeps the disk busy, and delays every flush of the journal. So data
 //! that is written without a sync of its own starts its write-back after every
 //! [`WRITE_BACK_BYTES`]. Writers of whole files also wait for the previous piece, which keeps the
 //! disk's queue short. Write-back alone makes nothing durable.

@@ -14,7 +14,7 @@ use crate::producers::{
 use crate::reader::LogShared;
 use crate::sabotage::{self, Sabotage};
 
-/// The result of an append. The batch is not durable yet: see `LogShard::finish_commit`.
+/// The result of an append. The batch is not durable yet: see `LogShard::finish_flush`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Appended {
     /// Offset of the first record.

@@ -2,7 +2,7 @@
 //!
 //! If a log will fill its segment within a few seconds, maintenance creates a file, allocates the
 //! space for the next segment, and syncs the file. The roll then needs only one small write and one
-//! rename, and the following commits do not have to sync the file's length and extents. The file
+//! rename, and the following flushes do not have to sync the file's length and extents. The file
 //! has no header until the roll writes it and renames the file. A start removes a file that was not
 //! used. If a log becomes quiet, maintenance removes the file too.
 

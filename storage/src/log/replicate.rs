@@ -15,7 +15,7 @@ use crate::format::scan::check_batch;
 use crate::reader::LogShared;
 
 /// The result of a follower's append. The batches are not durable yet: see
-/// `LogShard::finish_commit`.
+/// `LogShard::finish_flush`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AppendedBatches {
     /// The number of appended batches.

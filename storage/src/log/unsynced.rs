@@ -18,29 +18,29 @@ use crate::segment::Segment;
 pub(crate) struct Unsynced<D: Disk> {
     /// Ordered by base offset.
     segments: Vec<Arc<Segment<D>>>,
-    next_commit: NextCommit<D>,
+    next_flush: NextFlush<D>,
     /// The end of what was acknowledged from the page cache (`write.caching`); none if everything
     /// is synced.
     cached_end: Option<(Arc<Segment<D>>, u64)>,
 }
 
-/// The appends that the next commit makes durable.
+/// The appends that the next flush makes durable.
 #[derive(Debug)]
-enum NextCommit<D: Disk> {
+enum NextFlush<D: Disk> {
     Empty,
-    /// The commit writes these batches to the journal.
+    /// The flush writes these batches to the journal.
     Journal {
         batches: Vec<PendingBatches<D>>,
         bytes: usize,
     },
-    /// The commit syncs the segments.
+    /// The flush syncs the segments.
     Segments,
 }
 
 impl<D: Disk> Unsynced<D> {
     pub(super) fn new(active: &Arc<Segment<D>>) -> Self {
         let segments = if active.is_synced() { Vec::new() } else { vec![Arc::clone(active)] };
-        Self { segments, next_commit: NextCommit::Empty, cached_end: None }
+        Self { segments, next_flush: NextFlush::Empty, cached_end: None }
     }
 
     /// Adds the active segment, unless it is there already.
@@ -57,62 +57,61 @@ impl<D: Disk> Unsynced<D> {
         self.cached_end = Some((Arc::clone(active), active.end_position()));
     }
 
-    /// Adds batches to the next commit. It uses the journal up to `journal_bytes_max`.
+    /// Adds batches to the next flush. It uses the journal up to `journal_bytes_max`.
     pub(super) fn add_pending(&mut self, written: PendingBatches<D>, journal_bytes_max: usize) {
         self.add_segment(&written.segment);
         // Earlier records may be in the page cache only. A journal entry for this batch would be
-        // durable on its own, and a power failure could leave a gap before it. So the commit syncs
+        // durable on its own, and a power failure could leave a gap before it. So the flush syncs
         // the segments, which covers both.
         let is_ignored = sabotage::is_on(Sabotage::JournalBehindCache);
         let must_sync = self.has_cached() && !is_ignored;
-        let (mut batches, bytes) = match std::mem::replace(&mut self.next_commit, NextCommit::Empty)
-        {
-            NextCommit::Empty => (Vec::new(), 0),
-            NextCommit::Journal { batches, bytes } => (batches, bytes),
-            NextCommit::Segments => {
-                self.next_commit = NextCommit::Segments;
+        let (mut batches, bytes) = match std::mem::replace(&mut self.next_flush, NextFlush::Empty) {
+            NextFlush::Empty => (Vec::new(), 0),
+            NextFlush::Journal { batches, bytes } => (batches, bytes),
+            NextFlush::Segments => {
+                self.next_flush = NextFlush::Segments;
                 return;
             }
         };
         let bytes = bytes + written.len();
-        self.next_commit = if must_sync || bytes > journal_bytes_max {
-            NextCommit::Segments
+        self.next_flush = if must_sync || bytes > journal_bytes_max {
+            NextFlush::Segments
         } else {
             batches.push(written);
-            NextCommit::Journal { batches, bytes }
+            NextFlush::Journal { batches, bytes }
         };
     }
 
-    /// Whether the next commit has something to make durable.
+    /// Whether the next flush has something to make durable.
     pub(crate) fn has_pending(&self) -> bool {
-        !matches!(self.next_commit, NextCommit::Empty)
+        !matches!(self.next_flush, NextFlush::Empty)
     }
 
-    /// Takes the appends for the next commit. `None` if there are none. If the journal entries would
-    /// be larger than `journal_bytes_max`, the commit syncs the segments instead. `resets` is the
+    /// Takes the appends for the next flush. `None` if there are none. If the journal entries would
+    /// be larger than `journal_bytes_max`, the flush syncs the segments instead. `resets` is the
     /// flag of the log's generation.
     pub(super) fn take_pending(
         &mut self,
         journal_bytes_max: u64,
         resets: bool,
-    ) -> Option<LogCommit<D>> {
-        match std::mem::replace(&mut self.next_commit, NextCommit::Empty) {
-            NextCommit::Empty => return None,
-            NextCommit::Journal { batches, .. } => {
+    ) -> Option<LogFlush<D>> {
+        match std::mem::replace(&mut self.next_flush, NextFlush::Empty) {
+            NextFlush::Empty => return None,
+            NextFlush::Journal { batches, .. } => {
                 let entries = journal_entries(batches, resets);
                 if entries.iter().map(OutgoingEntry::size).sum::<u64>() <= journal_bytes_max {
-                    return Some(LogCommit::Journal(entries));
+                    return Some(LogFlush::Journal(entries));
                 }
             }
-            NextCommit::Segments => {}
+            NextFlush::Segments => {}
         }
         let written = self.segments.iter().map(|it| (Arc::clone(it), it.end_position()));
-        Some(LogCommit::Segments(written.collect()))
+        Some(LogFlush::Segments(written.collect()))
     }
 
-    /// Removes batches past a truncation offset from the next commit.
+    /// Removes batches past a truncation offset from the next flush.
     pub(super) fn drop_pending_from(&mut self, offset: i64) {
-        if let NextCommit::Journal { batches, bytes } = &mut self.next_commit {
+        if let NextFlush::Journal { batches, bytes } = &mut self.next_flush {
             batches.retain(|batch| batch.next_offset <= offset);
             *bytes = batches.iter().map(PendingBatches::len).sum();
         }
@@ -140,10 +139,10 @@ impl<D: Disk> Unsynced<D> {
         })
     }
 
-    /// Whether there is enough unsynced data to start a write-back. Not if the next commit syncs the
+    /// Whether there is enough unsynced data to start a write-back. Not if the next flush syncs the
     /// segments: it writes the data to the disk anyway.
     pub(super) fn is_write_back_due(&self, active: &Segment<D>) -> bool {
-        !matches!(self.next_commit, NextCommit::Segments) && active.write_back_due().is_some()
+        !matches!(self.next_flush, NextFlush::Segments) && active.write_back_due().is_some()
     }
 
     /// Takes the ranges of unsynced segments whose write-back should start now. With `takes_rest`,
@@ -183,13 +182,13 @@ impl<D: Disk> Unsynced<D> {
 
 /// What a group commit does for one log.
 #[derive(Debug)]
-pub(crate) enum LogCommit<D: Disk> {
+pub(crate) enum LogFlush<D: Disk> {
     Journal(Vec<OutgoingEntry>),
     /// Segments to sync, and the position up to which each is written.
     Segments(Vec<(Arc<Segment<D>>, u64)>),
 }
 
-/// Batches that were written to their segment and are not part of a commit yet.
+/// Batches that were written to their segment and are not part of a flush yet.
 #[derive(Debug)]
 pub(super) struct PendingBatches<D: Disk> {
     segment: Arc<Segment<D>>,

@@ -1,7 +1,7 @@
 //! Stores the confirmed epochs of logs.
 //!
 //! A confirmed epoch says that the log had all records before that leader epoch. It never decreases.
-//! The next commit writes it to the journal. If the journal is full, a checkpoint stores it.
+//! The next flush writes it to the journal. If the journal is full, a checkpoint stores it.
 
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
 
@@ -10,11 +10,11 @@ use crate::disk::Disk;
 use crate::journal::{
     DurableMark, ENTRY_HEADER_BYTES, EntryKind, MARK_BYTES, OutgoingEntry, encode_durable_marks,
 };
-use crate::shard::commit::Confirmation;
+use crate::shard::flush::Confirmation;
 
 impl<D: Disk> LogShard<D> {
     /// Returns whether `epoch`, which starts at `start`, is durably confirmed or needs no
-    /// confirmation. Otherwise a commit stores it and reports the log, provided that the log is
+    /// confirmation. Otherwise a flush stores it and reports the log, provided that the log is
     /// durable up to `start`.
     pub fn confirm_epoch(
         &mut self,
@@ -54,7 +54,7 @@ impl<D: Disk> LogShard<D> {
         len as u64 <= self.journal.room() / 2
     }
 
-    /// The number of waiting confirmations that the next commit completes.
+    /// The number of waiting confirmations that the next flush completes.
     pub(super) fn due_confirmation_count(&self) -> usize {
         if !self.confirmations.is_empty() && self.do_confirmations_fit() {
             return self.confirmations.len();
@@ -62,7 +62,7 @@ impl<D: Disk> LogShard<D> {
         self.confirmations.partition_point(|it| it.checkpoint <= self.checkpoints.done())
     }
 
-    /// Takes the confirmations for a commit, and the journal entries for those that need them. The
+    /// Takes the confirmations for a flush, and the journal entries for those that need them. The
     /// durable end comes first, so that a start notices if a log has lost confirmed records.
     pub(super) fn take_confirmations(&mut self) -> (Vec<Confirmation>, Vec<OutgoingEntry>) {
         let taken: Vec<_> = self.confirmations.drain(..self.due_confirmation_count()).collect();

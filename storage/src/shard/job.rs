@@ -14,7 +14,7 @@ use crate::compaction::{CompactedLog, CompactionJob, Pacing};
 use crate::disk::{DirectoryFailed, Disk, DiskFile, is_full};
 use crate::log::{Discarded, LogId, PreparedSegment, RepairJob};
 use crate::segment::Segment;
-use crate::shard::commit::{WrittenSegments, sync_segments};
+use crate::shard::flush::{WrittenSegments, sync_segments};
 
 /// A piece of maintenance. Run it on any thread, then give the result to
 /// `LogShard::finish_maintenance`.
@@ -274,7 +274,7 @@ impl<D: Disk> MaintenanceJob<D> {
     }
 
     /// Does the work. If [`Self::is_heavy`], it calls `pause` after every 64 KiB that it has read, so
-    /// that the caller can leave the disk and the processor to commits for a while.
+    /// that the caller can leave the disk and the processor to flushes for a while.
     pub fn run_paced(self, pause: &mut dyn FnMut()) -> MaintenanceDone<D> {
         let Self { disk, work } = self;
         let kind = work.kind();

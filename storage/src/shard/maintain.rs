@@ -147,7 +147,7 @@ impl<D: Disk> LogShard<D> {
 
     /// Returns a job that should not wait for the next turn of [`Self::maintain`]. Call it after every
     /// step. The job may block while the disk's queue is full, so run it on a thread on which no
-    /// append or commit waits.
+    /// append or flush waits.
     pub fn take_prompt_job(&mut self) -> Option<MaintenanceJob<D>> {
         let work = match self.compactions.take_replacement() {
             Some(job) => Work::ReplaceSegments(job),
@@ -294,12 +294,12 @@ impl<D: Disk> LogShard<D> {
     /// [`DirectoryFailed`].
     ///
     /// # Panics
-    /// If a commit is in flight: finish it first.
+    /// If a flush is in flight: finish it first.
     pub fn close(&mut self) -> Result<(), DirectoryFailed> {
-        assert!(!self.is_commit_in_flight);
-        if let Some(job) = self.take_commit() {
+        assert!(!self.is_flush_in_flight);
+        if let Some(job) = self.take_flush() {
             let done = job.run();
-            let _ = self.finish_commit(done)?;
+            let _ = self.finish_flush(done)?;
         }
         let number = self.checkpoints.begin_last();
         let work = Work::Checkpoint(self.checkpoint_job(number));

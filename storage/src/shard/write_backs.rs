@@ -33,7 +33,7 @@ impl WriteBacks {
     }
 
     /// Starts to write what was appended a moment ago, so that the sync of the next checkpoint finds
-    /// little to do and no commit waits behind it.
+    /// little to do and no flush waits behind it.
     pub(super) fn take_due<D: Disk>(
         &mut self,
         logs: &TrackedMap<TopicIdPartition, Log<D>>,

@@ -25,7 +25,7 @@ fn cached_appends_are_synced_by_the_next_maintenance() {
         for _ in 0..10 {
             world.append(0, 5, 200, None).unwrap();
         }
-        assert!(world.shard().take_commit().is_none(), "nothing waits for a sync");
+        assert!(world.shard().take_flush().is_none(), "nothing waits for a sync");
         let log = world.shard().log(&partition(0)).unwrap();
         assert_eq!(log.durable_end(), Offset(turn * 50));
         assert!(ends(&world.disk).iter().any(|end| *end < turn * 50));
@@ -74,7 +74,7 @@ fn without_write_caching_acknowledged_records_are_durable() {
                 _ => {}
             }
             if !write_caching {
-                world.commit().unwrap();
+                world.flush().unwrap();
                 assert_eq!(world.logs[&0].durable, world.logs[&0].end);
             }
             after.logs = world.logs.clone();

@@ -17,7 +17,7 @@ fn filled() -> SimDisk {
     world.create(0).unwrap();
     for round in 0..40 {
         world.append(0, 10, 60, Some(7)).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
         world.maintain(100).unwrap();
         if round == 20 {
             world.advance_start(0, 15).unwrap();
@@ -25,7 +25,7 @@ fn filled() -> SimDisk {
     }
     world.maintain(10_000).unwrap();
     world.append(0, 3, 20, Some(7)).unwrap();
-    world.commit().unwrap();
+    world.flush().unwrap();
     let disk = world.disk.after_kill();
     let (mut entries, _) = EntryLog::open(disk.clone(), "metadata").unwrap();
     let entry = |index| Entry { index, term: 1, data: format!("entry {index}").into() };

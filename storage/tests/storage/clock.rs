@@ -20,7 +20,7 @@ fn written() -> World {
     let mut world = World::filled();
     assert_eq!(replayed(&world), 0);
     world.append(0, 10, 60, Some(7)).unwrap();
-    world.commit().unwrap();
+    world.flush().unwrap();
     assert!(replayed(&world) > 0);
     world
 }
@@ -48,7 +48,7 @@ fn a_postponed_checkpoint_comes_when_the_clock_is_set_back() {
     world.disk.set_capacity(None);
     world.maintain(-HOUR_MS).unwrap();
     world.append(0, 10, 60, Some(7)).unwrap();
-    world.commit().unwrap();
+    world.flush().unwrap();
     world.maintain(world.options.checkpoint_interval_ms).unwrap();
     assert_eq!(replayed(&world), 0);
     world.check("afterwards");

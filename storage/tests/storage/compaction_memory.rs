@@ -86,8 +86,8 @@ fn measured_process() {
         let batch = validate_batch(builder.build().unwrap(), &limits).unwrap();
         let (epoch, origin) = (LeaderEpoch(0), AppendOrigin::Coordinator);
         let _ = shard.append(&tp, &batch, epoch, origin, None, TimestampMs(now)).unwrap();
-        let done = shard.take_commit().unwrap().run();
-        let _ = shard.finish_commit(done).unwrap();
+        let done = shard.take_flush().unwrap().run();
+        let _ = shard.finish_flush(done).unwrap();
     };
     for first in (0..records).step_by(usize::try_from(RECORDS_A_BATCH).unwrap()) {
         append(&mut shard, first);

@@ -50,7 +50,7 @@ fn a_flipped_bit_in_the_open_segment_is_reported_and_kept() {
     assert!(report.problems.iter().any(|p| p.severity() == Severity::Corruption && p.path == last));
 }
 
-/// The last commits are in the journal, after the checkpoint.
+/// The last flushes are in the journal, after the checkpoint.
 #[test]
 fn corruption_after_the_checkpoint_is_set_aside() {
     let mut world = world();
@@ -58,7 +58,7 @@ fn corruption_after_the_checkpoint_is_set_aside() {
     world.reopen().unwrap();
     for _ in 0..6 {
         world.append(0, 10, 100, None).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
     }
     let disk = with_marks(&world);
     let path = segment_paths(&disk).pop().unwrap();
@@ -100,7 +100,7 @@ fn a_start_cuts_a_log_whose_truncation_is_lost() {
     world.truncate(0, 0).unwrap();
     for _ in 0..3 {
         world.append(0, 10, 100, None).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
     }
     let disk = with_marks(&world);
     disk.flip_bit(&segment_paths(&disk)[0], 35, 0);
@@ -108,17 +108,17 @@ fn a_start_cuts_a_log_whose_truncation_is_lost() {
     assert_eq!((shard.log(&partition(0)).unwrap().log_end(), report.corrupt.len()), (Offset(0), 1));
 }
 
-/// The last commit gets its mark without another append or a checkpoint.
+/// The last flush gets its mark without another append or a checkpoint.
 #[test]
-fn corruption_of_the_last_commit_is_not_taken_for_a_torn_write() {
+fn corruption_of_the_last_flush_is_not_taken_for_a_torn_write() {
     let mut world = world();
     world.options.journal_append_bytes_max = 0;
     world.options.checkpoint_interval_ms = 60_000;
     world.reopen().unwrap();
     world.append(0, 10, 100, None).unwrap();
-    world.commit().unwrap();
+    world.flush().unwrap();
     world.maintain(1_000).unwrap();
-    world.commit().unwrap();
+    world.flush().unwrap();
     let disk = with_marks(&world);
     disk.flip_bit(&segment_paths(&disk)[0], 4096 + 500, 5);
     let (_, report) = open(&disk);
@@ -224,7 +224,7 @@ fn a_segment_from_the_journal_does_not_move_the_log_start() {
     let mut world = world();
     for number in 0..40 {
         world.append(0, 10, 60, None).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
         let disk = world.disk.after_kill();
         disk.remove(&format!("p/{}", disk.list("p").unwrap()[0].name)).unwrap();
         let (shard, _) = open(&disk);
@@ -280,7 +280,7 @@ fn a_journal_without_a_valid_end_is_corrupt() {
     let mut world = world();
     for _ in 0..4 {
         world.append(0, 2, 50, None).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
     }
     let disk = world.disk.after_power_cut(4);
     let files = (0..2).map(|number| format!("shard-0/journal-{number}"));
@@ -328,7 +328,7 @@ fn a_corrupt_or_missing_index_is_built_again() {
 fn a_full_disk_rejects_appends_and_the_log_goes_on_when_there_is_room() {
     let mut world = world();
     world.append(0, 2, 100, None).unwrap();
-    world.commit().unwrap();
+    world.flush().unwrap();
     world.disk.set_capacity(Some(world.disk.bytes_used()));
     let (tp, epoch, origin) = (partition(0), LeaderEpoch(0), AppendOrigin::Leader);
     let large = batch(5, 4, 2_000, None);
@@ -341,7 +341,7 @@ fn a_full_disk_rejects_appends_and_the_log_goes_on_when_there_is_room() {
     world.maintain(20_000).unwrap_or_else(|_| panic!("a full disk fails nothing"));
     world.disk.set_capacity(None);
     world.append(0, 4, 2_000, None).unwrap();
-    world.commit().unwrap();
+    world.flush().unwrap();
     world.disk = world.disk.after_power_cut(1);
     world.reopen().unwrap();
     world.check("after");
@@ -351,12 +351,12 @@ fn a_full_disk_rejects_appends_and_the_log_goes_on_when_there_is_room() {
 fn a_failed_sync_acknowledges_nothing_ever_again() {
     let mut world = world();
     world.append(0, 2, 100, None).unwrap();
-    world.take_commit();
+    world.take_flush();
     world.disk.fail_sync_at(0);
-    world.run_commit();
-    assert!(world.finish_commit().is_err());
+    world.run_flush();
+    assert!(world.finish_flush().is_err());
     assert!(world.append(0, 1, 10, None).is_err());
-    assert!(world.shard().take_commit().is_none());
+    assert!(world.shard().take_flush().is_none());
     assert_eq!(world.shard().log(&partition(0)).unwrap().durable_end(), Offset(0));
     assert!(world.shard().failure().is_some());
 }
@@ -366,7 +366,7 @@ fn a_failed_sync_acknowledges_nothing_ever_again() {
 fn a_failed_deletion_does_not_succeed_later() {
     let mut world = world();
     world.append(0, 4, 100, None).unwrap();
-    world.commit().unwrap();
+    world.flush().unwrap();
     world.disk.fail_sync_at(0);
     for _ in 0..2 {
         let log = world.shard().log_mut(&partition(0)).unwrap();
@@ -383,7 +383,7 @@ fn timestamps_find_the_first_record_at_or_after() {
         world.now = 10_000 + number * 10;
         world.append(0, 3, 80, None).unwrap();
     }
-    world.commit().unwrap();
+    world.flush().unwrap();
     let reader = world.shard().log(&partition(0)).unwrap().reader();
     let find = |timestamp| {
         let found = reader.offset_for_timestamp(TimestampMs(timestamp), Offset(180)).unwrap();

@@ -210,7 +210,7 @@ fn a_start_does_not_rebuild_an_obsolete_segment() {
     world.truncate(0, 30).unwrap();
     for _ in 0..40 {
         world.append(0, 7, 100, None).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
     }
     world.maintain(10_000).unwrap();
     let disk = world.disk.after_kill();

@@ -34,7 +34,7 @@ fn deletes_beside_jobs<D: Disk>(disk: D, seed: u64) {
             let _ = shard.append(&tp, &batch, epoch, origin, None, now).unwrap();
         }
         now.0 += i64::try_from(random.below(3_000)).unwrap();
-        let commit = if turn % 3 == 0 { None } else { shard.take_commit() };
+        let flush = if turn % 3 == 0 { None } else { shard.take_flush() };
         let jobs = if turn % 2 == 0 { shard.maintain(now) } else { Vec::new() };
         let gone: Vec<_> = (0..LOGS).filter(|_| random.below(3) == 0).map(partition).collect();
         // The deletion happens before, between or after the jobs.
@@ -49,8 +49,8 @@ fn deletes_beside_jobs<D: Disk>(disk: D, seed: u64) {
         if at >= done.len() {
             let _ = shard.delete_logs(&gone);
         }
-        if let Some(commit) = commit {
-            let _ = shard.finish_commit(commit.run()).unwrap();
+        if let Some(flush) = flush {
+            let _ = shard.finish_flush(flush.run()).unwrap();
         }
         for done in done {
             shard.finish_maintenance(done).unwrap();
@@ -85,7 +85,7 @@ fn jobs_for_a_deleted_log_do_not_reach_the_next_one() {
                 world
                     .append(0, 4, 100 + usize::try_from(random.below(300)).unwrap(), Some(7))
                     .unwrap();
-                world.commit().unwrap();
+                world.flush().unwrap();
             }
         };
         fill(&mut world, 60 + seed);

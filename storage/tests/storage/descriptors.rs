@@ -39,7 +39,7 @@ fn filled() -> SimDisk {
         let batch = batch(number, 1, 250, None);
         let (epoch, origin) = (LeaderEpoch(0), AppendOrigin::Leader);
         let _ = shard.append(&partition(0), &batch, epoch, origin, None, NOW).unwrap();
-        let _ = shard.take_commit().map(|job| shard.finish_commit(job.run()).unwrap());
+        let _ = shard.take_flush().map(|job| shard.finish_flush(job.run()).unwrap());
         if number % 10 == 0 {
             maintain(&mut shard, NOW.0);
         }

@@ -58,7 +58,7 @@ fn journalled() -> (SimDisk, &'static str, u64) {
     let before = world.disk.after_kill();
     for number in [0, 1, 1, 1] {
         world.append(number, 2, 150, None).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
     }
     let path = "shard-0/journal-1";
     let journal = content(&world.disk, path);
@@ -160,7 +160,7 @@ fn one_copy_of_the_checkpoint_is_enough_and_restores_the_other() {
     let old = content(&world.disk, CHECKPOINTS[0]);
     for _ in 0..40 {
         world.append(0, 10, 60, Some(7)).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
         world.maintain(1_000).unwrap();
     }
     for fault in ["flipped", "missing", "old"] {
@@ -186,7 +186,7 @@ fn a_start_without_a_checkpoint_recovers_from_the_segments() {
             world.reopen().unwrap();
             world.adopt();
             run(&mut world, &mut Random(seed * 3 + round), 70).unwrap();
-            world.commit().unwrap();
+            world.flush().unwrap();
         }
         let disk = world.disk.after_power_cut(seed);
         let intact = open(&disk.after_kill());
@@ -303,7 +303,7 @@ fn a_lost_state_file_is_replaced_by_the_epochs_of_the_batches() {
     for round in 0..40 {
         world.logs.get_mut(&0).unwrap().epoch = round / 4;
         world.append(0, 10, 60, None).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
         if round % 10 == 9 {
             world.advance_start(0, i64::from(round / 10) + 1).unwrap();
         }
@@ -351,7 +351,7 @@ fn synced_directly() -> (SimDisk, String, Vec<u64>) {
         world.logs.get_mut(&0).unwrap().epoch = epoch;
         world.append(0, 2, 800, None).unwrap();
     }
-    world.commit().unwrap();
+    world.flush().unwrap();
     let path = format!("{}/{:020}.log", first_dir(&world.disk), 0);
     let size = world.shard().log(&partition(0)).unwrap().size_bytes() / 5;
     (world.disk.after_kill(), path, (0..5).map(|index| 4096 + index * size).collect())
@@ -477,7 +477,7 @@ fn a_torn_offset_costs_no_earlier_batch() {
         world.append(0, 1, value_bytes, None).unwrap();
         let second = 4096 + world.shard().log(&partition(0)).unwrap().size_bytes();
         world.append(0, 2, 800, None).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
         (second % 512 == 504).then(|| (world.disk.after_kill(), second))
     };
     let (disk, second) = (1_600..).find_map(with_two_batches).unwrap();
@@ -519,8 +519,8 @@ fn a_log_that_has_lost_the_segment_of_a_truncation_is_damaged() {
     let large = batch(1, 2, 800, None);
     shard.append(&partition(0), &large, LeaderEpoch(4), AppendOrigin::Leader, None, NOW).unwrap();
     for _ in 0..2 {
-        let done = shard.take_commit().unwrap().run();
-        shard.finish_commit(done).unwrap();
+        let done = shard.take_flush().unwrap().run();
+        shard.finish_flush(done).unwrap();
         // This makes the mark due. The jobs never run.
         drop(shard.maintain(NOW));
     }
@@ -537,7 +537,7 @@ fn a_log_ends_before_a_range_whose_epochs_are_lost() {
     for epoch in 1..=40 {
         world.logs.get_mut(&0).unwrap().epoch = epoch;
         world.append(0, 2, 800, None).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
         world.maintain(1_000).unwrap();
     }
     world.shard().close().unwrap();
@@ -577,7 +577,7 @@ fn the_state_and_the_snapshots_of_another_log_count_as_corrupt() {
     world.create(1).unwrap();
     for _ in 0..40 {
         world.append(1, 10, 60, Some(8)).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
     }
     world.advance_start(1, 15).unwrap();
     world.maintain(10_000).unwrap();
@@ -606,7 +606,7 @@ fn the_open_segment_of_another_log_is_not_adopted() {
     world.shard().close().unwrap();
     for (number, value_bytes) in [(0, 50), (1, 50), (0, 800), (1, 800)] {
         world.append(number, 2, value_bytes, None).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
     }
     let disk = world.disk.after_kill();
     let mut segments: Vec<_> = disk.files().into_iter().filter(|it| it.ends_with(".log")).collect();

@@ -15,7 +15,7 @@ fn ends(shard: &LogShard<SimDisk>) -> Vec<Option<i64>> {
     (0..LOGS).map(end).collect()
 }
 
-/// Appends and commits until sync number `failing` fails. Returns the durable ends.
+/// Appends and flushes until sync number `failing` fails. Returns the durable ends.
 fn run_until_failure(disk: &SimDisk, seed: u64, failing: u64) -> Vec<Option<i64>> {
     let mut random = Random(seed);
     let mut durable = vec![None; usize::try_from(LOGS).unwrap()];
@@ -36,9 +36,9 @@ fn run_until_failure(disk: &SimDisk, seed: u64, failing: u64) -> Vec<Option<i64>
             break;
         }
         if random.below(3) == 0
-            && let Some(job) = shard.take_commit()
+            && let Some(job) = shard.take_flush()
         {
-            let Ok(moved) = shard.finish_commit(job.run()) else { break };
+            let Ok(moved) = shard.finish_flush(job.run()) else { break };
             for (tp, end) in moved {
                 durable[usize::try_from(tp.partition.0).unwrap()] = Some(end.0);
             }

@@ -36,9 +36,9 @@ fn ends(world: &mut World) -> (i64, i64) {
     (log.durable_end().0, log.log_end().0)
 }
 
-fn commit(world: &mut World) -> Vec<i64> {
-    let Some(job) = world.shard().take_commit() else { return Vec::new() };
-    let durable = world.shard().finish_commit(job.run()).unwrap();
+fn flush(world: &mut World) -> Vec<i64> {
+    let Some(job) = world.shard().take_flush() else { return Vec::new() };
+    let durable = world.shard().finish_flush(job.run()).unwrap();
     durable.into_iter().map(|(_, end)| end.0).collect()
 }
 
@@ -56,7 +56,7 @@ fn batches_stay_as_they_are_across_segments_and_gaps() {
         append(&mut world, some).unwrap();
     }
     assert_eq!(ends(&mut world), (0, end));
-    assert_eq!(commit(&mut world), [end]);
+    assert_eq!(flush(&mut world), [end]);
     let check = |world: &mut World| {
         let log = world.shard().log(&partition(0)).unwrap();
         assert!(log.reader().segment_count() > 2);
@@ -121,27 +121,27 @@ fn a_full_disk_keeps_what_lies_in_earlier_segments() {
     assert_eq!(append(&mut world, &batches), Err(AppendBatchesError::DiskFull));
     let (_, end) = ends(&mut world);
     assert!(end > 0 && end < 2000, "{end}");
-    assert_eq!(commit(&mut world), [end]);
+    assert_eq!(flush(&mut world), [end]);
     world.disk.set_capacity(None);
     assert_eq!(append(&mut world, &batches[usize::try_from(end / 5).unwrap()..]), Ok(2000));
-    commit(&mut world);
+    flush(&mut world);
     world.disk = world.disk.after_power_cut(1);
     world.reopen().unwrap();
     let reader = world.shard().log(&partition(0)).unwrap().reader();
     assert_eq!(read_all(&reader), batches);
 }
 
-/// A commit that was taken before a truncation must not advance the durable end past the new log
+/// A flush that was taken before a truncation must not advance the durable end past the new log
 /// end. Otherwise the leader would count records that the follower does not have.
 #[test]
-fn a_commit_in_flight_never_reports_past_a_truncation() {
+fn a_flush_in_flight_never_reports_past_a_truncation() {
     for is_reset in [false, true] {
         for runs_before in [false, true] {
             let mut world = world();
             append(&mut world, &[fetched(0, 5, 0, None), fetched(5, 5, 0, None)]).unwrap();
-            assert_eq!(commit(&mut world), [10]);
+            assert_eq!(flush(&mut world), [10]);
             append(&mut world, &[fetched(10, 5, 0, None), fetched(15, 5, 0, None)]).unwrap();
-            let job = world.shard().take_commit().unwrap();
+            let job = world.shard().take_flush().unwrap();
             let mut job = Some(job);
             let mut done = runs_before.then(|| job.take().unwrap().run());
             let log = world.shard().log_mut(&partition(0)).unwrap();
@@ -155,7 +155,7 @@ fn a_commit_in_flight_never_reports_past_a_truncation() {
             assert_eq!(ends(&mut world), (end, end));
             append(&mut world, &[fetched(end, 3, 1, None)]).unwrap();
             let done = done.take().unwrap_or_else(|| job.take().unwrap().run());
-            assert_eq!(world.shard().finish_commit(done).unwrap(), []);
+            assert_eq!(world.shard().finish_flush(done).unwrap(), []);
             assert_eq!(ends(&mut world), (end, end + 3));
             for seed in 0..20 {
                 let mut after =
@@ -167,7 +167,7 @@ fn a_commit_in_flight_never_reports_past_a_truncation() {
                 let last = kept.last().map(|batch| BatchHeader::parse(batch).unwrap());
                 assert_eq!(last.map_or(end, |last| last.next_offset().0), reader.log_end().0);
             }
-            assert_eq!(commit(&mut world), [end + 3]);
+            assert_eq!(flush(&mut world), [end + 3]);
         }
     }
 }
@@ -201,7 +201,7 @@ fn ends_of_epochs_follow_kip_279() {
 fn the_high_watermark_is_kept_lazily() {
     let mut world = world();
     append(&mut world, &[fetched(0, 5, 0, None), fetched(5, 5, 0, None)]).unwrap();
-    commit(&mut world);
+    flush(&mut world);
     let log = world.shard().log_mut(&partition(0)).unwrap();
     assert_eq!(log.recovered_high_watermark(), Offset(0));
     log.note_high_watermark(Offset(7));
@@ -234,7 +234,7 @@ fn epochs_without_records_are_cut_at_the_end() {
             append(&mut world, &[fetched(0, count, 0, None)]).unwrap();
         }
         let end = if is_empty { 0 } else { i64::from(count) };
-        commit(&mut world);
+        flush(&mut world);
         let log = world.shard().log_mut(&partition(0)).unwrap();
         log.assign_epoch(LeaderEpoch(2));
         let rejected = append(&mut world, &[fetched(end, 3, 0, None)]);
@@ -244,7 +244,7 @@ fn epochs_without_records_are_cut_at_the_end() {
         // There is nothing left to truncate, so nothing changes.
         assert_eq!(log.truncate_to(Offset(end + 9), NOW), Ok(Offset(end)));
         append(&mut world, &[fetched(end, 3, 0, None), fetched(end + 3, 1, 3, None)]).unwrap();
-        assert_eq!(commit(&mut world), [end + 4]);
+        assert_eq!(flush(&mut world), [end + 4]);
         for seed in 0..8 {
             let mut after = World::open(world.disk.after_power_cut(seed), tiny_options()).unwrap();
             let reader = after.shard().log(&partition(0)).unwrap().reader();

@@ -23,7 +23,7 @@ fn the_journal_is_kept_until_a_checkpoint_covers_it() {
             // Large appends go directly to the segment, and leave marks in the journal.
             let size = if round % 4 == 3 { 1_100 } else { 90 };
             world.append(0, 2, size, Some(7)).unwrap();
-            world.commit().unwrap();
+            world.flush().unwrap();
         }
         world.disk = world.disk.after_kill();
         world.disk.set_capacity(Some(world.disk.bytes_used()));
@@ -35,7 +35,7 @@ fn the_journal_is_kept_until_a_checkpoint_covers_it() {
         for round in 0..seed * 60 {
             world.append(0, 1, 60, Some(7)).unwrap();
             if round % 2 == 0 {
-                world.commit().unwrap();
+                world.flush().unwrap();
             }
         }
         let written = world.disk.clone();
@@ -50,7 +50,7 @@ fn the_journal_is_kept_until_a_checkpoint_covers_it() {
         world.adopt();
         world.maintain(10_000).unwrap();
         world.append(0, 1, 60, Some(7)).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
         world.check("after the checkpoint");
     }
 }
@@ -65,7 +65,7 @@ fn the_journal_is_replayed_on_a_full_disk() {
         world.create(0).unwrap();
         for _ in 0..8 {
             world.append(0, 1, 90, Some(7)).unwrap();
-            world.commit().unwrap();
+            world.flush().unwrap();
         }
         world.disk = world.disk.after_power_cut(seed);
         let guard = world.disk.space_guard().clone();
@@ -113,7 +113,7 @@ fn a_deleted_log_gives_its_space_back_without_a_checkpoint() {
 fn a_postponed_checkpoint_is_made_up_for() {
     let mut world = World::filled();
     world.append(0, 1, 60, Some(7)).unwrap();
-    world.commit().unwrap();
+    world.flush().unwrap();
     world.disk.set_capacity(Some(world.disk.bytes_used()));
     world.maintain(10_000).unwrap();
     world.disk.set_capacity(None);

@@ -27,8 +27,8 @@ fn open_files() -> usize {
 }
 
 fn settle(shard: &mut LogShard<RealDisk>, now: TimestampMs) {
-    if let Some(job) = shard.take_commit() {
-        let _ = shard.finish_commit(job.run()).unwrap();
+    if let Some(job) = shard.take_flush() {
+        let _ = shard.finish_flush(job.run()).unwrap();
     }
     for job in shard.maintain(now) {
         shard.finish_maintenance(job.run()).unwrap();

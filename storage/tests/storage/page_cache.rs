@@ -27,8 +27,8 @@ fn append(shard: &mut LogShard<impl Disk>, number: i32, bytes: usize) {
     let (epoch, origin) = (LeaderEpoch(0), AppendOrigin::Leader);
     let batch = batch(1, 1, bytes, None);
     let _ = shard.append(&partition(number), &batch, epoch, origin, None, NOW).unwrap();
-    let done = shard.take_commit().unwrap().run();
-    let _ = shard.finish_commit(done).unwrap();
+    let done = shard.take_flush().unwrap().run();
+    let _ = shard.finish_flush(done).unwrap();
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn maintain(shard: &mut LogShard<impl Disk>, now_ms: i64) {
     }
 }
 
-/// Appends 384 KiB to four logs, with segments of this size. The commits sync the segments.
+/// Appends 384 KiB to four logs, with segments of this size. The flushes sync the segments.
 fn fill(disk: &SimDisk, page_cache_bytes_max: u64, segment_bytes: u32) -> LogShard<SimDisk> {
     let options =
         ShardOptions { page_cache_bytes_max, journal_append_bytes_max: 0, ..Default::default() };
@@ -289,7 +289,7 @@ fn unsynced_data_does_not_displace_newer_data() {
     for number in 0..2 {
         let _ = shard.create_log(partition(number), LogConfig::default()).unwrap();
     }
-    // The commits write these to the journal, and do not sync the segment.
+    // The flushes write these to the journal, and do not sync the segment.
     for _ in 0..32 {
         append(&mut shard, 0, 3 << 10);
     }

@@ -86,7 +86,7 @@ fn producers_outlive_their_batches() {
             }
             // The appends are too large for the journal, so the names of the segments are synced
             // before the checkpoint.
-            world.commit().unwrap();
+            world.flush().unwrap();
             world.maintain(5_000).unwrap();
             if segments == 2 {
                 world.advance_start(0, 1).unwrap();

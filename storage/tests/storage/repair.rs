@@ -207,7 +207,7 @@ fn transactions_are_unknown_until_their_marker_is_repaired() {
     world.append_in_transaction(0, 7).unwrap();
     world.end_transaction(0, 7, false).unwrap();
     world.append(0, 1, 10, None).unwrap();
-    world.commit().unwrap();
+    world.flush().unwrap();
     world.shard().close().unwrap();
     let reader = log(world.shard()).reader();
     let (whole, aborted) = (read_all(&reader), reader.aborted_transactions(Offset(0), Offset(23)));
@@ -247,7 +247,7 @@ fn corruption_below_the_log_start_hides_no_new_records() {
         let mut world = World::open(SimDisk::new(5), tiny_options()).unwrap();
         world.create(0).unwrap();
         world.append(0, 3, 10, None).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
         world.shard().close().unwrap();
         let batch = read_all(&log(world.shard()).reader()).remove(0);
         let disk = world.disk.after_power_cut(1);
@@ -283,7 +283,7 @@ fn corruption_below_the_log_start_hides_no_records_of_a_closed_segment() {
     for value_bytes in [4_200, 4_200, 10] {
         world.append(0, 1, value_bytes, None).unwrap();
     }
-    world.commit().unwrap();
+    world.flush().unwrap();
     let batch = read_all(&log(world.shard()).reader()).remove(0);
     log(world.shard()).advance_log_start(Offset(2)).unwrap();
     world.shard().close().unwrap();

@@ -14,9 +14,9 @@ fn changed_options() -> Vec<(&'static str, ShardOptions)> {
     vec![
         ("a larger journal", of_journal(usual.journal_file_bytes * 2)),
         ("a smaller journal", of_journal(usual.journal_file_bytes / 2)),
-        ("a journal without room for a commit", of_journal(4_096 + 100)),
+        ("a journal without room for a flush", of_journal(4_096 + 100)),
         ("no journal", ShardOptions { journal_append_bytes_max: 0, ..usual.clone() }),
-        ("small commits", ShardOptions { journal_commit_bytes_max: 0, ..usual.clone() }),
+        ("small flushes", ShardOptions { journal_flush_bytes_max: 0, ..usual.clone() }),
         ("other steps", ShardOptions { allocation_step_bytes_max: 4_096, ..usual.clone() }),
         ("more open files", ShardOptions { open_files_max: 1_000, ..usual.clone() }),
         ("another broker epoch", ShardOptions { broker_epoch: Some(BrokerEpoch(7)), ..usual }),
@@ -37,7 +37,7 @@ fn changed_settings_lose_nothing_when_the_start_is_interrupted() {
     for seed in 0..6 {
         let mut world = World::open(SimDisk::new(seed), tiny_options()).unwrap();
         run(&mut world, &mut Random(seed), 60 + 20 * seed).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
         let crashed = world.disk.after_power_cut(seed);
         let (models, deleted) = (world.logs.clone(), world.deleted.clone());
         for (what, options) in changed_options() {
@@ -72,7 +72,7 @@ fn a_checkpoint_replaces_the_snapshot_of_the_previous_one() {
     world.create(0).unwrap();
     for producer in 0..40 {
         world.append(0, 1, 10, Some(producer)).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
         world.maintain(5_000).unwrap();
     }
     assert_eq!(world.shard().log(&partition(0)).unwrap().reader().segment_count(), 1);

@@ -24,7 +24,7 @@ fn append(shard: &mut LogShard<SimDisk>, timestamp: i64, now_ms: i64) {
     let batch = batch_at(1, 2, 2_000, None, timestamp);
     let (epoch, origin, now) = (LeaderEpoch(0), AppendOrigin::Leader, TimestampMs(now_ms));
     let _ = shard.append(&partition(0), &batch, epoch, origin, None, now).unwrap();
-    let _ = shard.take_commit().map(|job| shard.finish_commit(job.run()).unwrap());
+    let _ = shard.take_flush().map(|job| shard.finish_flush(job.run()).unwrap());
 }
 
 fn maintain(shard: &mut LogShard<SimDisk>, now_ms: i64) {

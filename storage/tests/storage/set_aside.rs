@@ -40,7 +40,7 @@ fn check(from: i64, remove: impl Fn(&mut LogShard<SimDisk>) -> bool) {
         let mut world = World::filled();
         // This batch is durable only in the journal.
         world.append(0, 10, 60, Some(7)).unwrap();
-        world.commit().unwrap();
+        world.flush().unwrap();
         world.disk.power_cut_at_sync(nth);
         let is_done = remove(world.shard());
         for seed in 0..6 {

@@ -43,12 +43,12 @@ fn draw_config(random: &mut Random) -> LogConfig {
     }
 }
 
-/// Draws journal sizes, from too small for one commit to larger than all commits together.
+/// Draws journal sizes, from too small for one flush to larger than all flushes together.
 fn draw_options(random: &mut Random) -> ShardOptions {
     ShardOptions {
         journal_file_bytes: 4_096 << random.below(5),
         journal_append_bytes_max: usize::try_from(64 << random.below(8)).unwrap(),
-        journal_commit_bytes_max: usize::try_from(256 << random.below(8)).unwrap(),
+        journal_flush_bytes_max: usize::try_from(256 << random.below(8)).unwrap(),
         ..tiny_options()
     }
 }
@@ -83,8 +83,8 @@ fn logs_that_close_many_segments_at_once_fit_into_the_journal() {
                 }
             }
             now.0 += i64::try_from(random.below(5_000)).unwrap();
-            if let Some(job) = shard.take_commit() {
-                let _ = shard.finish_commit(job.run()).unwrap();
+            if let Some(job) = shard.take_flush() {
+                let _ = shard.finish_flush(job.run()).unwrap();
             }
         }
         for number in 0..logs {

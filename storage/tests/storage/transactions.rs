@@ -88,7 +88,7 @@ fn a_restart_forgets_no_uncommitted_marker() {
     // The last marker is repeated. Then another transaction begins.
     let _ = append(&mut world, &end(0, true, 3), None).unwrap();
     let _ = append(&mut world, &records(0, 3), Some(7)).unwrap();
-    world.commit().unwrap();
+    world.flush().unwrap();
     // The first start reads the journal, the second one the checkpoint.
     for _ in 0..3 {
         for (high_watermark, limit) in [(1, 0), (2, 2), (3, 2), (4, 4), (5, 4), (6, 7), (7, 7)] {
@@ -117,7 +117,7 @@ fn a_follower_knows_the_same_transactions() {
             }
         }
         if round % 10 == 0 {
-            world.commit().unwrap();
+            world.flush().unwrap();
             world.maintain(5_000).unwrap();
         }
     }
@@ -126,7 +126,7 @@ fn a_follower_knows_the_same_transactions() {
         let fetched = Bytes::from(some.concat());
         let _ = world.shard().append_batches(&partition(1), &fetched, NOW).unwrap();
     }
-    world.commit().unwrap();
+    world.flush().unwrap();
     let known = |world: &mut World, number: i32| -> (Vec<AbortedTransaction>, Option<Offset>) {
         let log = world.shard().log(&partition(number)).unwrap();
         let (start, end) = (log.log_start(), log.log_end());

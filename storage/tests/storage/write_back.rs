@@ -10,20 +10,20 @@ const NOW: TimestampMs = TimestampMs(1_000_000);
 /// The approximate size of one append.
 const APPEND_BYTES: usize = 8 << 10;
 
-fn append_without_commit(shard: &mut LogShard<SimDisk>, number: i32, bytes: usize) {
+fn append_without_flush(shard: &mut LogShard<SimDisk>, number: i32, bytes: usize) {
     let (epoch, origin) = (LeaderEpoch(0), AppendOrigin::Leader);
     let batch = batch(1, 1, bytes, None);
     let _ = shard.append(&partition(number), &batch, epoch, origin, None, NOW).unwrap();
 }
 
-fn commit(shard: &mut LogShard<SimDisk>) {
-    let done = shard.take_commit().unwrap().run();
-    let _ = shard.finish_commit(done).unwrap();
+fn flush(shard: &mut LogShard<SimDisk>) {
+    let done = shard.take_flush().unwrap().run();
+    let _ = shard.finish_flush(done).unwrap();
 }
 
 fn append(shard: &mut LogShard<SimDisk>, number: i32) {
-    append_without_commit(shard, number, APPEND_BYTES);
-    commit(shard);
+    append_without_flush(shard, number, APPEND_BYTES);
+    flush(shard);
 }
 
 fn shard_with(disk: &SimDisk, logs: i32) -> LogShard<SimDisk> {
@@ -36,7 +36,7 @@ fn shard_with(disk: &SimDisk, logs: i32) -> LogShard<SimDisk> {
 }
 
 /// Regression: all small appends stayed in the page cache until the next checkpoint. Its sync kept
-/// the disk busy and delayed commits.
+/// the disk busy and delayed flushes.
 #[test]
 fn a_busy_log_leaves_little_to_the_checkpoint() {
     let disk = SimDisk::new(1);
@@ -72,17 +72,17 @@ fn logs_with_few_bytes_take_turns() {
     }
 }
 
-/// The commit syncs the segment, so an early write-back would only be additional work.
+/// The flush syncs the segment, so an early write-back would only be additional work.
 #[test]
 fn large_appends_are_not_written_back_early() {
     let disk = SimDisk::new(1);
     let mut shard = shard_with(&disk, 1);
     for _ in 0..10 {
         for _ in 0..8 {
-            append_without_commit(&mut shard, 0, 100 << 10);
+            append_without_flush(&mut shard, 0, 100 << 10);
             assert!(shard.take_prompt_job().is_none());
         }
-        commit(&mut shard);
+        flush(&mut shard);
         assert!(shard.take_prompt_job().is_none());
     }
     assert_eq!(disk.counts().bytes_written_back, 0);

@@ -157,7 +157,7 @@ fn options() -> ShardOptions {
     ShardOptions {
         journal_file_bytes: 12 << 10,
         journal_append_bytes_max: 600,
-        journal_commit_bytes_max: 4 << 10,
+        journal_flush_bytes_max: 4 << 10,
         checkpoint_bytes_max: 16 << 10,
         checkpoint_interval_ms: 3_000,
         open_files_max: 8,
@@ -184,8 +184,8 @@ fn fill(disk: &SimDisk) {
         shard
             .append(&tp, &batch(round, size), epoch, origin, None, now(round.into()))
             .expect("room for it");
-        if let Some(job) = shard.take_commit() {
-            shard.finish_commit(job.run()).expect("a disk that works");
+        if let Some(job) = shard.take_flush() {
+            shard.finish_flush(job.run()).expect("a disk that works");
         }
         for job in shard.maintain(now(round.into())) {
             shard.finish_maintenance(job.run()).expect("a disk that works");

@@ -102,7 +102,7 @@ impl Machine {
             voters: Vec::new(),
             config,
             storage: ShardOptions {
-                journal_commit_bytes_max: 8 << 10,
+                journal_flush_bytes_max: 8 << 10,
                 checkpoint_bytes_max: 32 << 10,
                 checkpoint_interval_ms: 2_000,
                 allocation_step_bytes_max: 16 << 10,

@@ -270,8 +270,8 @@ mod tests {
         let batch = validate_batch(builder.build().unwrap(), &limits).unwrap();
         let origin = AppendOrigin::Leader;
         let _ = shard.append(tp, &batch, LeaderEpoch(0), origin, None, now).unwrap();
-        let done = shard.take_commit().unwrap().run();
-        let _ = shard.finish_commit(done).unwrap();
+        let done = shard.take_flush().unwrap().run();
+        let _ = shard.finish_flush(done).unwrap();
         while let Some(job) = shard.take_prompt_job() {
             shard.finish_maintenance(job.run()).unwrap();
         }

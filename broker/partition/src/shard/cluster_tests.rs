@@ -82,7 +82,7 @@ impl Node {
         let mut node = Self { disk, core, position: None, progress, proposals, output: Vec::new() };
         let log = NewLog { partition: TIP, config: Arc::new(LogConfig::default()) };
         node.command(Command::Create { logs: vec![log], response: NOBODY }, 0);
-        node.commit();
+        node.flush();
         node.output.clear();
         node
     }
@@ -127,9 +127,9 @@ impl Node {
         }
     }
 
-    fn commit(&mut self) {
-        while let Some(job) = self.core.poll_commit() {
-            self.core.on_committed(job.run());
+    fn flush(&mut self) {
+        while let Some(job) = self.core.poll_flush() {
+            self.core.on_flushed(job.run());
         }
         self.drain();
     }
@@ -318,7 +318,7 @@ impl ShardCluster {
                 break;
             }
         }
-        self.node(at).commit();
+        self.node(at).flush();
         self.deliver_progress(at);
     }
 

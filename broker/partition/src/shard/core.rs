@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! on_command(Append) ─► log append ─► partition.on_appended ──┐
-//! poll_commit ─► CommitJob ─► on_committed ─► on_durable ─────┴─► high watermark ─► responses
+//! poll_flush ─► FlushJob ─► on_flushed ─► on_durable ─────┴─► high watermark ─► responses
 //! ```
 
 mod cleaning;
@@ -31,7 +31,7 @@ use varve_replication::sabotage::{self, Sabotage};
 use varve_replication::{IsrProposal, LeaderReplica};
 use varve_storage::config::LogConfig;
 use varve_storage::{
-    AppendError, AppendOrigin, CommitDone, CommitJob, DirectoryFailed, Disk, Log, LogReader,
+    AppendError, AppendOrigin, DirectoryFailed, Disk, FlushDone, FlushJob, Log, LogReader,
     LogSetError, LogShard, MaintenanceDone, MaintenanceJob, TrackedMap,
 };
 
@@ -219,20 +219,20 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.settle_deletions(now.monotonic);
     }
 
-    /// Returns a job that makes all appends since the last commit durable. `None` while another
-    /// commit is running.
-    pub fn poll_commit(&mut self) -> Option<CommitJob<D>> {
-        self.logs.take_commit()
+    /// Returns a job that makes all appends since the last flush durable. `None` while another
+    /// flush is running.
+    pub fn poll_flush(&mut self) -> Option<FlushJob<D>> {
+        self.logs.take_flush()
     }
 
-    /// Whether a commit is running.
-    pub(crate) fn is_commit_in_flight(&self) -> bool {
-        self.logs.is_commit_in_flight()
+    /// Whether a flush is running.
+    pub(crate) fn is_flush_in_flight(&self) -> bool {
+        self.logs.is_flush_in_flight()
     }
 
-    /// Processes the result of a commit.
-    pub fn on_committed(&mut self, done: CommitDone) {
-        match self.logs.finish_commit(done) {
+    /// Processes the result of a flush.
+    pub fn on_flushed(&mut self, done: FlushDone) {
+        match self.logs.finish_flush(done) {
             Ok(durable) => {
                 for (tp, durable_end) in durable {
                     if let Some(partition) = self.partitions.get_mut(&tp) {

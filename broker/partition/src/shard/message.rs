@@ -4,10 +4,10 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
-use varve_storage::{AnyDisk, CommitDone, MaintenanceDone};
+use varve_storage::{AnyDisk, FlushDone, MaintenanceDone};
 
 use super::command::{Command, Outcome};
-use super::commit_history::CommitTime;
+use super::flush_history::FlushTime;
 use super::queue_capacity::QueuedRecords;
 use super::stamps::AppendStamps;
 use crate::shard::typed_response::TypedResponse;
@@ -44,9 +44,9 @@ pub(crate) enum Message {
     /// append.
     Append(Command<Responder>, Arc<AppendStamps>, Option<QueuedRecords>),
     /// From the sync thread. The time is `None` if there were no records to sync.
-    Committed(CommitDone, Option<CommitTime>),
+    Flushed(FlushDone, Option<FlushTime>),
     /// From a thread that ran maintenance.
     Maintained(Box<MaintenanceDone<AnyDisk>>),
-    /// Commit all appends, write a checkpoint, and stop.
+    /// Flush all appends, write a checkpoint, and stop.
     Close(oneshot::Sender<()>),
 }

@@ -1,24 +1,24 @@
 //! Log shards: OS threads that own partitions, and the handles through which other tasks use them.
 //!
 //! - `core`: the state machine of a shard.
-//! - `thread`: the threads that run the core. `commit_history`: which of them runs a commit.
+//! - `thread`: the threads that run the core. `flush_history`: which of them runs a flush.
 //! - `partition`: the state of one partition in the core. `host`: how the metadata creates logs.
 //! - `handle`: the API for handlers. `watch`: long polls.
 //! - `responses`: passes responses to the tasks of the network runtime.
 //! - `queue_capacity`: limits the record bytes from clients that wait for a shard.
 //!
 //! ```text
-//! handlers ── bounded queue ──► shard thread ── CommitJob ──► sync thread
+//! handlers ── bounded queue ──► shard thread ── FlushJob ──► sync thread
 //!     ▲                            │   ▲                           │
-//!     └── oneshot, high watermark ─┘   └──────── CommitDone ───────┘
+//!     └── oneshot, high watermark ─┘   └──────── FlushDone ───────┘
 //! ```
 
 mod append;
 mod command;
-mod commit_history;
 mod core;
 mod deletion;
 pub mod error_codes;
+mod flush_history;
 mod handle;
 mod host;
 mod message;

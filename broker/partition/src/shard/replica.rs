@@ -291,7 +291,7 @@ pub trait ReplicaEvents: Debug + Send + Sync + 'static {
     /// A shard no longer follows these partitions.
     fn on_unfollow(&self, shard: usize, partitions: Vec<TopicIdPartition>);
 
-    /// A commit has completed, or a partition was reconciled with its leader. Report the progress
+    /// A flush has completed, or a partition was reconciled with its leader. Report the progress
     /// to the leaders. Newer progress of a partition replaces older progress.
     fn on_follower_durable(&self, shard: usize, progress: Vec<DurableProgress>);
 

@@ -12,14 +12,14 @@ use varve_runtime::{ThreadKind, clock, spawn};
 use varve_storage::config::{ShardId, ShardOptions};
 use varve_storage::{AnyDisk, CorruptLog, LogShard, OpenError, RecoveryReport};
 
-use super::commit_history::CommitHistory;
 use super::core::{CoreSettings, ShardCore};
+use super::flush_history::FlushHistory;
 use super::handle::Partitions;
 use super::message::Message;
 use super::observer::ShardObserver;
 use super::queue_capacity::QueueCapacity;
 use super::responses::Responses;
-use super::thread::{ShardThread, run_commits, run_compaction};
+use super::thread::{ShardThread, run_compaction, run_flushes};
 use crate::cluster_clock::ClusterClock;
 
 /// The maximum number of messages in a shard's queue. [`QueueCapacity`] and the memory for requests
@@ -80,8 +80,8 @@ impl Shards {
         let parts = logs.into_iter().zip(receivers).zip(threads);
         for (number, ((logs, queue), thread)) in parts.enumerate() {
             let (sync, jobs) = mpsc::channel(1);
-            let committing = run_commits(jobs, queues[number].clone(), Arc::clone(metrics));
-            Thread::start(&format!("sync-{number}"), ThreadKind::Disk)?.run("sync", committing);
+            let flushing = run_flushes(jobs, queues[number].clone(), Arc::clone(metrics));
+            Thread::start(&format!("sync-{number}"), ThreadKind::Disk)?.run("sync", flushing);
             let core_settings =
                 CoreSettings { broker: settings.broker, lag_ms_max: settings.lag_ms_max };
             let mut shard = ShardThread {
@@ -97,7 +97,7 @@ impl Shards {
                 observer: settings.observer.clone(),
                 responses: Some(Responses::start(&*workers)?),
                 sync,
-                commit_history: CommitHistory::default(),
+                flush_history: FlushHistory::default(),
                 compaction: compaction.clone(),
                 handles: HashMap::new(),
                 maintenance_jobs: 0,
@@ -112,7 +112,7 @@ impl Shards {
         Ok((Self { queues }, partitions))
     }
 
-    /// Commits all appends, writes checkpoints, and stops the threads.
+    /// Flushes all appends, writes checkpoints, and stops the threads.
     pub async fn close(self) {
         let mut closing = Vec::new();
         for queue in &self.queues {

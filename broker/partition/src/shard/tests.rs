@@ -89,7 +89,7 @@ impl TestShard {
         self.core.on_command(Command::Create { logs: vec![log], response: 0 }, now);
         let roles = vec![single_replica(partition)];
         self.core.on_command(Command::SetRoles { roles, response: 0 }, now);
-        self.commit();
+        self.flush();
         self.output();
     }
 
@@ -114,10 +114,10 @@ impl TestShard {
         self.core.on_command(command, now);
     }
 
-    /// Runs commits until there is nothing left to commit.
-    fn commit(&mut self) {
-        while let Some(job) = self.core.poll_commit() {
-            self.core.on_committed(job.run());
+    /// Runs flushes until there is nothing left to flush.
+    fn flush(&mut self) {
+        while let Some(job) = self.core.poll_flush() {
+            self.core.on_flushed(job.run());
         }
     }
 
@@ -171,20 +171,20 @@ fn acks_all_waits_for_the_disk_and_acks_one_does_not() {
     world.append(7, Acks::All, vec![(0, batch(3)), (1, batch(1))]);
     world.append(8, Acks::Leader, vec![(0, batch(2))]);
     assert_eq!(world.output(), "8:[3]");
-    world.commit();
+    world.flush();
     assert_eq!(world.output(), "hw0=5 hw1=1 7:[0,0]");
 }
 
 #[test]
-fn what_is_appended_during_a_commit_waits_for_the_next() {
+fn what_is_appended_during_a_flush_waits_for_the_next() {
     let mut world = world();
     world.append(7, Acks::All, vec![(0, batch(1))]);
-    let job = world.core.poll_commit().unwrap();
+    let job = world.core.poll_flush().unwrap();
     world.append(8, Acks::All, vec![(0, batch(1))]);
-    assert!(world.core.poll_commit().is_none());
-    world.core.on_committed(job.run());
+    assert!(world.core.poll_flush().is_none());
+    world.core.on_flushed(job.run());
     assert_eq!(world.output(), "hw0=1 7:[0]");
-    world.commit();
+    world.flush();
     assert_eq!(world.output(), "hw0=2 8:[1]");
 }
 
@@ -211,8 +211,8 @@ fn a_request_gets_a_response_at_its_timeout() {
         world.output(),
         "7:[the batch was not acknowledged in time,this shard has no log for the partition]"
     );
-    // A commit after the timeout advances the high watermark, but sends no response.
-    world.commit();
+    // A flush after the timeout advances the high watermark, but sends no response.
+    world.flush();
     assert_eq!(world.output(), "hw0=1");
 }
 
@@ -221,10 +221,10 @@ fn a_failed_sync_fails_pending_and_later_appends() {
     let mut world = world();
     world.append(7, Acks::All, vec![(0, batch(1))]);
     world.disk.fail_sync_at(0);
-    world.commit();
+    world.flush();
     assert_eq!(world.output(), "7:[failed]");
     world.append(8, Acks::All, vec![(0, batch(1))]);
-    world.commit();
+    world.flush();
     assert_eq!(world.output(), "8:[failed]");
     assert!(world.core.failure().is_some());
 }
@@ -236,7 +236,7 @@ fn deleting_a_partition_fails_pending_requests() {
     let now = world.now();
     world.core.on_command(Command::Delete { partitions: vec![tp(0), tp(5)], response: 8 }, now);
     assert_eq!(world.output(), "closed0 7:[the partition was deleted] 8:done");
-    world.commit();
+    world.flush();
     assert_eq!(world.output(), "");
 }
 
@@ -244,7 +244,7 @@ fn deleting_a_partition_fails_pending_requests() {
 fn records_are_deleted_up_to_the_high_watermark() {
     let mut world = world();
     world.append(7, Acks::All, vec![(0, batch(5))]);
-    world.commit();
+    world.flush();
     world.output();
     world.append(8, Acks::All, vec![(0, batch(5))]);
     let delete = |before: Option<i64>, response| Command::DeleteRecords {
@@ -274,7 +274,7 @@ fn acknowledged_records_survive_a_power_failure() {
                 if round % 3 == 0 {
                     continue;
                 }
-                world.commit();
+                world.flush();
                 let now = world.now();
                 for job in world.core.poll_maintenance(now) {
                     let _ = world.core.on_maintained(job.run(), now);
@@ -305,11 +305,11 @@ fn acknowledged_records_survive_a_power_failure() {
 fn after_a_restart_everything_recovered_is_committed() {
     let mut world = world();
     world.append(7, Acks::All, vec![(0, batch(3))]);
-    world.commit();
+    world.flush();
     let mut world = TestShard::open(world.disk.after_kill());
     assert_eq!(world.output(), "opened0 opened1 configured0 configured1 hw0=3");
     world.append(7, Acks::All, vec![(0, batch(3))]);
-    world.commit();
+    world.flush();
     assert_eq!(world.output(), "hw0=6 7:[3]");
 }
 
@@ -318,7 +318,7 @@ fn after_a_restart_everything_recovered_is_committed() {
 fn a_lost_log_continues_after_its_offsets() {
     let mut world = world();
     world.append(7, Acks::All, vec![(0, batch(5))]);
-    world.commit();
+    world.flush();
     // Before the first checkpoint, the journal has all records.
     world.now_ms = 60_000;
     let now = world.now();
@@ -333,7 +333,7 @@ fn a_lost_log_continues_after_its_offsets() {
     let mut world = TestShard::open(disk);
     world.output();
     world.append(7, Acks::All, vec![(0, batch(1)), (1, batch(1))]);
-    world.commit();
+    world.flush();
     assert_eq!(world.output(), "hw0=6 hw1=1 7:[5,0]");
     let mut world = TestShard::open(world.disk.after_power_cut(1));
     world.output();
@@ -347,7 +347,7 @@ fn a_lost_log_continues_after_its_offsets() {
     world.core.on_command(delete, now);
     assert_eq!(world.output(), "8:start=5");
     world.append(9, Acks::All, vec![(0, batch(1))]);
-    world.commit();
+    world.flush();
     assert_eq!(world.output(), "hw0=7 9:[6]");
 }
 
@@ -358,7 +358,7 @@ fn the_records_of_an_idle_partition_expire() {
     let retention_ms = 1_000_000;
     world.create(0, LogConfig { retention_ms, retention_check_ms: 1_000, ..LogConfig::default() });
     world.append(7, Acks::All, vec![(0, batch(3))]);
-    world.commit();
+    world.flush();
     let mut log_start_at = |now_ms| {
         world.now_ms = now_ms;
         let now = world.now();

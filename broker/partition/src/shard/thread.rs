@@ -1,9 +1,9 @@
 //! The threads of a log shard: one steps the core, the other syncs the disk.
 //!
 //! The shard thread takes all queued messages as one batch, steps the core, and starts the next
-//! commit. Only then does it publish state and send responses. While the commit runs on the sync
-//! thread, the shard thread continues to append. The next commit covers those appends. While the
-//! load is low and the disk is fast, the shard thread runs small commits itself.
+//! flush. Only then does it publish state and send responses. While the flush runs on the sync
+//! thread, the shard thread continues to append. The next flush covers those appends. While the
+//! load is low and the disk is fast, the shard thread runs small flushes itself.
 //!
 //! The shard thread also runs the tasks that fetch records for this shard from other brokers, and
 //! those that send its records to followers, unless the brokers use TLS or QUIC. One thread then
@@ -26,13 +26,13 @@ use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::metrics::{CrcSource, Metrics};
 use varve_runtime::{Executor, clock, spawn};
 use varve_storage::{
-    AnyDisk, CommitDone, CommitJob, DirectoryFailed, MaintenanceDone, MaintenanceJob,
+    AnyDisk, DirectoryFailed, FlushDone, FlushJob, MaintenanceDone, MaintenanceJob,
     MaintenanceTally,
 };
 
 use super::command::{Command, Effect, Outcome};
-use super::commit_history::{CommitHistory, CommitTime};
 use super::core::ShardCore;
+use super::flush_history::{FlushHistory, FlushTime};
 use super::handle::{PartitionHandle, Partitions, ShardQueue};
 use super::message::{Message, Responder};
 use super::observer::{Replicas, ShardObserver};
@@ -50,7 +50,7 @@ const BATCH_MAX: usize = 512;
 const TICK: Duration = Duration::from_millis(100);
 /// The interval between two rounds of maintenance.
 const MAINTENANCE_MS: i64 = 1_000;
-/// While commits are running, compaction pauses for this multiple of the time that it has worked.
+/// While flushes are running, compaction pauses for this multiple of the time that it has worked.
 const COMPACTION_PAUSE_FACTOR: u32 = 4;
 const COMPACTION_PAUSE_MAX: Duration = Duration::from_millis(100);
 
@@ -71,8 +71,8 @@ pub(super) struct ShardThread {
     /// `None` while the shard closes. The thread then delivers its responses itself, because the
     /// runtime may end soon.
     pub(super) responses: Option<Responses>,
-    pub(super) sync: mpsc::Sender<CommitJob<AnyDisk>>,
-    pub(super) commit_history: CommitHistory,
+    pub(super) sync: mpsc::Sender<FlushJob<AnyDisk>>,
+    pub(super) flush_history: FlushHistory,
     pub(super) compaction: mpsc::UnboundedSender<SentJob>,
     pub(super) handles: HashMap<TopicIdPartition, PartitionHandle>,
     /// The number of maintenance jobs that are running.
@@ -112,7 +112,7 @@ impl ShardThread {
                     Message::Append(command, stamps, _queued) => {
                         self.on_append(command, &stamps, now);
                     }
-                    Message::Committed(done, time) => self.on_committed(done, time),
+                    Message::Flushed(done, time) => self.on_flushed(done, time),
                     Message::Maintained(done) => self.on_maintained(*done),
                     Message::Close(closed) => close = Some(closed),
                 }
@@ -120,7 +120,7 @@ impl ShardThread {
             if received.is_none() {
                 self.on_tick(now);
             }
-            self.commit(has_only_replica_appends, &mut moved).await;
+            self.flush(has_only_replica_appends, &mut moved).await;
             self.deliver(&mut moved);
             if let Some(job) = self.core.poll_prompt_job() {
                 self.start(job);
@@ -168,44 +168,44 @@ impl ShardThread {
         stamps.note(taken, appended);
     }
 
-    /// Runs the next commit, or starts it on the sync thread. If the current step has only replica
-    /// appends, their responses are sent after a commit on this thread, so that the fetcher wakes
+    /// Runs the next flush, or starts it on the sync thread. If the current step has only replica
+    /// appends, their responses are sent after a flush on this thread, so that the fetcher wakes
     /// only once.
-    async fn commit(&mut self, has_only_replica_appends: bool, moved: &mut Vec<PartitionHandle>) {
-        while let Some(job) = self.core.poll_commit() {
+    async fn flush(&mut self, has_only_replica_appends: bool, moved: &mut Vec<PartitionHandle>) {
+        while let Some(job) = self.core.poll_flush() {
             if !self.may_run_here(&job) {
-                return self.start_commit(job);
+                return self.start_flush(job);
             }
             self.observe();
             if !has_only_replica_appends {
-                // Followers copy the records during the commit. Their connections are tasks of this
+                // Followers copy the records during the flush. Their connections are tasks of this
                 // thread, and send the records now.
                 self.deliver(moved);
                 tokio::task::yield_now().await;
             }
-            let (done, time) = run_commit(job, &self.metrics).await;
-            self.on_committed(done, time);
+            let (done, time) = run_flush(job, &self.metrics).await;
+            self.on_flushed(done, time);
         }
     }
 
-    /// Whether this thread may wait for the commit. Nothing else waits for this thread then.
-    fn may_run_here(&self, job: &CommitJob<AnyDisk>) -> bool {
+    /// Whether this thread may wait for the flush. Nothing else waits for this thread then.
+    fn may_run_here(&self, job: &FlushJob<AnyDisk>) -> bool {
         job.synced_segment_count() == 0
             && self.queue.is_empty()
-            && self.commit_history.allows_blocking(clock::now())
+            && self.flush_history.allows_blocking(clock::now())
     }
 
-    fn start_commit(&self, job: CommitJob<AnyDisk>) {
-        // Only one commit runs at a time, so the channel has room. The sync thread stops after
+    fn start_flush(&self, job: FlushJob<AnyDisk>) {
+        // Only one flush runs at a time, so the channel has room. The sync thread stops after
         // this one.
-        assert!(self.sync.try_send(job).is_ok(), "the sync thread waits for a commit");
+        assert!(self.sync.try_send(job).is_ok(), "the sync thread waits for a flush");
     }
 
-    fn on_committed(&mut self, done: CommitDone, time: Option<CommitTime>) {
+    fn on_flushed(&mut self, done: FlushDone, time: Option<FlushTime>) {
         if let Some(time) = time {
-            self.commit_history.add(time);
+            self.flush_history.add(time);
         }
-        self.core.on_committed(done);
+        self.core.on_flushed(done);
         if let Some(failed) = self.core.failure() {
             self.note_failure(&failed);
         }
@@ -378,22 +378,22 @@ impl ShardThread {
         self.partitions.insert(handle);
     }
 
-    /// Waits until all commits and maintenance jobs have completed, then closes the logs.
+    /// Waits until all flushes and maintenance jobs have completed, then closes the logs.
     async fn close(mut self, closed: oneshot::Sender<()>) {
         self.core.stop_compaction();
         self.responses = None;
         loop {
-            if let Some(job) = self.core.poll_commit() {
-                self.start_commit(job);
+            if let Some(job) = self.core.poll_flush() {
+                self.start_flush(job);
             }
             let mut moved = Vec::new();
             self.deliver(&mut moved);
             self.observe();
-            if !self.core.is_commit_in_flight() && self.maintenance_jobs == 0 {
+            if !self.core.is_flush_in_flight() && self.maintenance_jobs == 0 {
                 break;
             }
             match self.queue.recv().await {
-                Some(Message::Committed(done, time)) => self.on_committed(done, time),
+                Some(Message::Flushed(done, time)) => self.on_flushed(done, time),
                 Some(Message::Maintained(done)) => self.on_maintained(*done),
                 Some(Message::Command(command) | Message::Append(command, _, _)) => {
                     self.core.on_command(command, clock::both());
@@ -434,11 +434,11 @@ pub(super) async fn run_compaction(
 ) {
     while let Some(SentJob { job, queue }) = jobs.recv().await {
         let mut resumed = clock::now();
-        let mut commits = metrics.storage.fsync_duration.count();
+        let mut flushes = metrics.storage.fsync_duration.count();
         let done = job.run_paced(&mut || {
-            // Pause only if there were commits, because they compete for the disk.
-            let commits_now = metrics.storage.fsync_duration.count();
-            if commits_now != std::mem::replace(&mut commits, commits_now) {
+            // Pause only if there were flushes, because they compete for the disk.
+            let flushes_now = metrics.storage.fsync_duration.count();
+            if flushes_now != std::mem::replace(&mut flushes, flushes_now) {
                 let pause = clock::since(resumed).saturating_mul(COMPACTION_PAUSE_FACTOR);
                 std::thread::sleep(pause.min(COMPACTION_PAUSE_MAX));
             }
@@ -477,25 +477,22 @@ impl ReplicationEvents {
     }
 }
 
-/// Runs commits on the sync thread, until the shard drops its end of the channel.
-pub(super) async fn run_commits(
-    mut jobs: mpsc::Receiver<CommitJob<AnyDisk>>,
+/// Runs flushes on the sync thread, until the shard drops its end of the channel.
+pub(super) async fn run_flushes(
+    mut jobs: mpsc::Receiver<FlushJob<AnyDisk>>,
     queue: mpsc::Sender<Message>,
     metrics: Arc<Metrics>,
 ) {
     while let Some(job) = jobs.recv().await {
-        let (done, time) = run_commit(job, &metrics).await;
-        if queue.send(Message::Committed(done, time)).await.is_err() {
+        let (done, time) = run_flush(job, &metrics).await;
+        if queue.send(Message::Flushed(done, time)).await.is_err() {
             return;
         }
     }
 }
 
-/// Runs a commit on the calling thread. The time is `None` if there were no records to sync.
-async fn run_commit(
-    job: CommitJob<AnyDisk>,
-    metrics: &Metrics,
-) -> (CommitDone, Option<CommitTime>) {
+/// Runs a flush on the calling thread. The time is `None` if there were no records to sync.
+async fn run_flush(job: FlushJob<AnyDisk>, metrics: &Metrics) -> (FlushDone, Option<FlushTime>) {
     let began = clock::now();
     let log_count = job.log_count();
     spawn::disk_latency().await;
@@ -503,7 +500,7 @@ async fn run_commit(
     let duration = clock::since(began);
     metrics.storage.fsync_duration.observe(duration);
     metrics.storage.committed_partitions.add(log_count as u64);
-    (done, (log_count > 0).then_some(CommitTime { began, duration }))
+    (done, (log_count > 0).then_some(FlushTime { began, duration }))
 }
 
 fn is_replica_append(message: &Message) -> bool {

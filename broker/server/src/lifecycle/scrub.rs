@@ -14,7 +14,7 @@ use varve_storage::ReadError;
 
 use crate::broker::Broker;
 
-/// The bytes per read. A small size, so that no commit is delayed for long.
+/// The bytes per read. A small size, so that no flush is delayed for long.
 const PIECE_BYTES: usize = 256 << 10;
 
 /// Scrubs until the broker shuts down.

@@ -12,9 +12,9 @@ use crate::format::partition_state::StateWrite;
 use crate::format::segment_header::SEAL_POSITION;
 use crate::journal::checkpoint::{Checkpoint, CheckpointEncoder};
 use crate::log::{GuardedDir, Log, LogId, RolledSegment};
-use crate::shard::commit::{WrittenSegments, sync_segments};
+use crate::shard::flush::{WrittenSegments, sync_segments};
 
-/// More simultaneous syncs would delay the commits, which use the same disk.
+/// More simultaneous syncs would delay the flushes, which use the same disk.
 const SYNC_THREADS_MAX: usize = 2;
 
 /// A closed segment that needs a seal, and the log's generation.

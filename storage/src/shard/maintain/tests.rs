@@ -42,8 +42,8 @@ fn shard(config: &LogConfig) -> LogShard<SimDisk> {
 }
 
 fn maintain(shard: &mut LogShard<SimDisk>, second: i64) {
-    if let Some(job) = shard.take_commit() {
-        let _ = shard.finish_commit(job.run()).unwrap();
+    if let Some(job) = shard.take_flush() {
+        let _ = shard.finish_flush(job.run()).unwrap();
     }
     for job in shard.maintain(TimestampMs(START_MS + 1_000 * second)) {
         shard.finish_maintenance(job.run()).unwrap();

@@ -38,7 +38,7 @@ fn the_first_batch_of_each_leader_epoch_stays() {
         let (batch, epoch) = (keyed(&record, None, now.0), LeaderEpoch((number / 5).min(3)));
         run.shard().append(&tp(), &batch, epoch, AppendOrigin::Leader, None, now).unwrap();
     }
-    run.commit().unwrap();
+    run.flush().unwrap();
     run.compact();
     let headers = headers_of(&run.reader());
     let first = headers.iter().take(3).map(|it| (it.base_offset.0, it.record_count));

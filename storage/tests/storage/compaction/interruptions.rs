@@ -42,14 +42,14 @@ fn interrupted_compaction_restores_no_older_value() {
         let mut run = Run::with(SimDisk::new(seed), few_keys(), config).unwrap();
         let mut random = Random(seed);
         run.append(vec![("first".to_owned(), None)], false).unwrap();
-        run.commit().unwrap();
+        run.flush().unwrap();
         for step in 0..120 {
             for _ in 0..random.below(12) {
                 let key = format!("key-{}", random.below(150));
                 let value = (random.below(3) > 0).then(|| format!("{step}{}", ".".repeat(60)));
                 run.append(vec![(key, value)], false).unwrap();
             }
-            run.commit().unwrap();
+            run.flush().unwrap();
             if random.below(4) > 0 {
                 run.maintain(1_500).unwrap();
                 continue;

@@ -193,7 +193,7 @@ impl Run {
     /// Appends a record and makes it durable.
     pub(super) fn put(&mut self, key: &str, value: String) {
         self.append(vec![(key.to_owned(), Some(value))], false).unwrap();
-        self.commit().unwrap();
+        self.flush().unwrap();
     }
 
     /// Writes `count` values of more than 100 bytes to the same key.
@@ -203,10 +203,10 @@ impl Run {
         }
     }
 
-    pub(super) fn commit(&mut self) -> Option<()> {
-        let Some(job) = self.shard().take_commit() else { return Some(()) };
+    pub(super) fn flush(&mut self) -> Option<()> {
+        let Some(job) = self.shard().take_flush() else { return Some(()) };
         let done = job.run();
-        for (_, end) in self.shard().finish_commit(done).ok()? {
+        for (_, end) in self.shard().finish_flush(done).ok()? {
             self.durable = end.0;
         }
         Some(())
@@ -252,7 +252,7 @@ impl Run {
         }
     }
 
-    /// Writes random values and tombstones to twelve keys, with some commits and maintenance.
+    /// Writes random values and tombstones to twelve keys, with some flushes and maintenance.
     pub(super) fn workload(&mut self, seed: u64, rounds: u64) -> Option<()> {
         let mut random = Random(seed);
         for _ in 0..rounds {
@@ -267,13 +267,13 @@ impl Run {
                 .collect();
             self.append(records, random.below(3) == 0)?;
             if random.below(3) == 0 {
-                self.commit()?;
+                self.flush()?;
             }
             if random.below(3) == 0 {
                 self.maintain(1_500)?;
             }
         }
-        self.commit()
+        self.flush()
     }
 
     /// Checks that every remaining record was written at its offset, and that the newest record of

@@ -77,7 +77,7 @@ fn misplaced_batches_are_not_compacted() {
     for number in 0..60 {
         run.append(vec![record(number)], false).unwrap();
     }
-    run.commit().unwrap();
+    run.flush().unwrap();
     let dir = format!("p/{}", run.disk.list("p").unwrap()[0].name);
     let entries = run.disk.list(&dir).unwrap();
     let names = entries.iter().filter_map(|entry| entry.name.strip_suffix(".log"));
@@ -112,7 +112,7 @@ fn what_the_broker_compressed_itself_is_compacted() {
         let rejected = validate_batch(packed.bytes.clone(), &limits);
         assert!(rejected.is_err(), "a client may not send this: {} bytes", packed.bytes.len());
         run.append_batch(&packed, vec![record], None).unwrap();
-        run.commit().unwrap();
+        run.flush().unwrap();
     }
     run.overwrite("fill", 80);
     run.compact();

@@ -53,10 +53,10 @@ fn more_keys_than_fit_take_several_rounds() {
             let value = format!("{number}{}", ".".repeat(40));
             run.append(vec![(format!("key-{key}"), Some(value))], false).unwrap();
             if number % 50 == 0 {
-                run.commit().unwrap();
+                run.flush().unwrap();
             }
         }
-        run.commit().unwrap();
+        run.flush().unwrap();
         for turn in 0..200 {
             run.maintain(5_000).unwrap();
             run.check(&format!("turn {turn}"));

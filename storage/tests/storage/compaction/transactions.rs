@@ -27,7 +27,7 @@ fn append(run: &mut Run, sequence: i32, is_commit: bool) -> i64 {
     let end = marker(PRODUCER, 0, EndTransactionMarker { is_commit, coordinator_epoch: 0 }, now);
     let origin = AppendOrigin::Coordinator;
     let _ = run.shard().append(&tp(), &end, epoch, origin, None, now).unwrap();
-    run.commit().unwrap();
+    run.flush().unwrap();
     appended.base_offset.0
 }
 

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{
-    AppendBatchesError, AppendError, AppendOrigin, CommitDone, CommitJob, LogShard, MaintenanceJob,
+    AppendBatchesError, AppendError, AppendOrigin, FlushDone, FlushJob, LogShard, MaintenanceJob,
     SimDisk,
 };
 
@@ -32,8 +32,8 @@ pub(crate) struct World {
     pub(crate) deleted: Vec<i32>,
     pub(crate) now: i64,
     pub(crate) stamp: u64,
-    pub(crate) job: Option<CommitJob<SimDisk>>,
-    pub(crate) done: Option<CommitDone>,
+    pub(crate) job: Option<FlushJob<SimDisk>>,
+    pub(crate) done: Option<FlushDone>,
     pub(crate) maintenance: Vec<MaintenanceJob<SimDisk>>,
     /// The log whose creation or deletion was interrupted.
     pub(crate) in_doubt: Option<i32>,
@@ -56,7 +56,7 @@ pub(crate) fn tiny_options() -> ShardOptions {
     ShardOptions {
         journal_file_bytes: 24 << 10,
         journal_append_bytes_max: 1500,
-        journal_commit_bytes_max: 8 << 10,
+        journal_flush_bytes_max: 8 << 10,
         checkpoint_bytes_max: 60 << 10,
         checkpoint_interval_ms: 4_000,
         open_files_max: 8,
@@ -85,7 +85,7 @@ impl World {
         world.create(0).unwrap();
         for _ in 0..40 {
             world.append(0, 10, 60, Some(7)).unwrap();
-            world.commit().unwrap();
+            world.flush().unwrap();
             world.maintain(100).unwrap();
         }
         world.maintain(10_000).unwrap();
@@ -269,21 +269,21 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn take_commit(&mut self) {
+    pub(crate) fn take_flush(&mut self) {
         if self.job.is_none() && self.done.is_none() {
-            self.job = self.shard().take_commit();
+            self.job = self.shard().take_flush();
         }
     }
 
-    pub(crate) fn run_commit(&mut self) {
+    pub(crate) fn run_flush(&mut self) {
         if let Some(job) = self.job.take() {
             self.done = Some(job.run());
         }
     }
 
-    pub(crate) fn finish_commit(&mut self) -> Result<(), PowerCut> {
+    pub(crate) fn finish_flush(&mut self) -> Result<(), PowerCut> {
         let Some(done) = self.done.take() else { return Ok(()) };
-        let Ok(durable) = self.shard().finish_commit(done) else { return Err(PowerCut) };
+        let Ok(durable) = self.shard().finish_flush(done) else { return Err(PowerCut) };
         for (tp, end) in durable {
             if let Some(log) = self.logs.get_mut(&tp.partition.0) {
                 assert!(end.0 <= log.end);
@@ -293,13 +293,13 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn commit(&mut self) -> Result<(), PowerCut> {
-        self.take_commit();
-        self.run_commit();
-        self.finish_commit()?;
-        self.take_commit();
-        self.run_commit();
-        self.finish_commit()
+    pub(crate) fn flush(&mut self) -> Result<(), PowerCut> {
+        self.take_flush();
+        self.run_flush();
+        self.finish_flush()?;
+        self.take_flush();
+        self.run_flush();
+        self.finish_flush()
     }
 
     pub(crate) fn maintain(&mut self, advance_ms: i64) -> Result<(), PowerCut> {

@@ -55,10 +55,10 @@ pub(crate) fn run(
                 let producer = (choices.below(2) == 0).then(|| 7 + choices.below(3) as i64);
                 world.follow(number, &gaps, usize::try_from(size).unwrap(), producer)?;
             }
-            60..=69 => world.commit()?,
-            70..=75 => world.take_commit(),
-            76..=79 => world.run_commit(),
-            80..=83 => world.finish_commit()?,
+            60..=69 => world.flush()?,
+            70..=75 => world.take_flush(),
+            76..=79 => world.run_flush(),
+            80..=83 => world.finish_flush()?,
             84..=89 => {
                 let advance = i64::try_from(choices.below(3_000)).unwrap();
                 world.maintain(advance)?;

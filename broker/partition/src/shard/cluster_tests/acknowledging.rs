@@ -6,13 +6,13 @@ use super::*;
 fn a_record_is_acknowledged_when_all_in_sync_have_it_durable() {
     let mut cluster = ShardCluster::new();
     cluster.produce(1, 7, Acks::All, "one");
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     cluster.catch_up(2);
     assert_eq!(cluster.output(1), "");
     cluster.fetch(3);
     cluster.deliver_progress(3);
     assert_eq!(cluster.output(1), "", "it is not durable on 3");
-    cluster.node(3).commit();
+    cluster.node(3).flush();
     cluster.deliver_progress(3);
     assert_eq!(cluster.output(1), "hw=1 7:0");
     assert_eq!(cluster.output(3), "");
@@ -34,7 +34,7 @@ fn only_the_leader_accepts_appends() {
 fn a_lagging_follower_leaves_and_rejoins_the_isr() {
     let mut cluster = ShardCluster::new();
     cluster.produce(1, 7, Acks::All, "one");
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     cluster.catch_up(2);
     cluster.tick(1_500);
     assert_eq!(cluster.grant(), "1,2");
@@ -49,7 +49,7 @@ fn not_enough_replicas_is_reported_before_and_after_the_append() {
     cluster.min_in_sync = 2;
     cluster.assign(&[1, 2, 3]);
     cluster.produce(1, 7, Acks::All, "one");
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     cluster.assign(&[1]);
     assert_eq!(
         cluster.output(1),
@@ -63,7 +63,7 @@ fn not_enough_replicas_is_reported_before_and_after_the_append() {
     );
     cluster.produce(1, 9, Acks::Leader, "three");
     assert_eq!(cluster.output(1), "9:1");
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     // KIP-966: no record is committed while the ISR is below the minimum.
     assert_eq!(cluster.output(1), "");
 }
@@ -81,7 +81,7 @@ fn the_minimum_of_in_sync_racks_is_enforced() {
     );
     cluster.assign(&[1, 3]);
     cluster.produce(1, 8, Acks::All, "one");
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     cluster.catch_up(3);
     assert_eq!(cluster.output(1), "hw=1 8:0");
 }

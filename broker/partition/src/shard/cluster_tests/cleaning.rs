@@ -38,13 +38,13 @@ fn maintain(cluster: &mut ShardCluster, id: i32, ahead_ms: i64, is_trusted: bool
         while let Some(job) = jobs.pop().or_else(|| node.core.poll_prompt_job()) {
             node.core.on_maintained(job.run(), now).unwrap();
         }
-        node.commit();
+        node.flush();
     }
 }
 
 /// Lets followers copy the leader's log and its positions.
 fn replicate(cluster: &mut ShardCluster, followers: &[i32]) {
-    cluster.node(cluster.leader).commit();
+    cluster.node(cluster.leader).flush();
     for id in followers.iter().chain(followers) {
         cluster.catch_up(*id);
     }
@@ -211,7 +211,7 @@ fn a_new_replica_copies_the_cleaned_part_once() {
     for (leader, follower, copied) in [(1, 2, 1), (2, 1, 2), (1, 2, 3)] {
         cluster.elect(leader, &[1, 2]);
         cluster.fetch(3);
-        cluster.node(3).commit();
+        cluster.node(3).flush();
         cluster.deliver_progress(3);
         assert_eq!(cluster.node(3).log().len(), copied);
         run(&mut cluster, &[follower], &[1, 2]);

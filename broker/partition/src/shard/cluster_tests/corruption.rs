@@ -20,7 +20,7 @@ impl ShardCluster {
         for letter in ["a", "b", "c", "d", "e"] {
             cluster.produce(1, NOBODY, Acks::Leader, &value(letter));
         }
-        cluster.node(1).commit();
+        cluster.node(1).flush();
         cluster.run(&[1, 2, 3], 2);
         cluster
     }
@@ -44,7 +44,7 @@ impl ShardCluster {
                 if self.node(id).position.is_some_and(|it| running.contains(&it.leader.0)) {
                     self.fetch(id);
                 }
-                self.node(id).commit();
+                self.node(id).flush();
                 self.deliver_progress(id);
             }
         }
@@ -112,12 +112,12 @@ fn a_leader_gives_up_an_uncommitted_range_that_nobody_has() {
         cluster.assign(&[1]);
         cluster.produce(1, NOBODY, Acks::Leader, &value("f"));
         cluster.produce(1, NOBODY, Acks::Leader, &value("g"));
-        cluster.node(1).commit();
+        cluster.node(1).flush();
         cluster.corrupt(1, 5, at);
         assert_eq!(cluster.proposed(1), [[0; 0]], "the last in-sync replica asks to leave");
         cluster.elect(2, &[2]);
         cluster.produce(2, NOBODY, Acks::Leader, &value("x"));
-        cluster.node(2).commit();
+        cluster.node(2).flush();
         // It asks for copies before it learns that the logs diverge.
         cluster.run(&[1], 2);
         cluster.run(&[1, 2, 3], 20);
@@ -132,7 +132,7 @@ fn a_truncation_after_an_unreadable_batch_keeps_the_readable_ones() {
     let mut cluster = ShardCluster::with_records();
     let expected = cluster.node(1).bytes(Offset(0));
     cluster.produce(1, NOBODY, Acks::Leader, &value("f"));
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     cluster.corrupt(1, 1, 16);
     cluster.corrupt(2, 3, 1_000);
     cluster.elect(2, &[2]);

@@ -25,7 +25,7 @@ fn a_log_is_fetched_anew_from_within_a_batch() {
         response: 8,
     };
     cluster.node(1).command(command, now_ms);
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     cluster.catch_up(2);
     assert_eq!(cluster.node(1).core.high_watermark(&TIP), Some(Offset(6)));
     // Offset 3 is the third record of a batch of five.
@@ -41,7 +41,7 @@ fn a_log_is_fetched_anew_from_within_a_batch() {
     assert_eq!(cluster.node(3).position.unwrap().fetch_offset, Offset(3), "it was out of range");
     cluster.fetch(3);
     assert_eq!(cluster.node(3).log(), [(1, 2)], "what came was taken: {}", cluster.output(3));
-    cluster.node(3).commit();
+    cluster.node(3).flush();
     let reader = cluster.node(3).core.reader(&TIP).unwrap();
     assert_eq!((reader.log_start(), reader.log_end()), (Offset(3), Offset(6)));
     assert_eq!(cluster.node(3).core.high_watermark(&TIP), Some(Offset(6)));
@@ -58,7 +58,7 @@ fn a_deletion_waits_for_the_replicas_in_sync() {
     for (response, value) in [(7, "one"), (8, "two")] {
         cluster.produce(1, response, Acks::All, value);
     }
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     cluster.catch_up(2);
     cluster.output(1);
     let delete = |before, response, deadline_ms| Command::DeleteRecords {
@@ -96,7 +96,7 @@ fn a_follower_on_a_full_disk_deletes_once_there_is_space() {
     for (response, value) in [(7, "one"), (8, "two")] {
         cluster.produce(1, response, Acks::All, value);
     }
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     cluster.catch_up(2);
     let disk = cluster.node(2).disk.clone();
     disk.set_capacity(Some(disk.bytes_used()));
@@ -119,7 +119,7 @@ fn a_follower_on_a_full_disk_deletes_once_there_is_space() {
         |cluster: &mut ShardCluster| cluster.node(2).core.reader(&TIP).unwrap().log_start();
     assert_eq!(log_start(&mut cluster), Offset(0));
     assert_eq!(cluster.node(2).core.failure(), None);
-    // No fetch and no commit happen in between.
+    // No fetch and no flush happen in between.
     disk.set_capacity(None);
     cluster.tick(600);
     assert_eq!(log_start(&mut cluster), Offset(1));

@@ -11,12 +11,12 @@ impl ShardCluster {
         let mut cluster = Self::new();
         cluster.min_in_sync = 2;
         cluster.produce(1, NOBODY, Acks::All, "a");
-        cluster.node(1).commit();
+        cluster.node(1).flush();
         cluster.catch_up(2);
         cluster.catch_up(3);
         cluster.produce(1, NOBODY, Acks::All, "b");
         cluster.produce(1, NOBODY, Acks::All, "c");
-        cluster.node(1).commit();
+        cluster.node(1).flush();
         cluster
     }
 
@@ -79,26 +79,26 @@ fn replicas_report_their_logs_until_there_is_a_leader() {
 /// Raft's figure 8. Logs were ranked by their last records, so an old copy with an uncommitted
 /// record of epoch 2 beat the replicas that had committed records of epoch 1 in epoch 3.
 #[test]
-fn records_that_a_later_leader_commits_outrank_an_old_copy() {
+fn records_that_a_later_leader_flushes_outrank_an_old_copy() {
     let mut cluster = ShardCluster::with_longer_log();
     // A checkpoint ends the doubt of the new logs.
     cluster.nodes.values_mut().for_each(|node| node.maintain(0));
     cluster.elect(2, &[1, 2, 3]);
     cluster.produce(2, NOBODY, Acks::All, "uncommitted");
-    cluster.node(2).commit();
+    cluster.node(2).flush();
     cluster.elect(1, &[1, 3]);
     cluster.fetch(3);
     cluster.deliver_progress(3);
-    while let Some(job) = cluster.node(3).core.poll_commit() {
+    while let Some(job) = cluster.node(3).core.poll_flush() {
         cluster.node(3).drain();
         assert!(cluster.node(3).progress.is_empty(), "the follower has not stored the epoch");
-        cluster.node(3).core.on_committed(job.run());
+        cluster.node(3).core.on_flushed(job.run());
     }
     cluster.catch_up(3);
     let high_watermark =
         |cluster: &mut ShardCluster| cluster.node(1).core.high_watermark(&TIP).unwrap().0;
     assert_eq!(high_watermark(&mut cluster), 1, "the leader has not stored the epoch");
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     assert_eq!(high_watermark(&mut cluster), 3);
 
     // The first start reads the journal, the second one the checkpoint.
@@ -118,7 +118,7 @@ fn records_that_a_later_leader_commits_outrank_an_old_copy() {
 fn replicas_keep_their_rank_during_an_undecided_election() {
     let mut cluster = ShardCluster::with_longer_log();
     cluster.elect_shorter_log();
-    cluster.node(2).commit();
+    cluster.node(2).flush();
     cluster.catch_up(3);
     let elected = cluster.recovery.unwrap().log_end.unwrap();
     // A longer log takes over.
@@ -151,11 +151,11 @@ fn an_eligible_replica_that_lacks_committed_records_is_in_doubt() {
     cluster.catch_up(2);
     cluster.catch_up(3);
     cluster.produce(1, NOBODY, Acks::All, "uncommitted");
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     let state_after_fetch = |cluster: &mut ShardCluster, id| {
         cluster.elect(1, &[1]);
         cluster.fetch(id);
-        cluster.node(id).commit();
+        cluster.node(id).flush();
         cluster.restart(id);
         cluster.lose_leader();
         cluster.report(id).unwrap().0

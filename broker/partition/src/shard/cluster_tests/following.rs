@@ -8,11 +8,11 @@ use super::*;
 fn a_follower_that_lost_its_tail_fetches_it_again() {
     let mut cluster = ShardCluster::new();
     cluster.produce(1, 7, Acks::All, "one");
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     cluster.catch_up(2);
     cluster.catch_up(3);
     cluster.produce(1, 8, Acks::All, "two");
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     cluster.fetch(3);
     assert_eq!(cluster.node(3).log().len(), 2);
     let disk = cluster.node(3).disk.after_power_cut(1);
@@ -72,10 +72,10 @@ fn progress_reported_too_early_is_repeated() {
     let mut cluster = ShardCluster::new();
     cluster.elect(1, &[1, 2]);
     cluster.produce(1, 7, Acks::All, "one");
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     cluster.catch_up(2);
     cluster.fetch(3);
-    cluster.node(3).commit();
+    cluster.node(3).flush();
     cluster.fetch(3);
     cluster.node(3).progress.clear();
     assert_eq!(cluster.grant(), "", "what it said is lost");
@@ -90,7 +90,7 @@ fn progress_reported_too_early_is_repeated() {
 fn a_partition_that_was_idle_is_checked_after_a_change() {
     let mut cluster = ShardCluster::new();
     cluster.produce(1, NOBODY, Acks::Leader, "one");
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     cluster.catch_up(2);
     cluster.catch_up(3);
     let unsettled = |cluster: &mut ShardCluster| -> Vec<i32> {
@@ -100,7 +100,7 @@ fn a_partition_that_was_idle_is_checked_after_a_change() {
     cluster.tick(10_000);
     assert!(cluster.node(1).proposals.is_empty(), "idle followers stay in sync");
     cluster.produce(1, NOBODY, Acks::Leader, "two");
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     cluster.catch_up(2);
     cluster.tick(500);
     assert_eq!(cluster.grant(), "1,2");

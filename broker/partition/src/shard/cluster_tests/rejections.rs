@@ -43,7 +43,7 @@ fn a_new_producer_does_not_begin_after_a_rejected_batch() {
     assert_eq!(cluster.send(1, 2, Acks::All), format!("7:{TOO_FEW}"));
     assert_eq!(cluster.send(1, 1, Acks::All), "");
     assert_eq!(cluster.send(1, 2, Acks::All), "");
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     cluster.catch_up(2);
     assert_eq!(cluster.output(1), "hw=3 7:0 7:1 7:2");
 }
@@ -54,7 +54,7 @@ fn a_new_producer_does_not_begin_after_a_rejected_batch() {
 fn a_new_leader_rejects_batches_after_one_that_came_too_early() {
     let mut cluster = ShardCluster::new();
     assert_eq!(cluster.send(1, 0, Acks::Leader), "7:0");
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     cluster.catch_up(2);
     assert_eq!(cluster.send(2, 1, Acks::Leader), format!("7:{NOT_LEADER}"));
     cluster.elect(2, &[1, 2]);
@@ -71,7 +71,7 @@ fn a_rejection_is_obsolete_once_the_log_has_the_batch() {
     assert_eq!(cluster.send(2, 0, Acks::Leader), format!("7:{NOT_LEADER}"));
     assert_eq!(cluster.send(1, 0, Acks::Leader), "7:0");
     assert_eq!(cluster.send(1, 1, Acks::Leader), "7:1");
-    cluster.node(1).commit();
+    cluster.node(1).flush();
     cluster.catch_up(2);
     cluster.elect(2, &[1, 2]);
     cluster.output(2);

@@ -51,7 +51,7 @@ impl Cluster {
                 it.cluster.elect(leader, &[1, 2, 3]);
             }
             it.cluster.produce(leader, NOBODY, Acks::Leader, &format!("{number:05}").repeat(1_000));
-            it.cluster.node(leader).commit();
+            it.cluster.node(leader).flush();
             (1..=3).filter(|id| *id != leader).for_each(|id| it.cluster.catch_up(id));
         }
         it.expected = it.cluster.node(1).bytes(Offset(0));
@@ -150,7 +150,7 @@ impl Cluster {
                 self.cluster.fetch(id);
             }
             assert_eq!(self.log_end(id), Offset(RECORDS), "a repair never truncates");
-            self.cluster.node(id).commit();
+            self.cluster.node(id).flush();
             self.cluster.deliver_progress(id);
             self.decide(id);
         }

@@ -47,7 +47,7 @@ impl ShardCluster {
         let command =
             Command::Append { items, origin, acks: Acks::Leader, deadline, response: NOBODY };
         self.node(leader).command(command, now_ms);
-        self.node(leader).commit();
+        self.node(leader).flush();
     }
 
     /// The last stable offset and the high watermark.

@@ -202,7 +202,7 @@ impl<D: Disk, A> ShardCore<D, A> {
         let is_cached = durable_end > follower.positions().durable_end;
         follower.on_durable(durable_end);
         if is_cached {
-            // With write caching, no commit follows that would report the progress.
+            // With write caching, no flush follows that would report the progress.
             self.report_progress(tp);
         }
         result.map(|_| ()).map_err(Into::into)

@@ -157,7 +157,7 @@ impl GroupsOnDisk {
             7..=8 => self.member(GROUPS + group),
             9 => self.maintain(),
             10 => self.transaction(2 * GROUPS + group),
-            _ => self.commit_shard(),
+            _ => self.flush_shard(),
         }
         self.pump();
     }
@@ -312,10 +312,10 @@ impl GroupsOnDisk {
         }
     }
 
-    fn commit_shard(&mut self) {
-        if let Some(job) = self.shard.poll_commit() {
+    fn flush_shard(&mut self) {
+        if let Some(job) = self.shard.poll_flush() {
             let done = job.run();
-            self.shard.on_committed(done);
+            self.shard.on_flushed(done);
         }
     }
 

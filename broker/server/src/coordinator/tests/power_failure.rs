@@ -84,8 +84,8 @@ impl Broker {
     }
 
     fn sync(&mut self) {
-        while let Some(job) = self.shard.poll_commit() {
-            self.shard.on_committed(job.run());
+        while let Some(job) = self.shard.poll_flush() {
+            self.shard.on_flushed(job.run());
         }
     }
 

@@ -1,7 +1,7 @@
-//! Group commit. A job on another thread writes and syncs what a shard has appended.
+//! A flush writes and syncs what a shard has appended, on another thread (group commit).
 //!
-//! The shard's thread takes a [`CommitJob`], continues to append, and later receives the
-//! [`CommitDone`]. At most one job is in flight. All small appends share one journal write and one
+//! The shard's thread takes a [`FlushJob`], continues to append, and later receives the
+//! [`FlushDone`]. At most one job is in flight. All small appends share one journal write and one
 //! fdatasync. Large appends need a sync of their own segment.
 
 use std::collections::BTreeSet;
@@ -13,16 +13,16 @@ use varve_protocol::vocabulary::LeaderEpoch;
 use crate::disk::{DirectoryFailed, Disk, DiskFile, parent};
 use crate::format::layout::PARTITIONS_DIR;
 use crate::journal::{DurableMark, Journal, JournalWrite, OutgoingEntry};
-use crate::log::{Log, LogCommit, LogId};
+use crate::log::{Log, LogFlush, LogId};
 use crate::segment::Segment;
 use crate::spawn::in_parallel;
 
 /// Segments, and the position up to which each was written when the job was created.
 pub(super) type WrittenSegments<D> = Vec<(Arc<Segment<D>>, u64)>;
 
-/// A log in a commit. It is durable up to `end` once the job has finished.
+/// A log in a flush. It is durable up to `end` once the job has finished.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct CommittedLog {
+pub(super) struct FlushedLog {
     pub(super) end: DurableMark,
     /// Its segments were synced, and the journal was not used.
     pub(super) is_direct: bool,
@@ -41,28 +41,28 @@ pub(super) struct Confirmation {
 }
 
 /// What a group commit writes and syncs. Run it on any thread, then give the result to
-/// `LogShard::finish_commit`.
+/// `LogShard::finish_flush`.
 #[derive(Debug)]
 #[must_use = "nothing becomes durable until the job has run"]
-pub struct CommitJob<D: Disk> {
+pub struct FlushJob<D: Disk> {
     disk: D,
     journal: Option<JournalWrite<D>>,
     segments: WrittenSegments<D>,
-    logs: Vec<CommittedLog>,
+    logs: Vec<FlushedLog>,
     confirmations: Vec<Confirmation>,
 }
 
-/// A commit that has finished, successfully or not.
+/// A flush that has finished, successfully or not.
 #[derive(Debug)]
 #[must_use = "pass it to the shard"]
-pub struct CommitDone {
+pub struct FlushDone {
     result: Result<(), DirectoryFailed>,
     was_journal_synced: bool,
-    logs: Vec<CommittedLog>,
+    logs: Vec<FlushedLog>,
     confirmations: Vec<Confirmation>,
 }
 
-impl<D: Disk> CommitJob<D> {
+impl<D: Disk> FlushJob<D> {
     pub(super) fn new(disk: &D, confirmations: Vec<Confirmation>) -> Self {
         Self {
             disk: disk.clone(),
@@ -82,12 +82,12 @@ impl<D: Disk> CommitJob<D> {
     ) -> Vec<OutgoingEntry> {
         let (entries, segments) = match log.take_pending(journal_bytes_max) {
             None => return Vec::new(),
-            Some(LogCommit::Journal(entries)) => (entries, Vec::new()),
-            Some(LogCommit::Segments(segments)) => (Vec::new(), segments),
+            Some(LogFlush::Journal(entries)) => (entries, Vec::new()),
+            Some(LogFlush::Segments(segments)) => (Vec::new(), segments),
         };
         let (tp, generation) = (log.partition(), log.generation());
         let end = DurableMark { tp, generation, value: log.log_end().0 };
-        self.logs.push(CommittedLog { end, is_direct: !segments.is_empty() });
+        self.logs.push(FlushedLog { end, is_direct: !segments.is_empty() });
         self.segments.extend(segments);
         entries
     }
@@ -96,7 +96,7 @@ impl<D: Disk> CommitJob<D> {
         self.journal = Some(write);
     }
 
-    /// The number of logs in the commit.
+    /// The number of logs in the flush.
     #[must_use]
     pub fn log_count(&self) -> usize {
         self.logs.len()
@@ -108,18 +108,13 @@ impl<D: Disk> CommitJob<D> {
         self.segments.len()
     }
 
-    /// Writes and syncs the data. Everything in the commit is durable if [`CommitDone::is_ok`]
+    /// Writes and syncs the data. Everything in the flush is durable if [`FlushDone::is_ok`]
     /// returns true.
-    pub fn run(self) -> CommitDone {
+    pub fn run(self) -> FlushDone {
         let was_journal_synced = self.journal.as_ref().is_some_and(|write| write.must_sync);
         let ran = self.write();
         let result = ran.map_err(|error| self.disk.latch().fail("group commit", &error));
-        CommitDone {
-            result,
-            was_journal_synced,
-            logs: self.logs,
-            confirmations: self.confirmations,
-        }
+        FlushDone { result, was_journal_synced, logs: self.logs, confirmations: self.confirmations }
     }
 
     fn write(&self) -> io::Result<()> {
@@ -130,8 +125,8 @@ impl<D: Disk> CommitJob<D> {
     }
 }
 
-impl CommitDone {
-    /// Whether the commit was successful, so that all its data is durable.
+impl FlushDone {
+    /// Whether the flush was successful, so that all its data is durable.
     #[must_use]
     pub fn is_ok(&self) -> bool {
         self.result.is_ok()
@@ -141,7 +136,7 @@ impl CommitDone {
     pub(super) fn finish<D: Disk>(
         self,
         journal: &mut Journal<D>,
-    ) -> Result<(Vec<CommittedLog>, Vec<Confirmation>), DirectoryFailed> {
+    ) -> Result<(Vec<FlushedLog>, Vec<Confirmation>), DirectoryFailed> {
         self.result?;
         journal.on_written(self.was_journal_synced);
         Ok((self.logs, self.confirmations))
