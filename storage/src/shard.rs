@@ -88,8 +88,8 @@ pub struct LogShard<D: Disk> {
     logs: TrackedMap<TopicIdPartition, Log<D>>,
     /// The maintenance of logs that do not change.
     visits: Visits,
-    /// See [`Self::advanced_logs`].
-    advanced: Vec<TopicIdPartition>,
+    /// See [`Self::logs_with_new_start`].
+    new_starts: Vec<TopicIdPartition>,
     /// All logs with acknowledged records that are not synced yet (`write.caching`), and maybe
     /// others.
     cached: BTreeSet<TopicIdPartition>,
@@ -156,7 +156,7 @@ impl<D: Disk> LogShard<D> {
             context,
             logs: logs.into_iter().collect(),
             visits: Visits::default(),
-            advanced: Vec::new(),
+            new_starts: Vec::new(),
             is_clock_trusted: true,
             cached: BTreeSet::new(),
             journal,

@@ -98,7 +98,7 @@ impl<R: BufRead> RecordReader<R> {
                 }
                 Piece::Number(field, form) => {
                     let number = self.number(*form, delimiter)?;
-                    self.place_number(*field, number, &mut sizes, record)?;
+                    self.store_number(*field, number, &mut sizes, record)?;
                 }
                 Piece::Timestamp(form) => {
                     let number = match form {
@@ -122,7 +122,7 @@ impl<R: BufRead> RecordReader<R> {
         Ok(())
     }
 
-    fn place_number(
+    fn store_number(
         &self,
         field: NumberField,
         number: i64,

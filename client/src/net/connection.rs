@@ -17,7 +17,7 @@ use crate::error::RequestError;
 use crate::spawn::spawn;
 use bytes::Bytes;
 use frames::{Outgoing, read_frames, write_frames};
-use shared::{Shared, State, Waiting};
+use shared::{SharedConnection, State, Waiting};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
@@ -33,7 +33,7 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// An open connection whose versions are negotiated. Closes when the last handle is dropped.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    shared: Arc<Shared>,
+    shared: Arc<SharedConnection>,
     /// Bounded by `permits` for [`request`](Self::request), and by the caller for
     /// [`submit`](Self::submit).
     outgoing: mpsc::UnboundedSender<Outgoing>,
@@ -70,7 +70,7 @@ impl Connection {
         broker: Option<i32>,
         config: &ClientConfig,
     ) -> Self {
-        let shared = Arc::new(Shared::new(address.clone()));
+        let shared = Arc::new(SharedConnection::new(address.clone()));
         let (outgoing, queue) = mpsc::unbounded_channel();
         spawn(write_frames(writing, queue, Arc::clone(&shared)));
         spawn(read_frames(reading, Arc::clone(&shared), config.response_bytes_max));
@@ -315,7 +315,7 @@ impl Drop for Connection {
 
 /// A caller that waits for a response. If it is dropped before the end, the request is abandoned.
 struct ResponseWait<'a> {
-    shared: &'a Shared,
+    shared: &'a SharedConnection,
     correlation_id: i32,
     deadline: Instant,
     has_ended: bool,

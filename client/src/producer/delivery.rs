@@ -186,13 +186,13 @@ pub struct Delivery {
     completion: Arc<Completion>,
     index: u32,
     /// The index of its waker in the completion.
-    waker_place: u32,
+    waker_index: u32,
     timestamp_ms: i64,
 }
 
 impl Delivery {
     pub(super) fn new(completion: Arc<Completion>, index: u32, timestamp_ms: i64) -> Self {
-        Delivery { completion, index, waker_place: 0, timestamp_ms }
+        Delivery { completion, index, waker_index: 0, timestamp_ms }
     }
 
     /// Whether the outcome is known, so that `await` returns at once.
@@ -205,8 +205,8 @@ impl Future for Delivery {
     type Output = Result<RecordMetadata, ProduceError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Delivery { completion, index, waker_place, timestamp_ms } = &mut *self;
-        completion.poll_record(*index, *timestamp_ms, waker_place, context)
+        let Delivery { completion, index, waker_index, timestamp_ms } = &mut *self;
+        completion.poll_record(*index, *timestamp_ms, waker_index, context)
     }
 }
 

@@ -417,7 +417,7 @@ impl Replay {
             self.apply(found)?;
             (self.sequence, self.end) = (sequence, end);
         }
-        self.judge_end(content, number)
+        self.check_end(content, number)
     }
 
     fn apply(&mut self, found: FoundRecord) -> Result<(), String> {
@@ -447,7 +447,7 @@ impl Replay {
     /// Decides whether the log ends after the last applied record, or has a torn tail or corrupt
     /// data there. This does not depend on the `.synced` file, which may have lost a write. The log
     /// is only appended to, over zeros, so a power failure leaves whole sectors of zeros.
-    fn judge_end(&self, content: &Bytes, number: u64) -> Result<(), String> {
+    fn check_end(&self, content: &Bytes, number: u64) -> Result<(), String> {
         let position = self.end;
         let start = usize::try_from(position).expect("within the file");
         let Some(last) = behind(content, position).iter().rposition(|byte| *byte != 0) else {

@@ -291,21 +291,21 @@ mod tests {
 
     #[test]
     fn marks_enclose_the_requested_range() {
-        let places = |index: &SegmentIndex, from, to| -> Vec<(u64, u32)> {
+        let marks = |index: &SegmentIndex, from, to| -> Vec<(u64, u32)> {
             index.marks(from, to).iter().map(|mark| (mark.position, mark.headers_crc)).collect()
         };
         let index = sample();
-        assert_eq!(places(&index, 4096, 4096), [(4096, 0)]);
-        assert_eq!(places(&index, 4100, 4200), [(4096, 0), (4296, 2)]);
-        assert_eq!(places(&index, 4296, 4297), [(4296, 2), (4496, 4)]);
-        assert_eq!(places(&index, 4890, u64::MAX), [(4696, 6), (4896, 8), (5096, 10)]);
-        assert_eq!(places(&index, 4896, 5096), [(4896, 8), (5096, 10)]);
+        assert_eq!(marks(&index, 4096, 4096), [(4096, 0)]);
+        assert_eq!(marks(&index, 4100, 4200), [(4096, 0), (4296, 2)]);
+        assert_eq!(marks(&index, 4296, 4297), [(4296, 2), (4496, 4)]);
+        assert_eq!(marks(&index, 4890, u64::MAX), [(4696, 6), (4896, 8), (5096, 10)]);
+        assert_eq!(marks(&index, 4896, 5096), [(4896, 8), (5096, 10)]);
         let mut cut = index.clone();
         cut.cut(4496, 4, MaxTimestamp::from_stored(30));
-        assert_eq!(places(&cut, 4300, 9000), [(4296, 2), (4496, 4)]);
+        assert_eq!(marks(&cut, 4300, 9000), [(4296, 2), (4496, 4)]);
         // The index does not contain the batches of an earlier process yet.
         let mut late = SegmentIndex::beginning_at(4296, 2);
-        assert_eq!(places(&late, 4096, 4200), [(4096, 0), (4296, 2)]);
+        assert_eq!(marks(&late, 4096, 4200), [(4096, 0), (4296, 2)]);
         late.push(
             IndexedBatch {
                 relative_offset: 10,
@@ -316,13 +316,13 @@ mod tests {
             },
             200,
         );
-        assert_eq!(places(&late, 4096, 4200), [(4096, 0), (4296, 2)]);
-        assert_eq!(places(&late, 4096, 4396), [(4096, 0), (4296, 2), (4396, 3)]);
+        assert_eq!(marks(&late, 4096, 4200), [(4096, 0), (4296, 2)]);
+        assert_eq!(marks(&late, 4096, 4396), [(4096, 0), (4296, 2), (4396, 3)]);
         let mut earlier = index.clone();
         earlier.cut(4296, 2, MaxTimestamp::from_stored(10));
         late.prepend(earlier);
         assert_eq!(late.entries()[..1], index.entries()[..1]);
-        assert_eq!(places(&late, 4100, 4396), [(4096, 0), (4296, 2), (4396, 3)]);
+        assert_eq!(marks(&late, 4100, 4396), [(4096, 0), (4296, 2), (4396, 3)]);
     }
 
     #[test]

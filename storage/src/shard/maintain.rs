@@ -77,7 +77,7 @@ impl<D: Disk> LogShard<D> {
         let mut work = Vec::new();
         let elapsed_ms = self.clock.elapsed_ms();
         let is_space_low = self.context.disk().space_guard().refuses(AppendOrigin::Leader);
-        self.advanced.clear();
+        self.new_starts.clear();
         // Without a mark, recovery takes a corrupt last batch for a torn write, and removes it.
         self.are_marks_due = !self.marks.is_empty();
         for tp in self.take_due_logs() {
@@ -103,7 +103,7 @@ impl<D: Disk> LogShard<D> {
                         self.checkpoints.request();
                     }
                     if log.log_start() > log_start {
-                        self.advanced.push(tp);
+                        self.new_starts.push(tp);
                     }
                 }
                 self.visits.plan(tp, next_visit_ms(log, &config, elapsed_ms, now_ms));
@@ -135,8 +135,8 @@ impl<D: Disk> LogShard<D> {
 
     /// The logs whose start the last call of [`Self::maintain`] has moved.
     #[must_use]
-    pub fn advanced_logs(&self) -> &[TopicIdPartition] {
-        &self.advanced
+    pub fn logs_with_new_start(&self) -> &[TopicIdPartition] {
+        &self.new_starts
     }
 
     /// Ends a running round of compaction, and starts no other. A shutdown would otherwise wait for

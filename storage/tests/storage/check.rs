@@ -5,28 +5,28 @@ use varve_storage::{
     Disk, DiskFile, Entry, EntryLog, OpenMode, Remedy, Severity, SimDisk, check, dump,
 };
 
-use crate::world::{World, tiny_options};
+use crate::fixture::{Fixture, tiny_options};
 
 const SHARDS: u32 = 1;
 
 /// A disk with closed segments, their indexes and a snapshot, a checkpoint, a journal with later
 /// entries, a partition state, and an entry log with a snapshot.
 fn filled() -> SimDisk {
-    let mut world = World::open(SimDisk::new(5), tiny_options()).unwrap();
-    assert_eq!(world.options.shard_count, SHARDS);
-    world.create(0).unwrap();
+    let mut fixture = Fixture::open(SimDisk::new(5), tiny_options()).unwrap();
+    assert_eq!(fixture.options.shard_count, SHARDS);
+    fixture.create(0).unwrap();
     for round in 0..40 {
-        world.append(0, 10, 60, Some(7)).unwrap();
-        world.flush().unwrap();
-        world.maintain(100).unwrap();
+        fixture.append(0, 10, 60, Some(7)).unwrap();
+        fixture.flush().unwrap();
+        fixture.maintain(100).unwrap();
         if round == 20 {
-            world.advance_start(0, 15).unwrap();
+            fixture.advance_start(0, 15).unwrap();
         }
     }
-    world.maintain(10_000).unwrap();
-    world.append(0, 3, 20, Some(7)).unwrap();
-    world.flush().unwrap();
-    let disk = world.disk.after_kill();
+    fixture.maintain(10_000).unwrap();
+    fixture.append(0, 3, 20, Some(7)).unwrap();
+    fixture.flush().unwrap();
+    let disk = fixture.disk.after_kill();
     let (mut entries, _) = EntryLog::open(disk.clone(), "metadata").unwrap();
     let entry = |index| Entry { index, term: 1, data: format!("entry {index}").into() };
     entries.append(&(1..=8).map(entry).collect::<Vec<_>>()).unwrap();

@@ -9,7 +9,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
 use varve_storage::config::{CleanupPolicy, CompactionMemory, LogConfig, ShardId, ShardOptions};
 use varve_storage::{AppendOrigin, LogShard, RealDisk};
 
-use crate::world::partition;
+use crate::fixture::partition;
 
 /// The memory that a process needs besides compaction: buffers, indexes, and the allocator's
 /// overhead.

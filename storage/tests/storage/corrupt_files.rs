@@ -8,23 +8,23 @@ use varve_storage::{
     Severity, SimDisk, check,
 };
 
+use crate::fixture::{Fixture, batch, partition, read_all, tiny_config, tiny_options};
 use crate::repair::repair;
-use crate::world::{World, batch, partition, read_all, tiny_config, tiny_options};
 
 fn open(disk: &SimDisk) -> (LogShard<SimDisk>, RecoveryReport) {
     let now = TimestampMs(20_000);
     LogShard::open(disk.clone(), ShardId(0), tiny_options(), now).unwrap()
 }
 
-fn world() -> World {
-    let mut world = World::open(SimDisk::new(5), tiny_options()).unwrap();
-    world.create(0).unwrap();
-    world
+fn fixture() -> Fixture {
+    let mut fixture = Fixture::open(SimDisk::new(5), tiny_options()).unwrap();
+    fixture.create(0).unwrap();
+    fixture
 }
 
 /// The disk after a power failure that the last marks have survived. They are not synced.
-fn with_marks(world: &World) -> SimDisk {
-    let disk = world.disk.after_kill();
+fn with_marks(fixture: &Fixture) -> SimDisk {
+    let disk = fixture.disk.after_kill();
     for path in disk.files().iter().filter(|path| path.contains("/journal-")) {
         disk.open(path, OpenMode::Write).unwrap().sync().unwrap();
     }
@@ -39,8 +39,8 @@ fn segment_paths(disk: &SimDisk) -> Vec<String> {
 
 #[test]
 fn a_flipped_bit_in_the_open_segment_is_reported_and_kept() {
-    let world = World::filled();
-    let disk = world.disk.after_power_cut(1);
+    let fixture = Fixture::filled();
+    let disk = fixture.disk.after_power_cut(1);
     let last = segment_paths(&disk).pop().unwrap();
     // The checkpoint covers this data, so a restart does not read it. Reads detect the wrong CRC,
     // and so does the check.
@@ -53,14 +53,14 @@ fn a_flipped_bit_in_the_open_segment_is_reported_and_kept() {
 /// The last flushes are in the journal, after the checkpoint.
 #[test]
 fn corruption_after_the_checkpoint_is_set_aside() {
-    let mut world = world();
-    world.options.journal_append_bytes_max = 0;
-    world.reopen().unwrap();
+    let mut fixture = fixture();
+    fixture.options.journal_append_bytes_max = 0;
+    fixture.reopen().unwrap();
     for _ in 0..6 {
-        world.append(0, 10, 100, None).unwrap();
-        world.flush().unwrap();
+        fixture.append(0, 10, 100, None).unwrap();
+        fixture.flush().unwrap();
     }
-    let disk = with_marks(&world);
+    let disk = with_marks(&fixture);
     let path = segment_paths(&disk).pop().unwrap();
     disk.flip_bit(&path, 4096 + 2_500, 5);
     let (_, report) = open(&disk.after_kill());
@@ -92,17 +92,17 @@ fn corruption_after_the_checkpoint_is_set_aside() {
 /// segment that cuts the log, and failed.
 #[test]
 fn a_start_cuts_a_log_whose_truncation_is_lost() {
-    let mut world = world();
-    world.options.journal_append_bytes_max = 0;
-    world.options.checkpoint_interval_ms = 60_000;
-    world.reopen().unwrap();
-    world.append(0, 10, 100, None).unwrap();
-    world.truncate(0, 0).unwrap();
+    let mut fixture = fixture();
+    fixture.options.journal_append_bytes_max = 0;
+    fixture.options.checkpoint_interval_ms = 60_000;
+    fixture.reopen().unwrap();
+    fixture.append(0, 10, 100, None).unwrap();
+    fixture.truncate(0, 0).unwrap();
     for _ in 0..3 {
-        world.append(0, 10, 100, None).unwrap();
-        world.flush().unwrap();
+        fixture.append(0, 10, 100, None).unwrap();
+        fixture.flush().unwrap();
     }
-    let disk = with_marks(&world);
+    let disk = with_marks(&fixture);
     disk.flip_bit(&segment_paths(&disk)[0], 35, 0);
     let (shard, report) = open(&disk);
     assert_eq!((shard.log(&partition(0)).unwrap().log_end(), report.corrupt.len()), (Offset(0), 1));
@@ -111,15 +111,15 @@ fn a_start_cuts_a_log_whose_truncation_is_lost() {
 /// The last flush gets its mark without another append or a checkpoint.
 #[test]
 fn corruption_of_the_last_flush_is_not_taken_for_a_torn_write() {
-    let mut world = world();
-    world.options.journal_append_bytes_max = 0;
-    world.options.checkpoint_interval_ms = 60_000;
-    world.reopen().unwrap();
-    world.append(0, 10, 100, None).unwrap();
-    world.flush().unwrap();
-    world.maintain(1_000).unwrap();
-    world.flush().unwrap();
-    let disk = with_marks(&world);
+    let mut fixture = fixture();
+    fixture.options.journal_append_bytes_max = 0;
+    fixture.options.checkpoint_interval_ms = 60_000;
+    fixture.reopen().unwrap();
+    fixture.append(0, 10, 100, None).unwrap();
+    fixture.flush().unwrap();
+    fixture.maintain(1_000).unwrap();
+    fixture.flush().unwrap();
+    let disk = with_marks(&fixture);
     disk.flip_bit(&segment_paths(&disk)[0], 4096 + 500, 5);
     let (_, report) = open(&disk);
     assert_eq!((report.corrupt.len(), report.torn_tails), (1, 0), "{report:?}");
@@ -127,12 +127,12 @@ fn corruption_of_the_last_flush_is_not_taken_for_a_torn_write() {
 
 #[test]
 fn missing_and_swapped_segments_are_corruption() {
-    let world = World::filled();
-    let paths = segment_paths(&world.disk);
+    let fixture = Fixture::filled();
+    let paths = segment_paths(&fixture.disk);
     assert!(paths.len() >= 3, "{paths:?}");
-    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
     for lost in [0..1, 1..2, 0..2, 1..paths.len(), 0..paths.len()] {
-        let disk = world.disk.after_kill();
+        let disk = fixture.disk.after_kill();
         paths[lost.clone()].iter().for_each(|path| disk.remove(path).unwrap());
         for _ in 0..2 {
             let (shard, report) = open(&disk);
@@ -150,7 +150,7 @@ fn missing_and_swapped_segments_are_corruption() {
         assert!(read_all(&shard.log(&partition(0)).unwrap().reader()) == whole, "{lost:?}");
         assert!(check(&disk, 1, |_| {}).unwrap().is_intact(), "{lost:?}");
     }
-    let swapped = world.disk.after_kill();
+    let swapped = fixture.disk.after_kill();
     let bytes = swapped.open(&paths[0], OpenMode::Read).unwrap();
     let bytes = bytes.map(0, usize::try_from(bytes.len().unwrap()).unwrap()).unwrap();
     swapped.open(&paths[1], OpenMode::Replace).unwrap().write_at(0, &[&bytes]).unwrap();
@@ -161,10 +161,10 @@ fn missing_and_swapped_segments_are_corruption() {
 
 #[test]
 fn a_truncation_within_a_missing_segment_keeps_the_range_before_it() {
-    let world = World::filled();
-    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let fixture = Fixture::filled();
+    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
     for end in [0, 30] {
-        let disk = world.disk.after_kill();
+        let disk = fixture.disk.after_kill();
         disk.remove(&segment_paths(&disk)[0]).unwrap();
         let (mut shard, _) = open(&disk);
         let log = shard.log_mut(&partition(0)).unwrap();
@@ -193,8 +193,8 @@ fn bring_back(dir: &str, from: &SimDisk, to: &SimDisk) {
 /// Regression: a log whose directory was missing started again at offset 0, without any report.
 #[test]
 fn a_missing_directory_is_an_unreadable_range_until_its_files_are_back_or_given_up() {
-    let world = World::filled();
-    let disk = world.disk.after_kill();
+    let fixture = Fixture::filled();
+    let disk = fixture.disk.after_kill();
     let dir = format!("p/{}", disk.list("p").unwrap()[0].name);
     disk.remove(&dir).unwrap();
     for start in 0..3 {
@@ -205,7 +205,7 @@ fn a_missing_directory_is_an_unreadable_range_until_its_files_are_back_or_given_
         assert_eq!(found, (Offset(0), Offset(400), Some(Offset(0))), "start {start}");
     }
     let given_up = disk.after_kill();
-    bring_back(&dir, &world.disk, &disk);
+    bring_back(&dir, &fixture.disk, &disk);
     let (shard, report) = open(&disk);
     assert_eq!(report.corrupt, []);
     assert_eq!(read_all(&shard.log(&partition(0)).unwrap().reader()).len(), 40);
@@ -221,28 +221,28 @@ fn a_missing_directory_is_an_unreadable_range_until_its_files_are_back_or_given_
 /// there, and its replica joined the in-sync set without the earlier records.
 #[test]
 fn a_segment_from_the_journal_does_not_move_the_log_start() {
-    let mut world = world();
+    let mut fixture = fixture();
     for number in 0..40 {
-        world.append(0, 10, 60, None).unwrap();
-        world.flush().unwrap();
-        let disk = world.disk.after_kill();
+        fixture.append(0, 10, 60, None).unwrap();
+        fixture.flush().unwrap();
+        let disk = fixture.disk.after_kill();
         disk.remove(&format!("p/{}", disk.list("p").unwrap()[0].name)).unwrap();
         let (shard, _) = open(&disk);
         assert_eq!(shard.log(&partition(0)).unwrap().log_start(), Offset(0), "batch {number}");
         if number % 3 == 0 {
-            world.maintain(10_000).unwrap();
+            fixture.maintain(10_000).unwrap();
         }
     }
-    assert!(segment_paths(&world.disk).len() > 1);
+    assert!(segment_paths(&fixture.disk).len() > 1);
 }
 
 /// Without the epochs, no copy could be verified.
 #[test]
 fn a_log_that_has_lost_its_first_segments_and_their_epochs_is_emptied() {
-    let mut world = World::filled();
-    world.advance_start(0, 15).unwrap();
-    world.maintain(10_000).unwrap();
-    let disk = world.disk.after_kill();
+    let mut fixture = Fixture::filled();
+    fixture.advance_start(0, 15).unwrap();
+    fixture.maintain(10_000).unwrap();
+    let disk = fixture.disk.after_kill();
     disk.remove(&format!("p/{}", disk.list("p").unwrap()[0].name)).unwrap();
     let (mut shard, report) = open(&disk);
     let log = shard.log_mut(&partition(0)).unwrap();
@@ -256,15 +256,15 @@ fn a_log_that_has_lost_its_first_segments_and_their_epochs_is_emptied() {
 /// If a log had no records, nothing is lost with its directory. It continues at the same offset.
 #[test]
 fn an_empty_log_goes_on_without_its_directory() {
-    let mut world = World::filled();
-    world.advance_start(0, 400).unwrap();
-    world.config.retention_ms = 0;
-    let config = world.config.clone();
-    world.shard().log_mut(&partition(0)).unwrap().set_config(config);
+    let mut fixture = Fixture::filled();
+    fixture.advance_start(0, 400).unwrap();
+    fixture.config.retention_ms = 0;
+    let config = fixture.config.clone();
+    fixture.shard().log_mut(&partition(0)).unwrap().set_config(config);
     for _ in 0..4 {
-        world.maintain(10_000).unwrap();
+        fixture.maintain(10_000).unwrap();
     }
-    let disk = world.disk.after_kill();
+    let disk = fixture.disk.after_kill();
     let dir = format!("p/{}", disk.list("p").unwrap()[0].name);
     disk.remove(&dir).unwrap();
     let (shard, report) = open(&disk);
@@ -277,12 +277,12 @@ fn an_empty_log_goes_on_without_its_directory() {
 /// corruption, and does not count on from this sequence.
 #[test]
 fn a_journal_without_a_valid_end_is_corrupt() {
-    let mut world = world();
+    let mut fixture = fixture();
     for _ in 0..4 {
-        world.append(0, 2, 50, None).unwrap();
-        world.flush().unwrap();
+        fixture.append(0, 2, 50, None).unwrap();
+        fixture.flush().unwrap();
     }
-    let disk = world.disk.after_power_cut(4);
+    let disk = fixture.disk.after_power_cut(4);
     let files = (0..2).map(|number| format!("shard-0/journal-{number}"));
     let mut files = files.map(|path| disk.open(&path, OpenMode::Write).unwrap());
     let file = files.find(|file| file.has_data_from(4_096 + 80).unwrap()).unwrap();
@@ -300,9 +300,9 @@ fn a_journal_without_a_valid_end_is_corrupt() {
 
 #[test]
 fn a_corrupt_or_missing_index_is_built_again() {
-    let world = World::filled();
+    let fixture = Fixture::filled();
     for removes in [false, true] {
-        let disk = world.disk.after_kill();
+        let disk = fixture.disk.after_kill();
         for path in segment_paths(&disk) {
             let index = path.replace(".log", ".index");
             if disk.open(&index, OpenMode::Read).is_err() {
@@ -326,65 +326,65 @@ fn a_corrupt_or_missing_index_is_built_again() {
 
 #[test]
 fn a_full_disk_rejects_appends_and_the_log_goes_on_when_there_is_room() {
-    let mut world = world();
-    world.append(0, 2, 100, None).unwrap();
-    world.flush().unwrap();
-    world.disk.set_capacity(Some(world.disk.bytes_used()));
+    let mut fixture = fixture();
+    fixture.append(0, 2, 100, None).unwrap();
+    fixture.flush().unwrap();
+    fixture.disk.set_capacity(Some(fixture.disk.bytes_used()));
     let (tp, epoch, origin) = (partition(0), LeaderEpoch(0), AppendOrigin::Leader);
     let large = batch(5, 4, 2_000, None);
-    let now = TimestampMs(world.now);
+    let now = TimestampMs(fixture.now);
     for _ in 0..3 {
-        let rejected = world.shard().append(&tp, &large, epoch, origin, None, now);
+        let rejected = fixture.shard().append(&tp, &large, epoch, origin, None, now);
         assert_eq!(rejected, Err(AppendError::DiskFull));
     }
-    world.check("full");
-    world.maintain(20_000).unwrap_or_else(|_| panic!("a full disk fails nothing"));
-    world.disk.set_capacity(None);
-    world.append(0, 4, 2_000, None).unwrap();
-    world.flush().unwrap();
-    world.disk = world.disk.after_power_cut(1);
-    world.reopen().unwrap();
-    world.check("after");
+    fixture.check("full");
+    fixture.maintain(20_000).unwrap_or_else(|_| panic!("a full disk fails nothing"));
+    fixture.disk.set_capacity(None);
+    fixture.append(0, 4, 2_000, None).unwrap();
+    fixture.flush().unwrap();
+    fixture.disk = fixture.disk.after_power_cut(1);
+    fixture.reopen().unwrap();
+    fixture.check("after");
 }
 
 #[test]
 fn a_failed_sync_acknowledges_nothing_ever_again() {
-    let mut world = world();
-    world.append(0, 2, 100, None).unwrap();
-    world.take_flush();
-    world.disk.fail_sync_at(0);
-    world.run_flush();
-    assert!(world.finish_flush().is_err());
-    assert!(world.append(0, 1, 10, None).is_err());
-    assert!(world.shard().take_flush().is_none());
-    assert_eq!(world.shard().log(&partition(0)).unwrap().durable_end(), Offset(0));
-    assert!(world.shard().failure().is_some());
+    let mut fixture = fixture();
+    fixture.append(0, 2, 100, None).unwrap();
+    fixture.take_flush();
+    fixture.disk.fail_sync_at(0);
+    fixture.run_flush();
+    assert!(fixture.finish_flush().is_err());
+    assert!(fixture.append(0, 1, 10, None).is_err());
+    assert!(fixture.shard().take_flush().is_none());
+    assert_eq!(fixture.shard().log(&partition(0)).unwrap().durable_end(), Offset(0));
+    assert!(fixture.shard().failure().is_some());
 }
 
 /// If a deletion could not be written, a repeated request must not report success.
 #[test]
 fn a_failed_deletion_does_not_succeed_later() {
-    let mut world = world();
-    world.append(0, 4, 100, None).unwrap();
-    world.flush().unwrap();
-    world.disk.fail_sync_at(0);
+    let mut fixture = fixture();
+    fixture.append(0, 4, 100, None).unwrap();
+    fixture.flush().unwrap();
+    fixture.disk.fail_sync_at(0);
     for _ in 0..2 {
-        let log = world.shard().log_mut(&partition(0)).unwrap();
+        let log = fixture.shard().log_mut(&partition(0)).unwrap();
         assert!(log.advance_log_start(Offset(3)).is_err());
     }
 }
 
 #[test]
 fn timestamps_find_the_first_record_at_or_after() {
-    let mut world = world();
-    world.config = LogConfig { segment_bytes: 6 << 10, ..tiny_config() };
-    world.reopen().unwrap();
+    let mut fixture = fixture();
+    fixture.config = LogConfig { segment_bytes: 6 << 10, ..tiny_config() };
+    fixture.reopen().unwrap();
     for number in 0..60_i64 {
-        world.now = 10_000 + number * 10;
-        world.append(0, 3, 80, None).unwrap();
+        fixture.now = 10_000 + number * 10;
+        fixture.append(0, 3, 80, None).unwrap();
     }
-    world.flush().unwrap();
-    let reader = world.shard().log(&partition(0)).unwrap().reader();
+    fixture.flush().unwrap();
+    let reader = fixture.shard().log(&partition(0)).unwrap().reader();
     let find = |timestamp| {
         let found = reader.offset_for_timestamp(TimestampMs(timestamp), Offset(180)).unwrap();
         found.map(|found| (found.offset.0, found.timestamp.0))
@@ -403,30 +403,30 @@ fn timestamps_find_the_first_record_at_or_after() {
 
 #[test]
 fn retention_by_size_and_time_frees_the_disk() {
-    let mut world = World::filled();
-    let before = world.disk.bytes_used();
-    world.config.retention_bytes = 8 << 10;
-    let config = world.config.clone();
-    world.shard().log_mut(&partition(0)).unwrap().set_config(config);
+    let mut fixture = Fixture::filled();
+    let before = fixture.disk.bytes_used();
+    fixture.config.retention_bytes = 8 << 10;
+    let config = fixture.config.clone();
+    fixture.shard().log_mut(&partition(0)).unwrap().set_config(config);
     for _ in 0..3 {
-        world.maintain(10_000).unwrap();
+        fixture.maintain(10_000).unwrap();
     }
-    let start = world.shard().log(&partition(0)).unwrap().log_start();
+    let start = fixture.shard().log(&partition(0)).unwrap().log_start();
     assert!(start.0 > 100, "{start}");
-    assert!(world.disk.bytes_used() < before - (12 << 10));
-    world.check("by size");
-    world.check_duplicates("by size");
-    world.config.retention_ms = 1_000;
-    let config = world.config.clone();
-    world.shard().log_mut(&partition(0)).unwrap().set_config(config);
+    assert!(fixture.disk.bytes_used() < before - (12 << 10));
+    fixture.check("by size");
+    fixture.check_duplicates("by size");
+    fixture.config.retention_ms = 1_000;
+    let config = fixture.config.clone();
+    fixture.shard().log_mut(&partition(0)).unwrap().set_config(config);
     for _ in 0..4 {
-        world.maintain(10_000).unwrap();
+        fixture.maintain(10_000).unwrap();
     }
-    let log = world.shard().log(&partition(0)).unwrap();
+    let log = fixture.shard().log(&partition(0)).unwrap();
     assert_eq!((log.log_start(), log.log_end()), (Offset(400), Offset(400)));
-    world.check_duplicates("by time");
-    world.disk = world.disk.after_power_cut(1);
-    world.reopen().unwrap();
-    world.check("after a restart");
-    world.check_duplicates("after a restart");
+    fixture.check_duplicates("by time");
+    fixture.disk = fixture.disk.after_power_cut(1);
+    fixture.reopen().unwrap();
+    fixture.check("after a restart");
+    fixture.check_duplicates("after a restart");
 }

@@ -11,8 +11,8 @@ use varve_storage::{
     Corruption, Disk, DiskFile, LogReader, LogShard, OpenMode, ReadError, SimDisk,
 };
 
+use crate::fixture::{Fixture, partition, read_all, tiny_options};
 use crate::repair::repair;
-use crate::world::{World, partition, read_all, tiny_options};
 
 /// The position of the first batch in a segment (FORMAT.md).
 const RECORDS_AT: u64 = 4_096;
@@ -74,17 +74,17 @@ fn read_around(reader: &LogReader<SimDisk>) -> (BTreeMap<i64, Bytes>, Vec<Corrup
 
 #[test]
 fn every_flipped_bit_of_a_batch_is_detected() {
-    let world = World::filled();
-    let reader = world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
+    let fixture = Fixture::filled();
+    let reader = fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
     let (whole, rejected) = read_around(&reader);
     assert_eq!(rejected, []);
-    let segments = batches_of(&world.disk);
+    let segments = batches_of(&fixture.disk);
     assert!(segments.len() >= 3, "{segments:?}");
     // Flips one bit, reads everything that can be read, and compares the result.
     let check_flip = |path: &str, position: u64, bit: u8| {
-        world.disk.flip_bit(path, position, bit);
+        fixture.disk.flip_bit(path, position, bit);
         let (given, rejected) = read_around(&reader);
-        world.disk.flip_bit(path, position, bit);
+        fixture.disk.flip_bit(path, position, bit);
         let context = format!("{path}, byte {position}, bit {bit}");
         assert!(!rejected.is_empty(), "{context}: corruption not found");
         for (base, bytes) in &given {
@@ -109,12 +109,12 @@ fn every_flipped_bit_of_a_batch_is_detected() {
 /// After a restart, corruption is detected without an index in memory.
 #[test]
 fn corruption_is_detected_after_a_restart() {
-    let world = World::filled();
-    let segments = batches_of(&world.disk);
-    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let fixture = Fixture::filled();
+    let segments = batches_of(&fixture.disk);
+    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
     for (path, starts) in &segments {
         for byte in [3, 7, 10, 14, 18, 25, 60, 200] {
-            let disk = world.disk.after_kill();
+            let disk = fixture.disk.after_kill();
             disk.flip_bit(path, starts[starts.len() / 2] + byte, 4);
             let shard = open(&disk);
             let log = shard.log(&partition(0)).unwrap();
@@ -139,32 +139,37 @@ pub(crate) fn scrub(reader: &LogReader<SimDisk>) -> Result<Offset, ReadError> {
 /// A scrub reads the whole log, and stops at corruption.
 #[test]
 fn a_scrub_finds_corruption_in_unread_records() {
-    let world = World::filled();
-    let reader = world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
+    let fixture = Fixture::filled();
+    let reader = fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
     assert_eq!(scrub(&reader).unwrap(), reader.log_end());
-    for (path, starts) in batches_of(&world.disk) {
-        world.disk.flip_bit(&path, starts[0] + 90, 2);
+    for (path, starts) in batches_of(&fixture.disk) {
+        fixture.disk.flip_bit(&path, starts[0] + 90, 2);
         let found = scrub(&reader);
         assert!(matches!(found, Err(ReadError::Corrupt(_))), "{path}: {found:?}");
-        world.disk.flip_bit(&path, starts[0] + 90, 2);
+        fixture.disk.flip_bit(&path, starts[0] + 90, 2);
     }
 }
 
 /// Changes bytes of a segment, and repairs it as a follower does. Everything must be readable
 /// afterwards, also after a restart.
 #[track_caller]
-fn check_replaced(world: &World, path: &str, change: impl Fn(&SimDisk)) {
-    let disk = world.disk.after_kill();
+fn check_replaced(fixture: &Fixture, path: &str, change: impl Fn(&SimDisk)) {
+    let disk = fixture.disk.after_kill();
     let mut shard = open(&disk);
     scrub(&shard.log(&partition(0)).unwrap().reader()).unwrap();
     change(&disk);
-    assert!(check_repair(world, &disk, &mut shard, path) > 0, "{path}");
+    assert!(check_repair(fixture, &disk, &mut shard, path) > 0, "{path}");
 }
 
-/// Repairs a copy of the world's log. Returns the number of fetches.
+/// Repairs a copy of the fixture's log. Returns the number of fetches.
 #[track_caller]
-fn check_repair(world: &World, disk: &SimDisk, shard: &mut LogShard<SimDisk>, path: &str) -> usize {
-    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+fn check_repair(
+    fixture: &Fixture,
+    disk: &SimDisk,
+    shard: &mut LogShard<SimDisk>,
+    path: &str,
+) -> usize {
+    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
     let fetches = repair(shard, &whole).unwrap();
     assert!(read_all(&shard.log(&partition(0)).unwrap().reader()) == whole, "{path}");
     let shard = open(&disk.after_power_cut(1));
@@ -174,8 +179,8 @@ fn check_repair(world: &World, disk: &SimDisk, shard: &mut LogShard<SimDisk>, pa
 
 /// Changes a file while the log is closed. The start must keep the whole log.
 #[track_caller]
-fn repairs_after_start(world: &World, path: &str, change: impl Fn(&mut Vec<u8>)) -> usize {
-    let disk = world.disk.after_kill();
+fn repairs_after_start(fixture: &Fixture, path: &str, change: impl Fn(&mut Vec<u8>)) -> usize {
+    let disk = fixture.disk.after_kill();
     let file = disk.open(path, OpenMode::Read).unwrap();
     let mut bytes = file.map(0, usize::try_from(file.len().unwrap()).unwrap()).unwrap().to_vec();
     change(&mut bytes);
@@ -183,55 +188,55 @@ fn repairs_after_start(world: &World, path: &str, change: impl Fn(&mut Vec<u8>))
     disk.open(path, OpenMode::CreateNew).unwrap().write_at(0, &[&bytes]).unwrap();
     disk.open(path, OpenMode::Write).unwrap().sync().unwrap();
     disk.sync_dir(path.rsplit_once('/').unwrap().0).unwrap();
-    check_repair(world, &disk, &mut open(&disk), path)
+    check_repair(fixture, &disk, &mut open(&disk), path)
 }
 
 #[test]
 fn a_start_keeps_the_log_if_a_segment_has_lost_its_header_or_its_end() {
-    let world = World::filled();
-    for (path, starts) in batches_of(&world.disk) {
+    let fixture = Fixture::filled();
+    for (path, starts) in batches_of(&fixture.disk) {
         let last = usize::try_from(starts[starts.len() - 1]).unwrap();
-        assert_eq!(repairs_after_start(&world, &path, |bytes| bytes[40] ^= 1), 0);
-        assert_eq!(repairs_after_start(&world, &path, |bytes| bytes[..4_096].fill(0)), 0);
-        assert!(repairs_after_start(&world, &path, |bytes| bytes[..4_608].fill(0)) > 0);
-        assert!(repairs_after_start(&world, &path, |bytes| bytes.truncate(last + 9)) > 0);
-        assert!(repairs_after_start(&world, &path, Vec::clear) > 0);
+        assert_eq!(repairs_after_start(&fixture, &path, |bytes| bytes[40] ^= 1), 0);
+        assert_eq!(repairs_after_start(&fixture, &path, |bytes| bytes[..4_096].fill(0)), 0);
+        assert!(repairs_after_start(&fixture, &path, |bytes| bytes[..4_608].fill(0)) > 0);
+        assert!(repairs_after_start(&fixture, &path, |bytes| bytes.truncate(last + 9)) > 0);
+        assert!(repairs_after_start(&fixture, &path, Vec::clear) > 0);
     }
 }
 
 /// A truncation has made the file obsolete, but a power failure undid its removal.
 #[test]
 fn a_start_does_not_rebuild_an_obsolete_segment() {
-    let mut world = World::filled();
-    let (path, _) = &batches_of(&world.disk)[2];
-    let file = world.disk.open(path, OpenMode::Read).unwrap();
+    let mut fixture = Fixture::filled();
+    let (path, _) = &batches_of(&fixture.disk)[2];
+    let file = fixture.disk.open(path, OpenMode::Read).unwrap();
     let mut bytes = file.map(0, usize::try_from(file.len().unwrap()).unwrap()).unwrap().to_vec();
     bytes[40] ^= 1;
-    world.truncate(0, 30).unwrap();
+    fixture.truncate(0, 30).unwrap();
     for _ in 0..40 {
-        world.append(0, 7, 100, None).unwrap();
-        world.flush().unwrap();
+        fixture.append(0, 7, 100, None).unwrap();
+        fixture.flush().unwrap();
     }
-    world.maintain(10_000).unwrap();
-    let disk = world.disk.after_kill();
+    fixture.maintain(10_000).unwrap();
+    let disk = fixture.disk.after_kill();
     disk.open(path, OpenMode::CreateNew).unwrap().write_at(0, &[&bytes]).unwrap();
-    assert_eq!(check_repair(&world, &disk, &mut open(&disk), path), 0);
+    assert_eq!(check_repair(&fixture, &disk, &mut open(&disk), path), 0);
     assert!(disk.open(path, OpenMode::Read).is_err(), "it is removed");
 }
 
 #[test]
 fn corrupt_batches_are_replaced_with_copies() {
-    let world = World::filled();
-    for (path, starts) in batches_of(&world.disk) {
+    let fixture = Fixture::filled();
+    for (path, starts) in batches_of(&fixture.disk) {
         for start in [starts[0], starts[starts.len() / 2], starts[starts.len() - 1]] {
             for byte in [3, 7, 10, 14, 16, 18, 25, 60, 200] {
-                check_replaced(&world, &path, |disk| disk.flip_bit(&path, start + byte, 4));
+                check_replaced(&fixture, &path, |disk| disk.flip_bit(&path, start + byte, 4));
             }
         }
         // A range of zeros that covers several batches.
         if let [first, _, third, ..] = starts[..] {
             let zeros = vec![0; usize::try_from(third - first).unwrap()];
-            check_replaced(&world, &path, |disk| {
+            check_replaced(&fixture, &path, |disk| {
                 let file = disk.open(&path, OpenMode::Write).unwrap();
                 file.write_at(first + 100, &[&zeros]).unwrap();
             });
@@ -242,7 +247,7 @@ fn corrupt_batches_are_replaced_with_copies() {
 /// A truncation must not depend on the header after its new end.
 #[test]
 fn a_truncation_at_a_corrupt_header_keeps_the_earlier_records() {
-    let disk = World::filled().disk.after_kill();
+    let disk = Fixture::filled().disk.after_kill();
     let (path, starts) = &batches_of(&disk)[1];
     let mut shard = open(&disk);
     let log = shard.log_mut(&partition(0)).unwrap();
@@ -258,8 +263,8 @@ fn a_truncation_at_a_corrupt_header_keeps_the_earlier_records() {
 
 #[test]
 fn reads_end_before_corruption() {
-    let world = World::filled();
-    let disk = world.disk.after_kill();
+    let fixture = Fixture::filled();
+    let disk = fixture.disk.after_kill();
     let segments = batches_of(&disk);
     let (path, starts) = &segments[1];
     let shard = open(&disk);
@@ -279,8 +284,8 @@ fn reads_end_before_corruption() {
 /// restart they are checked for followers too.
 #[test]
 fn followers_receive_unchecked_only_batches_of_this_process() {
-    let world = World::filled();
-    let reader = world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
+    let fixture = Fixture::filled();
+    let reader = fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
     let end = reader.log_end();
     let mut from = reader.log_start();
     let mut ranges = 0;
@@ -294,15 +299,15 @@ fn followers_receive_unchecked_only_batches_of_this_process() {
         from = Offset(from.0 + 10);
     }
     assert!(ranges > 30, "{ranges}");
-    let (path, starts) = batches_of(&world.disk).pop().unwrap();
-    world.disk.flip_bit(&path, starts.last().unwrap() + 100, 3);
+    let (path, starts) = batches_of(&fixture.disk).pop().unwrap();
+    fixture.disk.flip_bit(&path, starts.last().unwrap() + 100, 3);
     let from = Offset(end.0 - 10);
     assert!(matches!(reader.read(from, 1, end, true), Err(ReadError::Corrupt(_))));
     let given = reader.read_for_follower(from, 1 << 20, end, true).unwrap();
     let mut batches = Batches::new(given.slices[0].bytes().unwrap());
     assert!(batches.next().unwrap().unwrap().check_crc().is_err());
     // This process has not appended the batches.
-    let shard = open(&world.disk.after_power_cut(1));
+    let shard = open(&fixture.disk.after_power_cut(1));
     let reader = shard.log(&partition(0)).unwrap().reader();
     let read = reader.read_for_follower(from, 1, reader.log_end(), true);
     assert!(matches!(read, Err(ReadError::Corrupt(_))), "{read:?}");
@@ -313,12 +318,12 @@ fn followers_receive_unchecked_only_batches_of_this_process() {
 /// gap. It would skip all batches that were overwritten.
 #[test]
 fn misplaced_batches_do_not_count_as_a_gap() {
-    let world = World::filled();
-    let reader = world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
+    let fixture = Fixture::filled();
+    let reader = fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
     let whole = read_all(&reader);
     let mut corrupted = 0;
-    for (path, starts) in batches_of(&world.disk) {
-        let file = world.disk.open(&path, OpenMode::Write).unwrap();
+    for (path, starts) in batches_of(&fixture.disk) {
+        let file = fixture.disk.open(&path, OpenMode::Write).unwrap();
         for (to, from) in
             (0..starts.len()).flat_map(|to| (to + 2..starts.len()).map(move |f| (to, f)))
         {
@@ -351,10 +356,10 @@ fn misplaced_batches_do_not_count_as_a_gap() {
 /// to the other batch.
 #[test]
 fn a_batch_overwritten_behind_its_header_is_detected() {
-    let world = World::filled();
-    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let fixture = Fixture::filled();
+    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
     let mut corrupted = 0;
-    for (path, starts) in batches_of(&world.disk) {
+    for (path, starts) in batches_of(&fixture.disk) {
         let pairs = starts.windows(3).map(|three| (three[0], three[1], three[2]));
         for (number, (to, from, from_end)) in pairs.enumerate() {
             // The first overwritten byte belongs to the length, the epoch, the magic, or the CRC.
@@ -364,7 +369,7 @@ fn a_batch_overwritten_behind_its_header_is_detected() {
                 continue;
             }
             for is_restarted in [false, true] {
-                let disk = world.disk.after_kill();
+                let disk = fixture.disk.after_kill();
                 let mut shard = open(&disk);
                 if !is_restarted {
                     // The index is in memory.

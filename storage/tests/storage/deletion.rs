@@ -4,7 +4,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
 use varve_storage::config::{CleanupPolicy, LogConfig, ShardId};
 use varve_storage::{AppendOrigin, Disk, LogShard, RealDisk, SimDisk};
 
-use crate::world::{Random, World, batch, partition, tiny_config, tiny_options};
+use crate::fixture::{Fixture, Random, batch, partition, tiny_config, tiny_options};
 
 const LOGS: i32 = 8;
 
@@ -78,44 +78,44 @@ fn logs_can_be_deleted_while_jobs_run() {
 fn jobs_for_a_deleted_log_do_not_reach_the_next_one() {
     for seed in 0..60 {
         let mut random = Random(seed);
-        let mut world = World::open(SimDisk::new(seed), tiny_options()).unwrap();
-        world.create(0).unwrap();
-        let mut fill = |world: &mut World, batches| {
+        let mut fixture = Fixture::open(SimDisk::new(seed), tiny_options()).unwrap();
+        fixture.create(0).unwrap();
+        let mut fill = |fixture: &mut Fixture, batches| {
             for _ in 0..batches {
-                world
+                fixture
                     .append(0, 4, 100 + usize::try_from(random.below(300)).unwrap(), Some(7))
                     .unwrap();
-                world.flush().unwrap();
+                fixture.flush().unwrap();
             }
         };
-        fill(&mut world, 60 + seed);
-        world.maintain(5_000).unwrap();
-        fill(&mut world, 20);
+        fill(&mut fixture, 60 + seed);
+        fixture.maintain(5_000).unwrap();
+        fill(&mut fixture, 20);
         // Retention, a checkpoint with seals and snapshots, and space for the next segment.
         let config = LogConfig { retention_bytes: 10 << 10, ..tiny_config() };
-        world.shard().log_mut(&partition(0)).unwrap().set_config(config);
-        world.take_maintenance(5_000);
-        assert!(world.maintenance.len() >= 2, "seed {seed}: {:?}", world.maintenance);
-        world.delete(0).unwrap();
-        world.create(0).unwrap();
-        fill(&mut world, 30 + seed);
-        let now = TimestampMs(world.now);
-        let jobs = world.shard().maintain(now);
+        fixture.shard().log_mut(&partition(0)).unwrap().set_config(config);
+        fixture.take_maintenance(5_000);
+        assert!(fixture.maintenance.len() >= 2, "seed {seed}: {:?}", fixture.maintenance);
+        fixture.delete(0).unwrap();
+        fixture.create(0).unwrap();
+        fill(&mut fixture, 30 + seed);
+        let now = TimestampMs(fixture.now);
+        let jobs = fixture.shard().maintain(now);
         for job in jobs {
-            world.shard().finish_maintenance(job.run()).unwrap();
+            fixture.shard().finish_maintenance(job.run()).unwrap();
         }
-        world.advance_start(0, 20).unwrap();
-        world.run_maintenance().unwrap();
-        fill(&mut world, 40);
-        world.check("after the late jobs");
-        world.truncate(0, world.logs[&0].end - 30).unwrap();
-        fill(&mut world, 10);
-        world.disk = world.disk.after_power_cut(seed);
-        world.reopen().unwrap();
-        world.check(&format!("seed {seed}, after a power cut"));
-        let start = world.shard().log(&partition(0)).unwrap().log_start();
+        fixture.advance_start(0, 20).unwrap();
+        fixture.run_maintenance().unwrap();
+        fill(&mut fixture, 40);
+        fixture.check("after the late jobs");
+        fixture.truncate(0, fixture.logs[&0].end - 30).unwrap();
+        fill(&mut fixture, 10);
+        fixture.disk = fixture.disk.after_power_cut(seed);
+        fixture.reopen().unwrap();
+        fixture.check(&format!("seed {seed}, after a power cut"));
+        let start = fixture.shard().log(&partition(0)).unwrap().log_start();
         assert_eq!(start.0, 20, "seed {seed}");
-        world.adopt();
-        world.check_duplicates("after a power cut");
+        fixture.adopt();
+        fixture.check_duplicates("after a power cut");
     }
 }

@@ -4,7 +4,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::{CleanupPolicy, LogConfig, ShardId, ShardOptions};
 use varve_storage::{AppendOrigin, Disk, LogShard, SimDisk, check};
 
-use crate::world::{batch, partition, read_all, tiny_config, tiny_options};
+use crate::fixture::{batch, partition, read_all, tiny_config, tiny_options};
 
 const SEGMENTS: usize = 600;
 const OPEN_FILES_MAX: usize = 128;

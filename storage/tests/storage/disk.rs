@@ -53,7 +53,7 @@ fn read<F: DiskFile>(file: &F, position: u64, len: usize) -> Vec<u8> {
 fn reads_what_was_written<D: Disk>(disk: D) {
     let file = disk.open("a", OpenMode::CreateNew).unwrap();
     assert!(file.is_empty().unwrap());
-    file.write_at(0, &[b"hello ", b"", b"world"]).unwrap();
+    file.write_at(0, &[b"hello ", b"", b"fixture"]).unwrap();
     file.write_at(6, &[b"there"]).unwrap();
     assert_eq!(read(&file, 0, 11), b"hello there");
     file.write_at(5000, &[b"far"]).unwrap();

@@ -8,7 +8,7 @@ use varve_storage::{
     dump_records, list_set_aside, mark_restored,
 };
 
-use crate::world::{Random, World, batch, partition, read_all, run, tiny_config, tiny_options};
+use crate::fixture::{Fixture, Random, batch, partition, read_all, run, tiny_config, tiny_options};
 
 const NOW: TimestampMs = TimestampMs(90_000);
 const CHECKPOINTS: [&str; 2] = ["shard-0/checkpoint", "shard-0/checkpoint-copy"];
@@ -51,17 +51,17 @@ fn first_dir(disk: &SimDisk) -> String {
 /// A disk after a power failure. Log 0 has one batch and log 1 has three, all only in the journal.
 /// Also returns the journal file, and the end of its last batch.
 fn journalled() -> (SimDisk, &'static str, u64) {
-    let mut world = World::open(SimDisk::new(3), tiny_options()).unwrap();
-    world.create(0).unwrap();
-    world.create(1).unwrap();
-    world.shard().close().unwrap();
-    let before = world.disk.after_kill();
+    let mut fixture = Fixture::open(SimDisk::new(3), tiny_options()).unwrap();
+    fixture.create(0).unwrap();
+    fixture.create(1).unwrap();
+    fixture.shard().close().unwrap();
+    let before = fixture.disk.after_kill();
     for number in [0, 1, 1, 1] {
-        world.append(number, 2, 150, None).unwrap();
-        world.flush().unwrap();
+        fixture.append(number, 2, 150, None).unwrap();
+        fixture.flush().unwrap();
     }
     let path = "shard-0/journal-1";
-    let journal = content(&world.disk, path);
+    let journal = content(&fixture.disk, path);
     replace(&before, path, &journal);
     let end = journal.windows(8).rposition(|bytes| bytes == b"........").unwrap() + 8;
     (before, path, end as u64)
@@ -141,30 +141,30 @@ fn doubt_survives_a_power_failure_at_every_sync_of_the_start() {
 #[test]
 fn a_kill_raises_no_doubt() {
     for seed in 0..6 {
-        let mut world = World::open(SimDisk::new(seed), tiny_options()).unwrap();
+        let mut fixture = Fixture::open(SimDisk::new(seed), tiny_options()).unwrap();
         for round in 0..8 {
-            run(&mut world, &mut Random(seed * 8 + round), 60).unwrap();
-            world.disk = world.disk.after_kill();
-            world.reopen().unwrap();
-            world.check(&format!("seed {seed}, round {round}"));
-            world.adopt();
-            assert_eq!(world.shard().shard_doubt(), None, "seed {seed}");
-            assert!(world.shard().logs().all(|log| log.doubt().is_none()), "seed {seed}");
+            run(&mut fixture, &mut Random(seed * 8 + round), 60).unwrap();
+            fixture.disk = fixture.disk.after_kill();
+            fixture.reopen().unwrap();
+            fixture.check(&format!("seed {seed}, round {round}"));
+            fixture.adopt();
+            assert_eq!(fixture.shard().shard_doubt(), None, "seed {seed}");
+            assert!(fixture.shard().logs().all(|log| log.doubt().is_none()), "seed {seed}");
         }
     }
 }
 
 #[test]
 fn one_copy_of_the_checkpoint_is_enough_and_restores_the_other() {
-    let mut world = World::filled();
-    let old = content(&world.disk, CHECKPOINTS[0]);
+    let mut fixture = Fixture::filled();
+    let old = content(&fixture.disk, CHECKPOINTS[0]);
     for _ in 0..40 {
-        world.append(0, 10, 60, Some(7)).unwrap();
-        world.flush().unwrap();
-        world.maintain(1_000).unwrap();
+        fixture.append(0, 10, 60, Some(7)).unwrap();
+        fixture.flush().unwrap();
+        fixture.maintain(1_000).unwrap();
     }
     for fault in ["flipped", "missing", "old"] {
-        let disk = world.disk.after_kill();
+        let disk = fixture.disk.after_kill();
         for path in CHECKPOINTS {
             match fault {
                 "flipped" => disk.flip_bit(path, 60, 1),
@@ -180,15 +180,15 @@ fn one_copy_of_the_checkpoint_is_enough_and_restores_the_other() {
 #[test]
 fn a_start_without_a_checkpoint_recovers_from_the_segments() {
     for seed in 0..24 {
-        let mut world = World::open(SimDisk::new(seed), tiny_options()).unwrap();
-        world.has_retention = seed % 2 == 0;
+        let mut fixture = Fixture::open(SimDisk::new(seed), tiny_options()).unwrap();
+        fixture.has_retention = seed % 2 == 0;
         for round in 0..3 {
-            world.reopen().unwrap();
-            world.adopt();
-            run(&mut world, &mut Random(seed * 3 + round), 70).unwrap();
-            world.flush().unwrap();
+            fixture.reopen().unwrap();
+            fixture.adopt();
+            run(&mut fixture, &mut Random(seed * 3 + round), 70).unwrap();
+            fixture.flush().unwrap();
         }
-        let disk = world.disk.after_power_cut(seed);
+        let disk = fixture.disk.after_power_cut(seed);
         let intact = open(&disk.after_kill());
         disk.flip_bit(CHECKPOINTS[0], 40, 0);
         disk.remove(CHECKPOINTS[1]).unwrap();
@@ -207,7 +207,7 @@ fn a_start_without_a_checkpoint_recovers_from_the_segments() {
 /// Regression: everything after the flipped bit counted as a torn end, and was deleted.
 #[test]
 fn a_start_without_a_checkpoint_sets_aside_what_follows_a_corrupt_batch() {
-    let disk = World::filled().disk.after_kill();
+    let disk = Fixture::filled().disk.after_kill();
     disk.flip_bit(&format!("{}/{:020}.log", first_dir(&disk), 0), 5_000, 0);
     disk.lose_file("shard-0");
     assert_eq!(state(&open(&disk), 0), (1, DAMAGED));
@@ -296,24 +296,24 @@ fn an_old_or_restored_copy_is_in_doubt() {
 
 #[test]
 fn a_lost_state_file_is_replaced_by_the_epochs_of_the_batches() {
-    let mut world = World::open(SimDisk::new(5), tiny_options()).unwrap();
-    world.create(0).unwrap();
-    let path = format!("{}/partition.state", first_dir(&world.disk));
+    let mut fixture = Fixture::open(SimDisk::new(5), tiny_options()).unwrap();
+    fixture.create(0).unwrap();
+    let path = format!("{}/partition.state", first_dir(&fixture.disk));
     let mut old = Vec::new();
     for round in 0..40 {
-        world.logs.get_mut(&0).unwrap().epoch = round / 4;
-        world.append(0, 10, 60, None).unwrap();
-        world.flush().unwrap();
+        fixture.logs.get_mut(&0).unwrap().epoch = round / 4;
+        fixture.append(0, 10, 60, None).unwrap();
+        fixture.flush().unwrap();
         if round % 10 == 9 {
-            world.advance_start(0, i64::from(round / 10) + 1).unwrap();
+            fixture.advance_start(0, i64::from(round / 10) + 1).unwrap();
         }
         if round == 9 {
-            old = content(&world.disk, &path);
+            old = content(&fixture.disk, &path);
         }
     }
-    world.shard().close().unwrap();
+    fixture.shard().close().unwrap();
     for fault in ["flipped", "missing", "old"] {
-        let disk = world.disk.after_kill();
+        let disk = fixture.disk.after_kill();
         match fault {
             "flipped" => disk.flip_bit(&path, 20, 1),
             "missing" => disk.remove(&path).unwrap(),
@@ -344,17 +344,17 @@ fn a_log_without_its_directory_is_in_doubt() {
 /// Log 0 after a power failure: large batches of the epochs 1, 1, 3, 3 and 3 after the checkpoint,
 /// without a copy or a mark in the journal. Also returns the segment and the positions of the batches.
 fn synced_directly() -> (SimDisk, String, Vec<u64>) {
-    let mut world = World::open(SimDisk::new(3), tiny_options()).unwrap();
-    world.create(0).unwrap();
-    world.shard().close().unwrap();
+    let mut fixture = Fixture::open(SimDisk::new(3), tiny_options()).unwrap();
+    fixture.create(0).unwrap();
+    fixture.shard().close().unwrap();
     for epoch in [1, 1, 3, 3, 3] {
-        world.logs.get_mut(&0).unwrap().epoch = epoch;
-        world.append(0, 2, 800, None).unwrap();
+        fixture.logs.get_mut(&0).unwrap().epoch = epoch;
+        fixture.append(0, 2, 800, None).unwrap();
     }
-    world.flush().unwrap();
-    let path = format!("{}/{:020}.log", first_dir(&world.disk), 0);
-    let size = world.shard().log(&partition(0)).unwrap().size_bytes() / 5;
-    (world.disk.after_kill(), path, (0..5).map(|index| 4096 + index * size).collect())
+    fixture.flush().unwrap();
+    let path = format!("{}/{:020}.log", first_dir(&fixture.disk), 0);
+    let size = fixture.shard().log(&partition(0)).unwrap().size_bytes() / 5;
+    (fixture.disk.after_kill(), path, (0..5).map(|index| 4096 + index * size).collect())
 }
 
 /// The CRC covers neither field. A start took a raised offset for a gap, and a raised epoch for a
@@ -395,24 +395,24 @@ fn a_flipped_epoch_before_the_last_jump_is_found() {
 fn a_flipped_offset_or_epoch_is_found_although_a_power_failure_removed_later_jumps() {
     // In the second case, the jump sector has no room for the early jumps.
     for last_epoch in [7, 40] {
-        let mut world = World::open(SimDisk::new(3), tiny_options()).unwrap();
-        world.create(0).unwrap();
-        let log = world.shard().log_mut(&partition(0)).unwrap();
+        let mut fixture = Fixture::open(SimDisk::new(3), tiny_options()).unwrap();
+        fixture.create(0).unwrap();
+        let log = fixture.shard().log_mut(&partition(0)).unwrap();
         log.set_config(varve_storage::config::LogConfig {
             segment_bytes: 1 << 20,
             ..tiny_config()
         });
-        world.shard().close().unwrap();
+        fixture.shard().close().unwrap();
         let mut positions = Vec::new();
         for epoch in [1, 1, 3, 3].into_iter().chain(7..=last_epoch) {
-            positions.push(4096 + world.shard().log(&partition(0)).unwrap().size_bytes());
-            world.logs.get_mut(&0).unwrap().epoch = epoch;
-            world.append(0, 2, 800, None).unwrap();
+            positions.push(4096 + fixture.shard().log(&partition(0)).unwrap().size_bytes());
+            fixture.logs.get_mut(&0).unwrap().epoch = epoch;
+            fixture.append(0, 2, 800, None).unwrap();
         }
-        let path = format!("{}/{:020}.log", first_dir(&world.disk), 0);
+        let path = format!("{}/{:020}.log", first_dir(&fixture.disk), 0);
         // The batches that remain, the byte of the last one, and the bit.
         for (count, byte, bit) in [(2, 7, 0), (2, 15, 1), (3, 7, 0), (3, 15, 0), (3, 15, 2)] {
-            let disk = world.disk.after_kill();
+            let disk = fixture.disk.after_kill();
             let file = disk.open(&path, OpenMode::Write).unwrap();
             file.erase(positions[count], file.len().unwrap(), false).unwrap();
             if last_epoch == 7 {
@@ -470,15 +470,15 @@ fn a_lowered_offset_behind_a_truncation_does_not_shorten_the_segment() {
 #[test]
 fn a_torn_offset_costs_no_earlier_batch() {
     let with_two_batches = |value_bytes| {
-        let mut world = World::open(SimDisk::new(3), tiny_options()).unwrap();
-        world.create(0).unwrap();
-        world.shard().close().unwrap();
-        world.logs.get_mut(&0).unwrap().epoch = 3;
-        world.append(0, 1, value_bytes, None).unwrap();
-        let second = 4096 + world.shard().log(&partition(0)).unwrap().size_bytes();
-        world.append(0, 2, 800, None).unwrap();
-        world.flush().unwrap();
-        (second % 512 == 504).then(|| (world.disk.after_kill(), second))
+        let mut fixture = Fixture::open(SimDisk::new(3), tiny_options()).unwrap();
+        fixture.create(0).unwrap();
+        fixture.shard().close().unwrap();
+        fixture.logs.get_mut(&0).unwrap().epoch = 3;
+        fixture.append(0, 1, value_bytes, None).unwrap();
+        let second = 4096 + fixture.shard().log(&partition(0)).unwrap().size_bytes();
+        fixture.append(0, 2, 800, None).unwrap();
+        fixture.flush().unwrap();
+        (second % 512 == 504).then(|| (fixture.disk.after_kill(), second))
     };
     let (disk, second) = (1_600..).find_map(with_two_batches).unwrap();
     disk.flip_bit(&format!("{}/{:020}.log", first_dir(&disk), 0), second + 7, 0);
@@ -532,16 +532,16 @@ fn a_log_that_has_lost_the_segment_of_a_truncation_is_damaged() {
 /// Copies are verified by their epochs, so such a range could never be repaired.
 #[test]
 fn a_log_ends_before_a_range_whose_epochs_are_lost() {
-    let mut world = World::open(SimDisk::new(3), tiny_options()).unwrap();
-    world.create(0).unwrap();
+    let mut fixture = Fixture::open(SimDisk::new(3), tiny_options()).unwrap();
+    fixture.create(0).unwrap();
     for epoch in 1..=40 {
-        world.logs.get_mut(&0).unwrap().epoch = epoch;
-        world.append(0, 2, 800, None).unwrap();
-        world.flush().unwrap();
-        world.maintain(1_000).unwrap();
+        fixture.logs.get_mut(&0).unwrap().epoch = epoch;
+        fixture.append(0, 2, 800, None).unwrap();
+        fixture.flush().unwrap();
+        fixture.maintain(1_000).unwrap();
     }
-    world.shard().close().unwrap();
-    let disk = world.disk.after_kill();
+    fixture.shard().close().unwrap();
+    let disk = fixture.disk.after_kill();
     let mut segments: Vec<_> = disk.files().into_iter().filter(|it| it.ends_with(".log")).collect();
     segments.sort();
     disk.remove(&segments[1]).unwrap();
@@ -555,8 +555,8 @@ fn a_log_ends_before_a_range_whose_epochs_are_lost() {
 /// The search for an offset within the batch found nothing, and the read skipped to the next segment.
 #[test]
 fn a_lowered_last_offset_at_the_end_of_a_segment_skips_no_record() {
-    let mut world = World::filled();
-    let disk = world.disk.clone();
+    let mut fixture = Fixture::filled();
+    let disk = fixture.disk.clone();
     let mut segments: Vec<_> = disk.files().into_iter().filter(|it| it.ends_with(".log")).collect();
     segments.sort();
     let next: i64 = segments[1].rsplit('/').next().unwrap()[..20].parse().unwrap();
@@ -565,7 +565,7 @@ fn a_lowered_last_offset_at_the_end_of_a_segment_skips_no_record() {
     let last = bytes.windows(10).rposition(|it| it[..8] == base && it[8..] == [0, 0]).unwrap();
     // The last offset delta is 9.
     disk.flip_bit(&segments[0], last as u64 + 26, 3);
-    let reader = world.shard().log(&partition(0)).unwrap().reader();
+    let reader = fixture.shard().log(&partition(0)).unwrap().reader();
     assert!(reader.read(Offset(next - 3), 1 << 20, reader.log_end(), true).is_err());
 }
 
@@ -573,16 +573,16 @@ fn a_lowered_last_offset_at_the_end_of_a_segment_skips_no_record() {
 /// its producers showed aborted records.
 #[test]
 fn the_state_and_the_snapshots_of_another_log_count_as_corrupt() {
-    let mut world = World::filled();
-    world.create(1).unwrap();
+    let mut fixture = Fixture::filled();
+    fixture.create(1).unwrap();
     for _ in 0..40 {
-        world.append(1, 10, 60, Some(8)).unwrap();
-        world.flush().unwrap();
+        fixture.append(1, 10, 60, Some(8)).unwrap();
+        fixture.flush().unwrap();
     }
-    world.advance_start(1, 15).unwrap();
-    world.maintain(10_000).unwrap();
-    world.shard().close().unwrap();
-    let disk = world.disk.after_kill();
+    fixture.advance_start(1, 15).unwrap();
+    fixture.maintain(10_000).unwrap();
+    fixture.shard().close().unwrap();
+    let disk = fixture.disk.after_kill();
     let (own, other) = (first_dir(&disk), format!("p/{}", disk.list("p").unwrap()[1].name));
     let mut copied = Vec::new();
     for name in disk.list(&other).unwrap().into_iter().map(|entry| entry.name) {
@@ -600,15 +600,15 @@ fn the_state_and_the_snapshots_of_another_log_count_as_corrupt() {
 /// The replay of the journal replaced the header, and the log served the other log's large batch.
 #[test]
 fn the_open_segment_of_another_log_is_not_adopted() {
-    let mut world = World::open(SimDisk::new(3), tiny_options()).unwrap();
-    world.create(0).unwrap();
-    world.create(1).unwrap();
-    world.shard().close().unwrap();
+    let mut fixture = Fixture::open(SimDisk::new(3), tiny_options()).unwrap();
+    fixture.create(0).unwrap();
+    fixture.create(1).unwrap();
+    fixture.shard().close().unwrap();
     for (number, value_bytes) in [(0, 50), (1, 50), (0, 800), (1, 800)] {
-        world.append(number, 2, value_bytes, None).unwrap();
-        world.flush().unwrap();
+        fixture.append(number, 2, value_bytes, None).unwrap();
+        fixture.flush().unwrap();
     }
-    let disk = world.disk.after_kill();
+    let disk = fixture.disk.after_kill();
     let mut segments: Vec<_> = disk.files().into_iter().filter(|it| it.ends_with(".log")).collect();
     segments.sort();
     replace(&disk, &segments[0], &content(&disk, &segments[1]));

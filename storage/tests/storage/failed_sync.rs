@@ -5,7 +5,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
 use varve_storage::config::ShardId;
 use varve_storage::{AppendOrigin, Disk, LogShard, SimDisk};
 
-use crate::world::{Random, batch, partition, tiny_config, tiny_options};
+use crate::fixture::{Random, batch, partition, tiny_config, tiny_options};
 
 const NOW: TimestampMs = TimestampMs(1_000_000);
 const LOGS: i32 = 4;

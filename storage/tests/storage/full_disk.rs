@@ -9,7 +9,7 @@ use varve_storage::{
     TruncateError,
 };
 
-use crate::world::{World, batch, partition, tiny_options};
+use crate::fixture::{Fixture, batch, partition, tiny_options};
 
 /// Journal entries that were found at a start are neither overwritten nor followed by new ones
 /// before a checkpoint covers them. So a power failure loses no acknowledged records, and leaves
@@ -17,41 +17,41 @@ use crate::world::{World, batch, partition, tiny_options};
 #[test]
 fn the_journal_is_kept_until_a_checkpoint_covers_it() {
     for seed in 0..12 {
-        let mut world = World::open(SimDisk::new(seed), tiny_options()).unwrap();
-        world.create(0).unwrap();
+        let mut fixture = Fixture::open(SimDisk::new(seed), tiny_options()).unwrap();
+        fixture.create(0).unwrap();
         for round in 0..12 + seed {
             // Large appends go directly to the segment, and leave marks in the journal.
             let size = if round % 4 == 3 { 1_100 } else { 90 };
-            world.append(0, 2, size, Some(7)).unwrap();
-            world.flush().unwrap();
+            fixture.append(0, 2, size, Some(7)).unwrap();
+            fixture.flush().unwrap();
         }
-        world.disk = world.disk.after_kill();
-        world.disk.set_capacity(Some(world.disk.bytes_used()));
-        world.reopen().unwrap();
-        world.check("after the kill");
-        world.adopt();
-        world.disk.set_capacity(None);
+        fixture.disk = fixture.disk.after_kill();
+        fixture.disk.set_capacity(Some(fixture.disk.bytes_used()));
+        fixture.reopen().unwrap();
+        fixture.check("after the kill");
+        fixture.adopt();
+        fixture.disk.set_capacity(None);
         // More data than both journal files can contain, without maintenance.
         for round in 0..seed * 60 {
-            world.append(0, 1, 60, Some(7)).unwrap();
+            fixture.append(0, 1, 60, Some(7)).unwrap();
             if round % 2 == 0 {
-                world.flush().unwrap();
+                fixture.flush().unwrap();
             }
         }
-        let written = world.disk.clone();
-        let models = world.logs.clone();
+        let written = fixture.disk.clone();
+        let models = fixture.logs.clone();
         for image in 0..8 {
-            world.disk = written.after_power_cut(seed * 100 + image);
-            world.logs = models.clone();
-            world.reopen().unwrap();
-            world.check(&format!("seed {seed}, image {image}"));
+            fixture.disk = written.after_power_cut(seed * 100 + image);
+            fixture.logs = models.clone();
+            fixture.reopen().unwrap();
+            fixture.check(&format!("seed {seed}, image {image}"));
         }
         // After a checkpoint, the journal is used again.
-        world.adopt();
-        world.maintain(10_000).unwrap();
-        world.append(0, 1, 60, Some(7)).unwrap();
-        world.flush().unwrap();
-        world.check("after the checkpoint");
+        fixture.adopt();
+        fixture.maintain(10_000).unwrap();
+        fixture.append(0, 1, 60, Some(7)).unwrap();
+        fixture.flush().unwrap();
+        fixture.check("after the checkpoint");
     }
 }
 
@@ -61,18 +61,18 @@ fn the_journal_is_kept_until_a_checkpoint_covers_it() {
 fn the_journal_is_replayed_on_a_full_disk() {
     let limits = SpaceLimits { free_bytes_min: 16 << 10, reserve_bytes: 64 << 10 };
     for seed in 0..40 {
-        let mut world = World::open(SimDisk::new(seed), tiny_options()).unwrap();
-        world.create(0).unwrap();
+        let mut fixture = Fixture::open(SimDisk::new(seed), tiny_options()).unwrap();
+        fixture.create(0).unwrap();
         for _ in 0..8 {
-            world.append(0, 1, 90, Some(7)).unwrap();
-            world.flush().unwrap();
+            fixture.append(0, 1, 90, Some(7)).unwrap();
+            fixture.flush().unwrap();
         }
-        world.disk = world.disk.after_power_cut(seed);
-        let guard = world.disk.space_guard().clone();
-        let _ = guard.open(&world.disk, limits).unwrap();
-        world.disk.set_capacity(Some(world.disk.bytes_used()));
-        world.reopen().unwrap();
-        world.check(&format!("seed {seed}"));
+        fixture.disk = fixture.disk.after_power_cut(seed);
+        let guard = fixture.disk.space_guard().clone();
+        let _ = guard.open(&fixture.disk, limits).unwrap();
+        fixture.disk.set_capacity(Some(fixture.disk.bytes_used()));
+        fixture.reopen().unwrap();
+        fixture.check(&format!("seed {seed}"));
     }
 }
 
@@ -80,14 +80,14 @@ fn the_journal_is_replayed_on_a_full_disk() {
 /// until the broker was restarted.
 #[test]
 fn delete_records_without_room_is_rejected_and_can_be_repeated() {
-    let mut world = World::filled();
-    world.disk.set_capacity(Some(world.disk.bytes_used()));
-    let log = world.shard().log_mut(&partition(0)).unwrap();
+    let mut fixture = Fixture::filled();
+    fixture.disk.set_capacity(Some(fixture.disk.bytes_used()));
+    let log = fixture.shard().log_mut(&partition(0)).unwrap();
     assert_eq!(log.advance_log_start(Offset(150)), Err(TruncateError::DiskFull));
     assert_eq!(log.log_start(), Offset(0), "a rejected deletion has moved the start");
-    assert_eq!(world.shard().failure(), None);
-    world.disk.set_capacity(None);
-    let log = world.shard().log_mut(&partition(0)).unwrap();
+    assert_eq!(fixture.shard().failure(), None);
+    fixture.disk.set_capacity(None);
+    let log = fixture.shard().log_mut(&partition(0)).unwrap();
     assert_eq!(log.advance_log_start(Offset(150)), Ok(Offset(150)));
 }
 
@@ -95,33 +95,33 @@ fn delete_records_without_room_is_rejected_and_can_be_repeated() {
 /// disk has no space. Later, when there was space again, no checkpoint was taken.
 #[test]
 fn a_deleted_log_gives_its_space_back_without_a_checkpoint() {
-    let mut world = World::filled();
-    let before = world.disk.bytes_used();
-    world.disk.set_capacity(Some(before));
-    world.delete(0).unwrap();
+    let mut fixture = Fixture::filled();
+    let before = fixture.disk.bytes_used();
+    fixture.disk.set_capacity(Some(before));
+    fixture.delete(0).unwrap();
     for _ in 0..3 {
-        world.maintain(1_000).unwrap();
+        fixture.maintain(1_000).unwrap();
     }
-    let used = world.disk.bytes_used();
+    let used = fixture.disk.bytes_used();
     assert!(used + (20 << 10) < before, "{used} of {before} bytes are still used");
-    world.reopen().unwrap();
-    world.check("after the deletion");
+    fixture.reopen().unwrap();
+    fixture.check("after the deletion");
 }
 
 /// If a full disk has postponed a checkpoint, it is taken as soon as there is space.
 #[test]
 fn a_postponed_checkpoint_is_made_up_for() {
-    let mut world = World::filled();
-    world.append(0, 1, 60, Some(7)).unwrap();
-    world.flush().unwrap();
-    world.disk.set_capacity(Some(world.disk.bytes_used()));
-    world.maintain(10_000).unwrap();
-    world.disk.set_capacity(None);
-    let syncs = world.disk.counts().syncs;
+    let mut fixture = Fixture::filled();
+    fixture.append(0, 1, 60, Some(7)).unwrap();
+    fixture.flush().unwrap();
+    fixture.disk.set_capacity(Some(fixture.disk.bytes_used()));
+    fixture.maintain(10_000).unwrap();
+    fixture.disk.set_capacity(None);
+    let syncs = fixture.disk.counts().syncs;
     for _ in 0..3 {
-        world.maintain(1_000).unwrap();
+        fixture.maintain(1_000).unwrap();
     }
-    assert!(world.disk.counts().syncs > syncs, "no checkpoint was written");
+    assert!(fixture.disk.counts().syncs > syncs, "no checkpoint was written");
 }
 
 fn directory(number: i32) -> String {
@@ -133,17 +133,17 @@ fn directory(number: i32) -> String {
 /// start treated it as a log, and had no space for its segment.
 #[test]
 fn a_rejected_log_leaves_nothing_that_stops_a_start() {
-    let mut world = World::filled();
-    world.disk.set_capacity(Some(world.disk.bytes_used()));
-    let config = world.config.clone();
-    let rejected = world.shard().create_log(partition(1), config).map(|_| ());
+    let mut fixture = Fixture::filled();
+    fixture.disk.set_capacity(Some(fixture.disk.bytes_used()));
+    let config = fixture.config.clone();
+    let rejected = fixture.shard().create_log(partition(1), config).map(|_| ());
     assert_eq!(rejected, Err(LogSetError::DiskFull));
     assert_eq!(
-        world.disk.list(&directory(1)).map_err(|error| error.kind()),
+        fixture.disk.list(&directory(1)).map_err(|error| error.kind()),
         Err(ErrorKind::NotFound)
     );
-    world.reopen().unwrap();
-    world.check("after the rejection");
+    fixture.reopen().unwrap();
+    fixture.check("after the rejection");
 }
 
 /// A start on a full disk removes all leftovers of a log whose creation was interrupted.
@@ -152,17 +152,17 @@ fn half_made_logs_do_not_stop_a_start() {
     for files in
         [&[][..], &["00000000000000000000.log"], &["partition.state.new", "segment.prepared"]]
     {
-        let mut world = World::filled();
+        let mut fixture = Fixture::filled();
         let dir = directory(2);
-        world.disk.create_dir(&dir).unwrap();
+        fixture.disk.create_dir(&dir).unwrap();
         for file in files {
-            let _ = world.disk.open(&format!("{dir}/{file}"), OpenMode::CreateNew).unwrap();
+            let _ = fixture.disk.open(&format!("{dir}/{file}"), OpenMode::CreateNew).unwrap();
         }
-        world.disk.set_capacity(Some(world.disk.bytes_used()));
-        world.reopen().unwrap();
-        assert!(world.shard().log(&partition(2)).is_none());
-        assert!(world.disk.list(&dir).is_err(), "{files:?} are still there");
-        world.check("with a log that was never made");
+        fixture.disk.set_capacity(Some(fixture.disk.bytes_used()));
+        fixture.reopen().unwrap();
+        assert!(fixture.shard().log(&partition(2)).is_none());
+        assert!(fixture.disk.list(&dir).is_err(), "{files:?} are still there");
+        fixture.check("with a log that was never made");
     }
 }
 
@@ -171,27 +171,27 @@ fn half_made_logs_do_not_stop_a_start() {
 #[test]
 fn space_can_be_freed_on_a_full_disk() {
     for way in ["delete the log", "delete records", "lower the retention"] {
-        let mut world = World::filled();
-        world.create(1).unwrap();
+        let mut fixture = Fixture::filled();
+        fixture.create(1).unwrap();
         let limits = SpaceLimits { free_bytes_min: 16 << 10, reserve_bytes: 32 << 10 };
-        let guard = world.disk.space_guard().clone();
-        let _ = guard.open(&world.disk, limits).unwrap();
-        let full = world.disk.bytes_used();
-        world.disk.set_capacity(Some(full));
-        let _ = guard.measure(&world.disk).unwrap();
-        let (config, now) = (world.config.clone(), TimestampMs(world.now));
-        let append = |world: &mut World| {
+        let guard = fixture.disk.space_guard().clone();
+        let _ = guard.open(&fixture.disk, limits).unwrap();
+        let full = fixture.disk.bytes_used();
+        fixture.disk.set_capacity(Some(full));
+        let _ = guard.measure(&fixture.disk).unwrap();
+        let (config, now) = (fixture.config.clone(), TimestampMs(fixture.now));
+        let append = |fixture: &mut Fixture| {
             let batch = batch(1, 1, 60, None);
             let (tp, epoch) = (partition(1), LeaderEpoch(0));
-            world.shard().append(&tp, &batch, epoch, AppendOrigin::Leader, None, now)
+            fixture.shard().append(&tp, &batch, epoch, AppendOrigin::Leader, None, now)
         };
-        assert_eq!(append(&mut world), Err(AppendError::SpaceLow));
+        assert_eq!(append(&mut fixture), Err(AppendError::SpaceLow));
         match way {
-            "delete the log" => world.delete(0).unwrap(),
-            "delete records" => world.advance_start(0, 390).unwrap(),
+            "delete the log" => fixture.delete(0).unwrap(),
+            "delete records" => fixture.advance_start(0, 390).unwrap(),
             _ => {
                 let config = LogConfig { retention_ms: 10, ..config };
-                world.shard().log_mut(&partition(0)).unwrap().set_config(config);
+                fixture.shard().log_mut(&partition(0)).unwrap().set_config(config);
             }
         }
         let mut turns = 0;
@@ -200,13 +200,13 @@ fn space_can_be_freed_on_a_full_disk() {
             assert!(
                 turns <= 6,
                 "{way}: {} of {full} bytes are still used",
-                world.disk.bytes_used()
+                fixture.disk.bytes_used()
             );
-            world.maintain(1_000).unwrap();
-            let _ = guard.measure(&world.disk).unwrap();
+            fixture.maintain(1_000).unwrap();
+            let _ = guard.measure(&fixture.disk).unwrap();
         }
-        append(&mut world).unwrap();
-        assert_eq!(world.shard().failure(), None);
-        assert!(world.disk.list("").unwrap().iter().any(|entry| entry.name == "reserve"));
+        append(&mut fixture).unwrap();
+        assert_eq!(fixture.shard().failure(), None);
+        assert!(fixture.disk.list("").unwrap().iter().any(|entry| entry.name == "reserve"));
     }
 }

@@ -7,7 +7,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{AppendOrigin, LogShard, RealDisk};
 
-use crate::world::{batch, partition};
+use crate::fixture::{batch, partition};
 
 const LOGS: i32 = 1_000;
 const NOW: TimestampMs = TimestampMs(1_000_000);

@@ -9,7 +9,7 @@ use varve_storage::{
     SimDisk,
 };
 
-use crate::world::{batch, partition};
+use crate::fixture::{batch, partition};
 
 const NOW: TimestampMs = TimestampMs(1_000_000);
 

@@ -7,7 +7,7 @@ use varve_storage::config::ShardId;
 use varve_storage::{AppendOrigin, DirectoryFailed, Disk, Log, LogShard, ReadError, SimDisk};
 
 use crate::corruption::{batches_of, scrub};
-use crate::world::{World, partition, read_all, tiny_config, tiny_options};
+use crate::fixture::{Fixture, partition, read_all, tiny_config, tiny_options};
 
 fn open(disk: &SimDisk) -> LogShard<SimDisk> {
     let now = TimestampMs(20_000);
@@ -60,9 +60,9 @@ pub(crate) fn repair(
 
 /// A log whose batch at offset 20 is corrupt, and its batches before that happened.
 fn damaged() -> (SimDisk, Vec<Bytes>) {
-    let mut world = World::filled();
-    let whole = read_all(&log(world.shard()).reader());
-    let disk = world.disk.after_power_cut(1);
+    let mut fixture = Fixture::filled();
+    let whole = read_all(&log(fixture.shard()).reader());
+    let disk = fixture.disk.after_power_cut(1);
     let (path, starts) = &batches_of(&disk)[0];
     disk.flip_bit(path, starts[2] + 100, 0);
     (disk, whole)
@@ -102,11 +102,11 @@ fn a_compacted_replica_repairs_the_range() {
 /// Regression: the segment ended where the other one did, and no read found corruption.
 #[test]
 fn the_seal_of_another_segment_hides_no_records() {
-    let world = World::filled();
-    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
-    let segments = batches_of(&world.disk);
+    let fixture = Fixture::filled();
+    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let segments = batches_of(&fixture.disk);
     for (from, to) in [(0, 1), (1, 0)] {
-        let disk = world.disk.after_power_cut(1);
+        let disk = fixture.disk.after_power_cut(1);
         disk.misdirect_write((&segments[from].0, 1), (&segments[to].0, 1), true);
         assert!(read_all(&log(&mut open(&disk)).reader()) == whole, "{from} to {to}");
     }
@@ -115,13 +115,13 @@ fn the_seal_of_another_segment_hides_no_records() {
 /// Regression: a read error was returned to clients forever.
 #[test]
 fn an_unreadable_sector_is_repaired_like_a_corrupt_one() {
-    let world = World::filled();
-    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
-    for (path, starts) in batches_of(&world.disk) {
+    let fixture = Fixture::filled();
+    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    for (path, starts) in batches_of(&fixture.disk) {
         // The header, the seal, and the first and the last batch.
         for sector in [0, 1, 8, starts[starts.len() - 1] / 512 + 1] {
             for is_running in [false, true] {
-                let disk = world.disk.after_power_cut(1);
+                let disk = fixture.disk.after_power_cut(1);
                 let running = is_running.then(|| open(&disk));
                 if disk.synced_sectors(&path).contains(&sector) {
                     disk.inject_fault(&path, varve_storage::DiskFault::Unreadable { sector }, true);
@@ -138,9 +138,9 @@ fn an_unreadable_sector_is_repaired_like_a_corrupt_one() {
 /// The active segment is among them. The checkpoint cannot write its seal.
 #[test]
 fn files_that_vanish_from_an_open_log_do_not_fail_the_directory() {
-    let world = World::filled();
-    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
-    let disk = world.disk.after_power_cut(1);
+    let fixture = Fixture::filled();
+    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let disk = fixture.disk.after_power_cut(1);
     let mut shard = open(&disk);
     batches_of(&disk).iter().for_each(|(path, _)| disk.remove(path).unwrap());
     assert!(repair(&mut shard, &whole).unwrap() > 0);
@@ -150,9 +150,9 @@ fn files_that_vanish_from_an_open_log_do_not_fail_the_directory() {
 /// Regression: each small segment took a fetch of its own, and the rest of the response was dropped.
 #[test]
 fn one_response_repairs_several_missing_segments() {
-    let world = World::filled();
-    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
-    let disk = world.disk.after_power_cut(1);
+    let fixture = Fixture::filled();
+    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let disk = fixture.disk.after_power_cut(1);
     batches_of(&disk)[..2].iter().for_each(|(path, _)| disk.remove(path).unwrap());
     let mut shard = open(&disk);
     (0..2).for_each(|_| maintain(&mut shard).unwrap());
@@ -174,11 +174,11 @@ fn a_repair_does_not_write_to_the_file_that_readers_have() {
 
 #[test]
 fn a_power_failure_during_a_repair_loses_nothing() {
-    let world = World::filled();
-    let whole = read_all(&world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
-    for (path, starts) in batches_of(&world.disk) {
+    let fixture = Fixture::filled();
+    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    for (path, starts) in batches_of(&fixture.disk) {
         for nth in 0.. {
-            let disk = world.disk.after_power_cut(1);
+            let disk = fixture.disk.after_power_cut(1);
             disk.flip_bit(&path, starts[0] + 100, 0);
             let mut shard = open(&disk);
             disk.power_cut_at_sync(nth);
@@ -198,23 +198,23 @@ fn a_power_failure_during_a_repair_loses_nothing() {
 /// and the producer's next commit made its records visible.
 #[test]
 fn transactions_are_unknown_until_their_marker_is_repaired() {
-    let mut world = World::open(SimDisk::new(5), tiny_options()).unwrap();
-    world.create(0).unwrap();
+    let mut fixture = Fixture::open(SimDisk::new(5), tiny_options()).unwrap();
+    fixture.create(0).unwrap();
     // With so many producers, the checkpoint refers to a snapshot.
     for producer in 100..120 {
-        world.append(0, 1, 10, Some(producer)).unwrap();
+        fixture.append(0, 1, 10, Some(producer)).unwrap();
     }
-    world.append_in_transaction(0, 7).unwrap();
-    world.end_transaction(0, 7, false).unwrap();
-    world.append(0, 1, 10, None).unwrap();
-    world.flush().unwrap();
-    world.shard().close().unwrap();
-    let reader = log(world.shard()).reader();
+    fixture.append_in_transaction(0, 7).unwrap();
+    fixture.end_transaction(0, 7, false).unwrap();
+    fixture.append(0, 1, 10, None).unwrap();
+    fixture.flush().unwrap();
+    fixture.shard().close().unwrap();
+    let reader = log(fixture.shard()).reader();
     let (whole, aborted) = (read_all(&reader), reader.aborted_transactions(Offset(0), Offset(23)));
-    let (path, starts) = &batches_of(&world.disk)[0];
+    let (path, starts) = &batches_of(&fixture.disk)[0];
     // The flag of control batches, and the marker's record.
     for (byte, bit) in [(22, 5), (70, 0)] {
-        let disk = world.disk.after_power_cut(1);
+        let disk = fixture.disk.after_power_cut(1);
         let dir = path.rsplit_once('/').unwrap().0;
         disk.flip_bit(&format!("{dir}/{:020}.snapshot", 23), 100, 0);
         disk.flip_bit(path, starts[21] + byte, bit);
@@ -244,13 +244,13 @@ fn transactions_are_unknown_until_their_marker_is_repaired() {
 #[test]
 fn corruption_below_the_log_start_hides_no_new_records() {
     for is_deleted_first in [true, false] {
-        let mut world = World::open(SimDisk::new(5), tiny_options()).unwrap();
-        world.create(0).unwrap();
-        world.append(0, 3, 10, None).unwrap();
-        world.flush().unwrap();
-        world.shard().close().unwrap();
-        let batch = read_all(&log(world.shard()).reader()).remove(0);
-        let disk = world.disk.after_power_cut(1);
+        let mut fixture = Fixture::open(SimDisk::new(5), tiny_options()).unwrap();
+        fixture.create(0).unwrap();
+        fixture.append(0, 3, 10, None).unwrap();
+        fixture.flush().unwrap();
+        fixture.shard().close().unwrap();
+        let batch = read_all(&log(fixture.shard()).reader()).remove(0);
+        let disk = fixture.disk.after_power_cut(1);
         let (path, starts) = &batches_of(&disk)[0];
         disk.flip_bit(path, starts[0] + 16, 0);
         let mut shard = open(&disk);
@@ -277,17 +277,17 @@ fn corruption_below_the_log_start_hides_no_new_records() {
 /// Regression: a power failure lost the index, and the corrupt header prevented a new one.
 #[test]
 fn corruption_below_the_log_start_hides_no_records_of_a_closed_segment() {
-    let mut world = World::open(SimDisk::new(5), tiny_options()).unwrap();
-    world.create(0).unwrap();
+    let mut fixture = Fixture::open(SimDisk::new(5), tiny_options()).unwrap();
+    fixture.create(0).unwrap();
     // The last batch has an index entry of its own.
     for value_bytes in [4_200, 4_200, 10] {
-        world.append(0, 1, value_bytes, None).unwrap();
+        fixture.append(0, 1, value_bytes, None).unwrap();
     }
-    world.flush().unwrap();
-    let batch = read_all(&log(world.shard()).reader()).remove(0);
-    log(world.shard()).advance_log_start(Offset(2)).unwrap();
-    world.shard().close().unwrap();
-    let disk = world.disk.after_kill();
+    fixture.flush().unwrap();
+    let batch = read_all(&log(fixture.shard()).reader()).remove(0);
+    log(fixture.shard()).advance_log_start(Offset(2)).unwrap();
+    fixture.shard().close().unwrap();
+    let disk = fixture.disk.after_kill();
     let (path, starts) = &batches_of(&disk)[0];
     let mut shard = open(&disk);
     assert_eq!(read_all(&log(&mut shard).reader()).len(), 1);
@@ -305,7 +305,7 @@ fn corruption_below_the_log_start_hides_no_records_of_a_closed_segment() {
 
 #[test]
 fn retention_ends_a_range_that_nobody_has() {
-    let disk = World::filled().disk.after_kill();
+    let disk = Fixture::filled().disk.after_kill();
     disk.remove(&batches_of(&disk)[1].0).unwrap();
     let mut shard = open(&disk);
     maintain(&mut shard).unwrap();

@@ -5,7 +5,7 @@ use varve_protocol::vocabulary::{BrokerEpoch, TimestampMs};
 use varve_storage::config::{ShardId, ShardOptions};
 use varve_storage::{LogShard, SimDisk};
 
-use crate::world::{Random, World, partition, run, tiny_options};
+use crate::fixture::{Fixture, Random, partition, run, tiny_options};
 
 /// All options that may change between two starts.
 fn changed_options() -> Vec<(&'static str, ShardOptions)> {
@@ -35,24 +35,24 @@ fn open(disk: &SimDisk, options: &ShardOptions) -> bool {
 fn changed_settings_lose_nothing_when_the_start_is_interrupted() {
     let mut cuts = 0;
     for seed in 0..6 {
-        let mut world = World::open(SimDisk::new(seed), tiny_options()).unwrap();
-        run(&mut world, &mut Random(seed), 60 + 20 * seed).unwrap();
-        world.flush().unwrap();
-        let crashed = world.disk.after_power_cut(seed);
-        let (models, deleted) = (world.logs.clone(), world.deleted.clone());
+        let mut fixture = Fixture::open(SimDisk::new(seed), tiny_options()).unwrap();
+        run(&mut fixture, &mut Random(seed), 60 + 20 * seed).unwrap();
+        fixture.flush().unwrap();
+        let crashed = fixture.disk.after_power_cut(seed);
+        let (models, deleted) = (fixture.logs.clone(), fixture.deleted.clone());
         for (what, options) in changed_options() {
             for nth in 0.. {
                 let context = format!("seed {seed}, {what}, sync {nth}");
                 let disk = crashed.after_kill();
                 disk.power_cut_at_sync(nth);
                 let is_over = open(&disk, &options) && !disk.is_off();
-                (world.logs, world.deleted) = (models.clone(), deleted.clone());
-                world.disk = disk.after_power_cut(nth);
+                (fixture.logs, fixture.deleted) = (models.clone(), deleted.clone());
+                fixture.disk = disk.after_power_cut(nth);
                 // Some restarts use the previous settings again.
                 let is_back = nth % 2 == 1;
-                world.options = if is_back { tiny_options() } else { options.clone() };
-                world.reopen().unwrap();
-                world.check(&context);
+                fixture.options = if is_back { tiny_options() } else { options.clone() };
+                fixture.reopen().unwrap();
+                fixture.check(&context);
                 cuts += 1;
                 if is_over {
                     break;
@@ -68,18 +68,18 @@ fn changed_settings_lose_nothing_when_the_start_is_interrupted() {
 #[test]
 fn a_checkpoint_replaces_the_snapshot_of_the_previous_one() {
     use varve_storage::Disk;
-    let mut world = World::open(SimDisk::new(1), tiny_options()).unwrap();
-    world.create(0).unwrap();
+    let mut fixture = Fixture::open(SimDisk::new(1), tiny_options()).unwrap();
+    fixture.create(0).unwrap();
     for producer in 0..40 {
-        world.append(0, 1, 10, Some(producer)).unwrap();
-        world.flush().unwrap();
-        world.maintain(5_000).unwrap();
+        fixture.append(0, 1, 10, Some(producer)).unwrap();
+        fixture.flush().unwrap();
+        fixture.maintain(5_000).unwrap();
     }
-    assert_eq!(world.shard().log(&partition(0)).unwrap().reader().segment_count(), 1);
-    let dir = format!("p/{}", world.disk.list("p").unwrap()[0].name);
-    let files = world.disk.list(&dir).unwrap();
+    assert_eq!(fixture.shard().log(&partition(0)).unwrap().reader().segment_count(), 1);
+    let dir = format!("p/{}", fixture.disk.list("p").unwrap()[0].name);
+    let files = fixture.disk.list(&dir).unwrap();
     let snapshots = files.iter().filter(|file| file.name.ends_with(".snapshot"));
     assert_eq!(snapshots.count(), 1);
-    world.reopen().unwrap();
-    assert_eq!(world.shard().log(&partition(0)).unwrap().producers().len(), 40);
+    fixture.reopen().unwrap();
+    assert_eq!(fixture.shard().log(&partition(0)).unwrap().producers().len(), 40);
 }

@@ -4,7 +4,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
 use varve_storage::config::{CleanupPolicy, LogConfig, ShardId};
 use varve_storage::{AppendBatchesError, AppendError, AppendOrigin, Disk, LogShard, SimDisk};
 
-use crate::world::{batch_at, partition, read_all, tiny_config, tiny_options};
+use crate::fixture::{batch_at, partition, read_all, tiny_config, tiny_options};
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1000;
 const NOW_MS: i64 = 20_000 * DAY_MS;

@@ -9,7 +9,7 @@ use varve_storage::{
     expire_set_aside, list_set_aside,
 };
 
-use crate::world::{World, partition, tiny_options};
+use crate::fixture::{Fixture, partition, tiny_options};
 
 const NOW: TimestampMs = TimestampMs(90_000);
 const REASON: SetAsideReason = SetAsideReason::UncleanElection;
@@ -37,14 +37,14 @@ fn set_aside_batches(disk: &SimDisk) -> BTreeSet<i64> {
 fn check(from: i64, remove: impl Fn(&mut LogShard<SimDisk>) -> bool) {
     let expected: BTreeSet<i64> = (from..410).step_by(10).collect();
     for nth in 0.. {
-        let mut world = World::filled();
+        let mut fixture = Fixture::filled();
         // This batch is durable only in the journal.
-        world.append(0, 10, 60, Some(7)).unwrap();
-        world.flush().unwrap();
-        world.disk.power_cut_at_sync(nth);
-        let is_done = remove(world.shard());
+        fixture.append(0, 10, 60, Some(7)).unwrap();
+        fixture.flush().unwrap();
+        fixture.disk.power_cut_at_sync(nth);
+        let is_done = remove(fixture.shard());
         for seed in 0..6 {
-            let disk = world.disk.after_power_cut(seed);
+            let disk = fixture.disk.after_power_cut(seed);
             let mut shard = open(&disk);
             shard.close().unwrap();
             let log_end = shard.log(&partition(0)).map_or(0, |log| log.log_end().0);
@@ -76,13 +76,13 @@ fn a_removed_log_is_set_aside() {
 
 #[test]
 fn the_records_after_corrupt_bytes_can_be_printed() {
-    let mut world = World::filled();
-    assert_eq!(world.shard().set_aside_logs(&[partition(0)], REASON, NOW), [Ok(())]);
-    let files = list_set_aside(&world.disk).unwrap().remove(0).files;
-    world.disk.flip_bit(&files[0], 4096 + 200, 0);
+    let mut fixture = Fixture::filled();
+    assert_eq!(fixture.shard().set_aside_logs(&[partition(0)], REASON, NOW), [Ok(())]);
+    let files = list_set_aside(&fixture.disk).unwrap().remove(0).files;
+    fixture.disk.flip_bit(&files[0], 4096 + 200, 0);
     let mut offsets = Vec::new();
     for path in files {
-        let printed = dump_records(&world.disk, &path, |batch, record| {
+        let printed = dump_records(&fixture.disk, &path, |batch, record| {
             offsets.push(batch.offset_of(record).0);
             true
         });
@@ -93,22 +93,22 @@ fn the_records_after_corrupt_bytes_can_be_printed() {
 
 #[test]
 fn a_full_disk_prevents_a_copy_but_not_the_removal_of_a_log() {
-    let mut world = World::filled();
-    let disk = world.disk.clone();
+    let mut fixture = Fixture::filled();
+    let disk = fixture.disk.clone();
     disk.set_capacity(Some(disk.bytes_used()));
-    let log = world.shard().log_mut(&partition(0)).unwrap();
+    let log = fixture.shard().log_mut(&partition(0)).unwrap();
     assert_eq!(log.set_aside_from(Offset(35), REASON, NOW), Err(TruncateError::DiskFull));
     assert_eq!((log.log_end(), list_set_aside(&disk).unwrap()), (Offset(400), Vec::new()));
-    assert_eq!(world.shard().set_aside_logs(&[partition(0)], REASON, NOW), [Ok(())]);
+    assert_eq!(fixture.shard().set_aside_logs(&[partition(0)], REASON, NOW), [Ok(())]);
     assert_eq!(set_aside_batches(&disk).len(), 40);
 }
 
 #[test]
 fn items_stay_until_they_expire_or_the_disk_needs_their_space() {
-    let mut world = World::filled();
-    let disk = world.disk.clone();
+    let mut fixture = Fixture::filled();
+    let disk = fixture.disk.clone();
     for (offset, time) in [(395, 1_000), (385, 2_000), (375, 3_000)] {
-        let log = world.shard().log_mut(&partition(0)).unwrap();
+        let log = fixture.shard().log_mut(&partition(0)).unwrap();
         log.set_aside_from(Offset(offset), REASON, TimestampMs(time)).unwrap();
         log.truncate_to(Offset(offset), NOW).unwrap();
     }

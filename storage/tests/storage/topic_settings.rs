@@ -5,7 +5,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{AppendOrigin, LogShard, SimDisk};
 
-use crate::world::{Random, World, batch, partition, run, tiny_config, tiny_options};
+use crate::fixture::{Fixture, Random, batch, partition, run, tiny_config, tiny_options};
 
 /// Returns the usual value or one of the limits.
 fn choose<T: Copy>(random: &mut Random, usual: T, bounds: [T; 2]) -> T {
@@ -100,25 +100,25 @@ fn logs_stay_correct_with_any_settings() {
     for seed in 0..50 {
         let mut random = Random(seed);
         let options = draw_options(&mut random);
-        let mut world = World::open(SimDisk::new(seed), options).unwrap();
+        let mut fixture = Fixture::open(SimDisk::new(seed), options).unwrap();
         for _ in 0..6 {
             // The largest batch of the workload fits, and retention is off, because the model does
             // not support it.
             let config = draw_config(&mut random);
             let segment_bytes = config.segment_bytes.max(8 << 10);
-            world.config =
+            fixture.config =
                 LogConfig { segment_bytes, retention_ms: -1, retention_bytes: -1, ..config };
-            let config = world.config.clone();
-            let tps: Vec<_> = world.shard().logs().map(|log| log.partition()).collect();
+            let config = fixture.config.clone();
+            let tps: Vec<_> = fixture.shard().logs().map(|log| log.partition()).collect();
             for tp in tps {
-                world.shard().log_mut(&tp).unwrap().set_config(config.clone());
+                fixture.shard().log_mut(&tp).unwrap().set_config(config.clone());
             }
-            run(&mut world, &mut random, 60).unwrap();
-            world.check(&format!("seed {seed}"));
+            run(&mut fixture, &mut random, 60).unwrap();
+            fixture.check(&format!("seed {seed}"));
         }
-        world.disk = world.disk.after_power_cut(seed);
-        world.reopen().unwrap();
-        world.check(&format!("seed {seed}, after a power cut"));
+        fixture.disk = fixture.disk.after_power_cut(seed);
+        fixture.reopen().unwrap();
+        fixture.check(&format!("seed {seed}, after a power cut"));
     }
 }
 
@@ -126,9 +126,9 @@ fn logs_stay_correct_with_any_settings() {
 /// records a second time.
 #[test]
 fn a_retry_is_recognised_after_the_size_limit_was_lowered() {
-    let mut world = World::open(SimDisk::new(1), tiny_options()).unwrap();
-    world.create(0).unwrap();
-    let (shard, tp) = (world.shard(), partition(0));
+    let mut fixture = Fixture::open(SimDisk::new(1), tiny_options()).unwrap();
+    fixture.create(0).unwrap();
+    let (shard, tp) = (fixture.shard(), partition(0));
     let append = |shard: &mut LogShard<SimDisk>, sequence| {
         let batch = batch(1, 10, 60, Some((7, 0, sequence)));
         let appended = shard.append(

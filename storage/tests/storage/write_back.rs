@@ -4,7 +4,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{AppendOrigin, LogShard, SimDisk};
 
-use crate::world::{batch, partition};
+use crate::fixture::{batch, partition};
 
 const NOW: TimestampMs = TimestampMs(1_000_000);
 /// The approximate size of one append.

@@ -1,14 +1,14 @@
 //! Compares a log with its model, for any sequence of operations and power cuts; see
-//! `storage/tests/storage/world`.
+//! `storage/tests/storage/fixture`.
 #![no_main]
 
-#[path = "../../../storage/tests/storage/world/mod.rs"]
+#[path = "../../../storage/tests/storage/fixture/mod.rs"]
 #[allow(dead_code, reason = "the tests use more of it")]
-mod world;
+mod fixture;
 
+use fixture::{Choices, Fixture, run, tiny_options};
 use libfuzzer_sys::fuzz_target;
 use varve_storage::SimDisk;
-use world::{Choices, World, run, tiny_options};
 
 /// The maximum number of power cuts for one input.
 const CUTS_MAX: u64 = 4;
@@ -42,20 +42,20 @@ impl Choices for Given<'_> {
 fuzz_target!(|input: &[u8]| {
     let mut choices = Given(input);
     let disk = SimDisk::new(choices.below(256));
-    let mut world = World::open(disk, tiny_options()).expect("the power is on");
+    let mut fixture = Fixture::open(disk, tiny_options()).expect("the power is on");
     for _ in 0..CUTS_MAX {
-        world.disk.power_cut_at_sync(choices.below(64));
-        let is_cut = run(&mut world, &mut choices, STEPS_MAX).is_err() || world.disk.is_off();
+        fixture.disk.power_cut_at_sync(choices.below(64));
+        let is_cut = run(&mut fixture, &mut choices, STEPS_MAX).is_err() || fixture.disk.is_off();
         if !is_cut {
-            world.check("without a cut");
+            fixture.check("without a cut");
         }
         // The power may also fail between two syncs.
-        world.disk = world.disk.after_power_cut(choices.below(65_536));
-        world.reopen().expect("the power is on");
-        world.check("after the cut");
-        world.adopt();
-        world.check_duplicates("after the cut");
-        world.check("after duplicates");
+        fixture.disk = fixture.disk.after_power_cut(choices.below(65_536));
+        fixture.reopen().expect("the power is on");
+        fixture.check("after the cut");
+        fixture.adopt();
+        fixture.check_duplicates("after the cut");
+        fixture.check("after duplicates");
         if choices.is_exhausted() {
             break;
         }

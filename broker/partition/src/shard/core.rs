@@ -286,7 +286,7 @@ impl<D: Disk, A> ShardCore<D, A> {
             self.advance_cleaned_end(tp);
         }
         let jobs = self.logs.maintain(now.wall);
-        changed.extend(self.logs.advanced_logs());
+        changed.extend(self.logs.logs_with_new_start());
         for tp in &changed {
             let Some(log_start) = self.logs.log(tp).map(Log::log_start) else { continue };
             let is_behind = |partition: &Partition| partition.positions().log_start < log_start;

@@ -1,7 +1,7 @@
 //! The tasks of a connection: one writes the frames of requests, the other reads those of
 //! responses. If a TCP connection is idle, the sender of a small request writes it without the task.
 
-use super::shared::Shared;
+use super::shared::SharedConnection;
 use crate::net::transport::{Reading, WRITE_SLICES_MAX, Writing};
 use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
@@ -62,7 +62,7 @@ impl Outgoing {
 }
 
 /// Closes the socket if it is idle when the writer ends. It also ends with its runtime.
-struct IdleSocketGuard(Arc<Shared>);
+struct IdleSocketGuard(Arc<SharedConnection>);
 
 impl Drop for IdleSocketGuard {
     fn drop(&mut self) {
@@ -74,7 +74,7 @@ impl Drop for IdleSocketGuard {
 fn release_socket(
     writing: &mut Option<Writing>,
     queue: &mpsc::UnboundedReceiver<Outgoing>,
-    shared: &Shared,
+    shared: &SharedConnection,
 ) {
     // Frames are queued under this lock.
     let mut state = shared.state.lock();
@@ -90,7 +90,7 @@ fn release_socket(
 pub(super) async fn write_frames(
     writing: Writing,
     mut queue: mpsc::UnboundedReceiver<Outgoing>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedConnection>,
 ) {
     let _guard = IdleSocketGuard(Arc::clone(&shared));
     // None while the socket is idle. The next frame in the queue contains it then.
@@ -136,7 +136,11 @@ pub(super) async fn write_frames(
 }
 
 /// Reads responses and hands them to the callers until the connection closes.
-pub(super) async fn read_frames(reading: Reading, shared: Arc<Shared>, frame_bytes_max: usize) {
+pub(super) async fn read_frames(
+    reading: Reading,
+    shared: Arc<SharedConnection>,
+    frame_bytes_max: usize,
+) {
     let mut socket = BufReader::with_capacity(READ_AHEAD_BYTES, reading);
     loop {
         if shared.is_closed() {

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, oneshot};
 
 /// What the handle of a connection shares with its reader and its writer.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct SharedConnection {
     pub(super) address: Address,
     /// The pending requests, and why the connection was closed.
     pub(super) state: Mutex<State>,
@@ -37,9 +37,9 @@ pub(super) struct Waiting {
     pub(super) abandoned_until: Option<Instant>,
 }
 
-impl Shared {
+impl SharedConnection {
     pub(super) fn new(address: Address) -> Self {
-        Shared {
+        SharedConnection {
             address,
             state: Mutex::default(),
             closing: Notify::new(),

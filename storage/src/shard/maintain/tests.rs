@@ -87,12 +87,12 @@ fn producers_and_records_of_idle_logs_expire_in_time() {
     assert_eq!(state(&shard), (0, 0));
     // This closes the active segment, and the next turn removes it.
     maintain(&mut shard, 201);
-    assert!(shard.advanced_logs().is_empty());
+    assert!(shard.logs_with_new_start().is_empty());
     maintain(&mut shard, 202);
     assert_eq!(state(&shard), (0, 1));
-    assert_eq!(shard.advanced_logs(), [tp(1)]);
+    assert_eq!(shard.logs_with_new_start(), [tp(1)]);
     maintain(&mut shard, 203);
-    assert!(shard.advanced_logs().is_empty());
+    assert!(shard.logs_with_new_start().is_empty());
 }
 
 #[test]

@@ -5,7 +5,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
 use varve_storage::{AppendOrigin, LogReader, SimDisk};
 
 use super::model::{Run, keyed, tp};
-use crate::world::read_all;
+use crate::fixture::read_all;
 
 fn headers_of(reader: &LogReader<SimDisk>) -> Vec<BatchHeader> {
     read_all(reader).iter().map(|batch| BatchHeader::parse(batch).unwrap()).collect()

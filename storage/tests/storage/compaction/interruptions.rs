@@ -5,7 +5,7 @@ use varve_storage::SimDisk;
 use varve_storage::config::LogConfig;
 
 use super::model::{Run, config, few_keys, tp};
-use crate::world::Random;
+use crate::fixture::Random;
 
 #[test]
 fn survives_a_power_cut_at_every_sync() {

@@ -14,7 +14,7 @@ use varve_storage::{
     AppendError, AppendOrigin, Appended, LogReader, LogShard, MaintenanceJob, SimDisk,
 };
 
-use crate::world::{Random, partition, tiny_config, tiny_options};
+use crate::fixture::{Random, partition, tiny_config, tiny_options};
 
 pub(super) const DELETE_RETENTION_MS: i64 = 50_000;
 

@@ -7,7 +7,7 @@ use varve_storage::{
 };
 
 use super::model::{Run, config, few_keys, tp};
-use crate::world::{Random, tiny_options};
+use crate::fixture::{Random, tiny_options};
 
 /// Runs maintenance until a round of compaction is due. The returned jobs include that round.
 fn until_compaction(run: &mut Run) -> Vec<MaintenanceJob<SimDisk>> {

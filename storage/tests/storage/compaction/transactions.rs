@@ -9,7 +9,7 @@ use varve_storage::config::LogConfig;
 use varve_storage::{AbortedTransaction, AppendOrigin, Disk, SimDisk, TransactionCheck};
 
 use super::model::{DELETE_RETENTION_MS, Run, config, tp};
-use crate::world::{marker, read_all, tiny_options, transactional_batch};
+use crate::fixture::{marker, read_all, tiny_options, transactional_batch};
 
 const PRODUCER: i64 = 20;
 
