@@ -6,52 +6,29 @@
 //! cluster must then become stable: all replicas are equal and in sync, and a new record is
 //! acknowledged.
 //!
+//! Each module uses only those in the rows below it.
+//!
 //! | modules | content |
 //! |---|---|
-//! | `world`, `step` | the events in their order, and what follows a step of a broker |
-//! | `machine`, `process`, `durable_log` | the settings of a broker, and what is observed of it |
-//! | `nemesis`, `damage`, `addresses`, `full_disks` | the faults |
-//! | `connections`, `frame_order` | how raw clients send requests |
-//! | `clients`, `readers`, `members`, `transactions` | raw clients, which also send what correct ones never do |
-//! | `applications` | the producer and the consumers of the client crate |
-//! | `administrator`, `operations` | topics, settings, reassignments, voters, deleted records |
-//! | `convergence` | the stable state at the end |
-//! | `profile`, `coverage`, `seeds`, `sabotage` | the kind of run, what occurred, many runs, deliberate bugs |
-//!
-//! Most of these files contain state that the `World` owns. Their submodules implement how it
-//! changes.
+//! | `seeds` | many runs, and the search for deliberate bugs |
+//! | `world` | one run: its faults, its workloads and the order of its events |
+//! | `invariants`, `machine`, `sabotage` | what must hold; the settings of a broker; deliberate bugs |
+//! | `process`, `durable_log`, `group_messages` | what is observed of brokers and group members |
+//! | `profile`, `coverage` | the kind of run, and what occurred in it |
 #![forbid(unsafe_code)]
 
 pub mod clock;
 pub mod coverage;
+pub mod durable_log;
 pub mod invariants;
+pub mod process;
 pub mod profile;
 pub mod sabotage;
 pub mod seeds;
 
-mod addresses;
-mod administrator;
-mod applications;
-mod clients;
-mod connections;
-mod convergence;
-pub mod durable_log;
-pub mod process;
-mod readers;
-
-mod damage;
-
-mod frame_order;
-mod full_disks;
-mod logs;
+mod group_messages;
 mod machine;
-mod members;
-mod nemesis;
-mod operations;
 mod spawn;
-mod step;
-mod transactions;
-
 mod world;
 
 pub use profile::Length;

@@ -1,4 +1,20 @@
-//! The events of a simulation, in order.
+//! One run: its state, and its events in order.
+//!
+//! | modules | content |
+//! |---|---|
+//! | `faults` | what happens to machines, disks and links |
+//! | `workloads` | what clients and operators do |
+//! | `connections`, `frame_order` | how raw clients send requests |
+//! | `step` | what follows a step of a broker |
+//! | `convergence` | the stable state at the end |
+
+mod connections;
+mod convergence;
+mod faults;
+mod frame_order;
+mod logs;
+mod step;
+mod workloads;
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -6,20 +22,20 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use varve_protocol::vocabulary::BrokerId;
 use varve_test::simulation::{EventQueue, Random, Simulation, Timing, Trace, panic_message};
 
-use crate::applications::Applications;
-use crate::clients::{ClientEvent, Clients};
-use crate::connections::Connections;
 use crate::coverage::{Branch, Coverage};
-use crate::damage::Damages;
-use crate::full_disks::FullDisks;
 use crate::invariants::{CheckResult, Invariants, Violation};
-use crate::logs::Logs;
 use crate::machine::Machine;
-use crate::members::Members;
 use crate::profile::{Length, Profile};
-use crate::readers::Readers;
 use crate::sabotage::{Armed, Bug};
-use crate::transactions::Transactions;
+use crate::world::connections::Connections;
+use crate::world::faults::damage::Damages;
+use crate::world::faults::full_disks::FullDisks;
+use crate::world::logs::Logs;
+use crate::world::workloads::applications::Applications;
+use crate::world::workloads::clients::{ClientEvent, Clients};
+use crate::world::workloads::members::Members;
+use crate::world::workloads::readers::Readers;
+use crate::world::workloads::transactions::Transactions;
 
 /// More steps than this at one instant are an endless loop.
 const STEPS_AT_ONCE_MAX: u64 = 200_000;

@@ -15,10 +15,6 @@ use std::path::Path;
 use cycles::cycles;
 use module_tree::{Imports, Sources, imports};
 
-/// The crates that still have a cycle between their top-level modules. The list must be exact, so
-/// remove a crate from it together with its last cycle.
-const CRATES_WITH_MODULE_CYCLES: &[&str] = &["tests/simulator"];
-
 #[test]
 fn files_do_not_import_one_another_in_cycles() {
     let reports = workspace_reports(file_report);
@@ -27,11 +23,7 @@ fn files_do_not_import_one_another_in_cycles() {
 
 #[test]
 fn top_level_modules_do_not_import_one_another_in_cycles() {
-    let mut reports = workspace_reports(module_report);
-    for name in CRATES_WITH_MODULE_CYCLES {
-        let has_cycle = reports.remove(*name).is_some();
-        assert!(has_cycle, "{name} has no cycle: remove it from CRATES_WITH_MODULE_CYCLES");
-    }
+    let reports = workspace_reports(module_report);
     assert!(reports.is_empty(), "{}", reports.into_values().collect::<String>());
 }
 

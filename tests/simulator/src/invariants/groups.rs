@@ -8,7 +8,7 @@ use super::fencing::Fencing;
 use super::generations::Generations;
 use super::{CheckResult, Newest};
 use crate::coverage::{Branch, Coverage};
-use crate::members::messages::{GroupRequest, GroupRequestKind, GroupResponse};
+use crate::group_messages::{GroupRequest, GroupRequestKind, GroupResponse};
 use crate::process::CoordinatorView;
 
 /// The known state at the time of a member's request.

@@ -1,0 +1,219 @@
+//! Liveness: after the faults have ended, the cluster must reach a stable state within a limit of
+//! simulated time.
+
+use varve_protocol::vocabulary::{Offset, TopicIdPartition};
+
+use crate::coverage::Branch;
+use crate::invariants::CheckResult;
+use crate::world::workloads::applications::ApplicationEvent;
+use crate::world::workloads::clients::{ClientEvent, PRODUCERS};
+use crate::world::{Convergence, Event, World, index_of, stuck};
+
+/// The time limit.
+const CONVERGENCE_US_MAX: u64 = 60_000_000;
+/// How long a cluster runs that need not recover.
+const STOP_US: u64 = 15_000_000;
+const CHECK_INTERVAL_US: u64 = 250_000;
+/// In a stable cluster, all transactions end within this time after their timeout. If a coordinator
+/// moves, the timeout starts again, because the wall clocks of brokers differ.
+const MARKER_US_MAX: u64 = 5_000_000;
+/// In calm runs, producers write more often at the end, because each must have a record
+/// acknowledged in each partition.
+const PRODUCE_EVERY_US_MAX: u64 = 250_000;
+
+impl World {
+    pub(crate) fn begin_convergence(&mut self) {
+        self.convergence =
+            Convergence { healed_us: self.now_us, until_us: self.now_us + CONVERGENCE_US_MAX };
+        self.after(CHECK_INTERVAL_US, Event::CheckConvergence);
+        if self.profile.produce_every_us > PRODUCE_EVERY_US_MAX {
+            self.profile.produce_every_us = PRODUCE_EVERY_US_MAX;
+            for producer in 0..PRODUCERS {
+                self.after(0, Event::Client(ClientEvent::Produce(producer)));
+            }
+            self.after(0, Event::Client(ClientEvent::Application(ApplicationEvent::Produce)));
+        }
+    }
+
+    pub(crate) fn check_convergence(&mut self) -> CheckResult {
+        if self.damages.has_lost() {
+            self.is_over = self.check_aftermath()?;
+            self.after(CHECK_INTERVAL_US, Event::CheckConvergence);
+            return Ok(());
+        }
+        let is_filling = self.full_disks.is_under_way();
+        let why_not_converged = if is_filling { None } else { self.why_not_converged() };
+        if why_not_converged.is_none() && !self.fill_disks()? {
+            self.after(CHECK_INTERVAL_US, Event::CheckConvergence);
+            return Ok(());
+        }
+        if is_filling {
+            // The cluster must reach a stable state again.
+            self.convergence.until_us = self.now_us + CONVERGENCE_US_MAX;
+            self.after(CHECK_INTERVAL_US, Event::CheckConvergence);
+            return Ok(());
+        }
+        match why_not_converged.or_else(|| self.read_everything()) {
+            None => {
+                self.check_coordinators()?;
+                self.check_transactions()?;
+                self.coverage.hit(Branch::Healed);
+                self.trace.line(self.now_us, format_args!("AT REST"));
+                self.is_over = true;
+                Ok(())
+            }
+            Some(what) if self.may_stop() && self.now_us > self.convergence.healed_us + STOP_US => {
+                self.coverage.hit(Branch::StoppedBeyondPromise);
+                self.trace.line(self.now_us, format_args!("STOPPED: {what}"));
+                self.is_over = true;
+                self.check_last_copies()
+            }
+            Some(what) if self.now_us > self.convergence.until_us => {
+                for machine in &self.machines {
+                    let status = machine.broker.as_ref().map(|broker| broker.metadata().status);
+                    self.trace.line(self.now_us, format_args!("{}: {status:?}", machine.id));
+                }
+                let waited_s = (self.now_us - self.convergence.healed_us) / 1_000_000;
+                stuck(format!("{what}, {waited_s} s after the faults ended"))
+            }
+            Some(_) => {
+                self.after(CHECK_INTERVAL_US, Event::CheckConvergence);
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns what is still wrong.
+    fn why_not_converged(&mut self) -> Option<String> {
+        let tps = self.clients.all_tips();
+        if self.clients.tps().is_empty() {
+            return Some("the topic does not exist".to_owned());
+        }
+        if self.now_us < self.convergence.healed_us + 2 * CHECK_INTERVAL_US {
+            return Some("the minimum waiting time has not passed".to_owned());
+        }
+        if let Some(what) = self.unrepaired_disk() {
+            return Some(what);
+        }
+        // Producers stop when each has an acknowledgement for a record that it sent after the
+        // repair.
+        if let Some(what) = self.clients.why_not_converged(self.convergence.healed_us) {
+            return Some(what);
+        }
+        if let Some(what) = self.applications.why_not_converged(self.convergence.healed_us) {
+            return Some(what);
+        }
+        if let Some(what) = self.transactions.why_not_converged(self.convergence.healed_us) {
+            return Some(what);
+        }
+        self.clients.stop();
+        self.transactions.stop();
+        if let Some(what) = self.members.why_not_converged(self.convergence.healed_us) {
+            return Some(what);
+        }
+        if let Some(what) = self.unprocessed_records() {
+            return Some(what);
+        }
+        self.members.stop();
+        if self.clients.has_unanswered() || !self.applications.is_idle() {
+            return Some("batches are not answered".to_owned());
+        }
+        if !self.transactions.is_idle() {
+            return Some("producers have not finished their transactions".to_owned());
+        }
+        if let Some(what) = self.stray_logs() {
+            return Some(what);
+        }
+        let mut hashes = Vec::new();
+        for machine in &self.machines {
+            let id = machine.id;
+            let Some(broker) = &machine.broker else { return Some(format!("{id} is not running")) };
+            if !broker.is_serving() || machine.is_stopping {
+                return Some(format!("{id} does not serve clients"));
+            }
+            let metadata = broker.metadata();
+            hashes.push((metadata.published, metadata.image.hash()));
+            for tp in &tps {
+                let Some(partition) = metadata.image.partition(tp) else {
+                    return Some(format!("{id} has no metadata for {tp}"));
+                };
+                let is_whole = partition.isr.len() == partition.replicas.len();
+                if partition.leader.is_none() || !is_whole || partition.is_reassigning() {
+                    let leader = partition.leader.map(index_of);
+                    let leader = leader.and_then(|index| self.machines[index].broker.as_ref());
+                    let view = leader.and_then(|broker| broker.replica(tp));
+                    return Some(format!("{id}: {tp} has {partition:?}; its leader: {view:?}"));
+                }
+                let end = self.invariants.committed.end(*tp);
+                let is_replica = partition.replicas.contains(&id);
+                let Some(replica) = broker.replica(tp).filter(|_| is_replica) else {
+                    if is_replica || broker.replica(tp).is_some() {
+                        return Some(format!("{id} has no replica of {tp}, or one too many"));
+                    }
+                    continue;
+                };
+                let positions = replica.positions;
+                if positions.high_watermark.0 != end || positions.log_end.0 != end {
+                    return Some(format!(
+                        "{id}: {tp} is at {positions:?}, but the committed end is {end}"
+                    ));
+                }
+            }
+            if metadata.image.brokers().any(|broker| broker.is_fenced) {
+                return Some(format!("the metadata of {id} has a fenced broker"));
+            }
+        }
+        if hashes.windows(2).any(|pair| pair[0] != pair[1]) {
+            return Some(format!("the metadata differs: {hashes:?}"));
+        }
+        if let Some(what) = self.open_transaction() {
+            let limit_us = 2 * self.transactions.timeout_us() + MARKER_US_MAX;
+            self.convergence.until_us = self.convergence.until_us.min(self.now_us + limit_us);
+            return Some(what);
+        }
+        self.compare_replicas()
+    }
+
+    /// Checks the offsets of all groups.
+    fn check_coordinators(&self) -> CheckResult {
+        let invariants = &self.invariants;
+        for machine in &self.machines {
+            let Some(broker) = &machine.broker else { continue };
+            for coordinator in broker.coordinators() {
+                invariants.groups.on_coordinator(machine.id, &coordinator, &invariants.newest)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The first offset that all replicas have.
+    fn first_common(&self, tp: &TopicIdPartition) -> Offset {
+        let brokers = self.machines.iter().filter_map(|machine| machine.broker.as_ref());
+        let starts = brokers.filter_map(|broker| Some(broker.replica(tp)?.log.0));
+        starts.max().unwrap_or(Offset(0))
+    }
+
+    /// Checks that all replicas have the same bytes.
+    fn compare_replicas(&self) -> Option<String> {
+        for tp in self.clients.all_tips() {
+            if self.invariants.compaction.is_compacted(tp) {
+                // Each replica compacts by itself. The invariants compare the contents before
+                // compaction.
+                continue;
+            }
+            let mut first = None;
+            for broker in self.machines.iter().filter_map(|machine| machine.broker.as_ref()) {
+                let Some(replica) = broker.replica(&tp) else { continue };
+                let from = replica.log.0.max(self.first_common(&tp));
+                let Some(records) = broker.records(&tp, from) else {
+                    return Some(format!("{tp}: a replica cannot be read"));
+                };
+                let records = (replica.log.2, records);
+                if *first.get_or_insert_with(|| records.clone()) != records {
+                    return Some(format!("{tp}: the replicas differ"));
+                }
+            }
+        }
+        None
+    }
+}

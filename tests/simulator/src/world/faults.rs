@@ -1,0 +1,349 @@
+//! Injects faults and repairs them.
+
+mod addresses;
+pub(super) mod damage;
+pub(super) mod full_disks;
+
+use varve_protocol::vocabulary::BrokerId;
+use varve_test::simulation::Node;
+
+use crate::coverage::Branch;
+use crate::invariants::CheckResult;
+use crate::process::Process;
+use crate::profile::Fault;
+use crate::world::{Event, FaultStep, World, index_of};
+
+/// The approximate number of syncs during a start.
+const STARTING_SYNCS: u64 = 30;
+
+impl World {
+    pub(crate) fn begin_faults(&mut self) {
+        self.after(self.profile.faults_us, Event::Heal);
+        let delay_us = 500_000 + self.random.skewed(self.profile.fault_every_us);
+        self.after(delay_us, Event::InjectFault);
+        self.begin_damage();
+        // In a third of all seeds, one broker is silent for so long that others replace it.
+        if self.seed.is_multiple_of(3) {
+            let delay_us = self.random.between(2_000_000, self.profile.faults_us / 2);
+            self.after(delay_us, Event::FaultStep(FaultStep::Silence));
+        }
+    }
+
+    pub(crate) fn inject_next_fault(&mut self) -> CheckResult {
+        if self.is_healed {
+            return Ok(());
+        }
+        let delay_us = self.random.skewed(self.profile.fault_every_us);
+        self.after(delay_us, Event::InjectFault);
+        let fault = self.profile.fault(&mut self.random);
+        let target = self.random.index(self.machines.len());
+        let count = self.machines.len();
+        let other = (target + 1 + self.random.index(count - 1)) % count;
+        self.trace.note(&[self.now_us, fault as u64, target as u64]);
+        let id = self.machines[target].id;
+        self.trace.line(self.now_us, format_args!("FAULT {fault:?} on {id}"));
+        match fault {
+            Fault::Kill => self.kill(target),
+            Fault::Shutdown if self.machines[target].broker.is_some() => {
+                self.machines[target].is_stopping = true;
+                self.simulation.shut_down(target);
+            }
+            Fault::Shutdown => {}
+            Fault::PowerCut => self.lose_power(target),
+            Fault::PowerCutAtSync => {
+                let syncs = self.random.below(12);
+                if self.machines[target].broker.is_some() {
+                    self.machines[target].disk.power_cut_at_sync(syncs);
+                }
+            }
+            Fault::PowerCutAll => {
+                self.coverage.hit(Branch::PowerCutAll);
+                for machine in 0..self.machines.len() {
+                    self.lose_power(machine);
+                }
+                if self.profile.changes_addresses && self.random.one_in(2) {
+                    self.change_all_addresses();
+                }
+            }
+            Fault::Pause => {
+                self.coverage.hit(Branch::Pause);
+                let pause_us = self.random.skewed(800_000);
+                self.pause(target, pause_us);
+            }
+            Fault::Stall => {
+                self.coverage.hit(Branch::Stall);
+                self.stall(&[(target, other), (other, target)]);
+            }
+            Fault::OneWayStall => {
+                self.coverage.hit(Branch::OneWayStall);
+                self.stall(&[(target, other)]);
+            }
+            Fault::Isolate => {
+                self.coverage.hit(Branch::Isolation);
+                let others: Vec<_> =
+                    (0..self.machines.len()).filter(|one| *one != target).collect();
+                let both = others.iter().flat_map(|one| [(target, *one), (*one, target)]);
+                self.stall(&both.collect::<Vec<_>>());
+            }
+            Fault::Reset => {
+                self.coverage.hit(Branch::Reset);
+                self.damages.disconnected_us = self.now_us;
+                self.simulation.reset(Node::Machine(target), Node::Machine(other));
+            }
+            Fault::ClockJump => {
+                self.coverage.hit(Branch::ClockJump);
+                self.damages.last_copies.on_expiry();
+                // The jump is shorter than a day, after which brokers forget an inactive producer.
+                let hours = i64::try_from(self.random.below(21)).expect("it is small") - 10;
+                self.set_wall_skew(target, self.machines[target].wall_skew_ms + hours * 3_600_000);
+            }
+            Fault::SlowDisk => {
+                self.coverage.hit(Branch::SlowDisk);
+                let slow_us = self.random.skewed(2_000_000);
+                let until_us = (self.now_us + slow_us).min(self.profile.faults_us);
+                self.machines[target].slow_until_us = until_us;
+                self.simulation.slow_disk_until(target, until_us);
+            }
+            Fault::FailSync => {
+                let syncs = self.random.below(12);
+                if self.machines[target].broker.is_some() {
+                    self.machines[target].disk.fail_sync_at(syncs);
+                }
+            }
+            Fault::FailWrite => {
+                let writes = self.random.below(12);
+                if self.machines[target].broker.is_some() {
+                    self.machines[target].disk.fail_write_at(writes);
+                }
+            }
+            Fault::FullDisk => {
+                self.coverage.hit(Branch::FullDisk);
+                self.damages.last_copies.on_expiry();
+                let room = self.random.below(30_000);
+                let machine = &mut self.machines[target];
+                machine.disk.set_capacity(Some(machine.disk.bytes_used() + room));
+                machine.is_full = true;
+                let full_us = self.random.skewed(1_500_000);
+                self.after(full_us, Event::FaultStep(FaultStep::Room(target)));
+            }
+            Fault::Split => {
+                self.coverage.hit(Branch::Split);
+                let sides: Vec<bool> = (0..count).map(|_| self.random.one_in(2)).collect();
+                let pairs = (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
+                let between = pairs.filter(|(from, to)| sides[*from] != sides[*to]);
+                self.stall(&between.collect::<Vec<_>>());
+            }
+            Fault::DiskDamage => self.prepare_damage(),
+            Fault::BackToBack => {
+                self.kill_leader();
+                let delay_us = self.random.skewed(400_000);
+                self.after(delay_us, Event::FaultStep(FaultStep::Again));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn fault_step(&mut self, fault_step: FaultStep) -> CheckResult {
+        match fault_step {
+            FaultStep::Flow(from, to) => self.flow(from, to),
+            FaultStep::Resume(index) if self.machines[index].paused_until_us <= self.now_us => {
+                self.simulation.resume(index);
+            }
+            FaultStep::Resume(_) => {}
+            FaultStep::Room(index) => self.make_room(index),
+            // A restart of the process alone would read data from the page cache that is not on the
+            // disk.
+            FaultStep::Repair(index, run) if self.machines[index].run == run => {
+                self.lose_power(index)
+            }
+            FaultStep::Repair(..) => {}
+            FaultStep::Again if !self.is_healed => {
+                self.coverage.hit(Branch::BackToBack);
+                self.kill_leader();
+            }
+            FaultStep::Again => {}
+            FaultStep::Silence if self.is_healed => {}
+            FaultStep::Silence => {
+                self.coverage.hit(Branch::SilentBroker);
+                let index = self.random.index(self.machines.len());
+                let id = self.machines[index].id;
+                self.trace.line(self.now_us, format_args!("FAULT {id} is silent"));
+                // The others need this long to compact twice and to remove a tombstone.
+                let is_long = self.profile.compacts && self.profile.faults_us >= 15_000_000;
+                self.pause(index, if is_long { 10_000_000 } else { 3_000_000 });
+            }
+            FaultStep::Backup => self.take_next_backup(),
+            FaultStep::PrepareDamage => self.prepare_damage(),
+            FaultStep::Damage { behind } => self.damage_disks(behind),
+        }
+        Ok(())
+    }
+
+    /// A write or sync has failed. The process restarts after a while.
+    pub(crate) fn on_failed_disk(&mut self, index: usize) {
+        if self.machines[index].has_failed {
+            return;
+        }
+        self.coverage.hit(Branch::FailedDisk);
+        self.machines[index].has_failed = true;
+        self.invariants.on_failed_disk(self.machines[index].id);
+        self.trace.line(self.now_us, format_args!("{}'s disk fails", self.machines[index].id));
+        let delay_us = self.random.skewed(1_000_000);
+        let run = self.machines[index].run;
+        self.after(delay_us, Event::FaultStep(FaultStep::Repair(index, run)));
+    }
+
+    /// Before a process starts, its settings may change, or a power cut may be scheduled.
+    pub(crate) fn prepare_start(&mut self, index: usize) {
+        if self.damages.has(index) {
+            self.machines[index].disk.evict_all();
+        }
+        self.prepare_address(index, !self.is_healed);
+        if self.is_healed {
+            return;
+        }
+        if self.profile.resizes && self.random.one_in(2) {
+            self.coverage.hit(Branch::StorageChanged);
+            self.machines[index].change_storage(&mut self.random);
+        }
+        if self.profile.has(Fault::PowerCutAtSync) && self.random.one_in(8) {
+            let syncs = self.random.below(STARTING_SYNCS);
+            self.machines[index].disk.power_cut_at_sync(syncs);
+        }
+    }
+
+    /// Ends all faults and repairs everything.
+    pub(crate) fn heal(&mut self) -> CheckResult {
+        if self.is_healed {
+            return Ok(());
+        }
+        if self.profile.changes_addresses && self.random.one_in(2) {
+            // No broker has the address that the others remember, and there is no later fault that
+            // could restart them.
+            (0..self.machines.len()).for_each(|index| self.lose_power(index));
+            self.change_all_addresses();
+        }
+        self.is_healed = true;
+        self.trace.line(self.now_us, format_args!("HEAL"));
+        for from in 0..self.machines.len() {
+            for to in 0..self.machines.len() {
+                self.flow(from, to);
+            }
+            self.make_room(from);
+            let machine = &mut self.machines[from];
+            machine.paused_until_us = machine.paused_until_us.min(self.now_us);
+            machine.slow_until_us = machine.slow_until_us.min(self.now_us);
+            machine.down_until_us = 0;
+            self.simulation.resume(from);
+            self.simulation.slow_disk_until(from, 0);
+            if machine.broker.is_none() {
+                let delay_us = self.random.below(1_000_000);
+                self.after(delay_us, Event::Start(from));
+            }
+        }
+        self.restart_unreachable();
+        self.members.wake();
+        self.applications.end_faults();
+        self.begin_convergence();
+        Ok(())
+    }
+
+    fn make_room(&mut self, index: usize) {
+        let machine = &mut self.machines[index];
+        machine.disk.set_capacity(None);
+        machine.is_full = false;
+    }
+
+    pub(crate) fn kill_leader(&mut self) {
+        let image = &self.invariants.newest.image;
+        let of_partition = image.topics().find_map(|topic| topic.partitions.first()?.leader);
+        let controls = |broker: &Process| broker.metadata().status.role.is_leader;
+        let controller =
+            self.machines.iter().find(|machine| machine.broker.as_ref().is_some_and(controls));
+        let controller: Option<BrokerId> = controller.map(|machine| machine.id);
+        let is_controller = self.random.one_in(2);
+        let victim = if is_controller { controller.or(of_partition) } else { of_partition };
+        if let Some(victim) = victim {
+            self.crash(index_of(victim));
+        }
+    }
+
+    /// Kills the process, or cuts the power of its machine.
+    pub(crate) fn crash(&mut self, index: usize) {
+        if self.random.one_in(2) { self.kill(index) } else { self.lose_power(index) }
+    }
+
+    /// Kills the process. The operating system continues.
+    pub(crate) fn kill(&mut self, index: usize) {
+        if self.machines[index].has_failed {
+            // The disk lacks data that the page cache shows; see [`FaultStep::Repair`].
+            return self.lose_power(index);
+        }
+        let now_us = self.now_us;
+        let machine = &mut self.machines[index];
+        let Some(broker) = machine.broker.take() else { return };
+        self.coverage.hit(Branch::Kill);
+        self.trace.line(now_us, format_args!("{} is killed", machine.id));
+        self.invariants.on_crash(machine.id, &broker, &machine.disk);
+        machine.disk = machine.disk.after_kill();
+        machine.paused_until_us = machine.paused_until_us.min(now_us);
+        self.simulation.kill(index);
+        self.start_later(index);
+    }
+
+    /// Cuts the power of the machine.
+    pub(crate) fn lose_power(&mut self, index: usize) {
+        let now_us = self.now_us;
+        let draw = self.random.draw();
+        let machine = &mut self.machines[index];
+        let Some(broker) = machine.broker.take() else { return };
+        self.coverage.hit(Branch::PowerCut);
+        self.trace.line(now_us, format_args!("{} loses its power", machine.id));
+        self.invariants.on_crash(machine.id, &broker, &machine.disk);
+        machine.disk = machine.disk.after_power_cut(draw);
+        machine.paused_until_us = now_us;
+        self.simulation.cut_power(index);
+        self.start_later(index);
+    }
+
+    pub(crate) fn start_later(&mut self, index: usize) {
+        let mean_us = [20_000, 300_000, 2_000_000][self.random.index(3)];
+        let delay_us = match self.is_healed {
+            true => self.random.below(1_000_000),
+            false => self.random.skewed(mean_us),
+        };
+        self.after(delay_us, Event::Start(index));
+    }
+
+    /// Stops a process for a while. Connections to it stay open, but it does not respond.
+    fn pause(&mut self, index: usize, pause_us: u64) {
+        let machine = &mut self.machines[index];
+        if machine.broker.is_some() {
+            machine.paused_until_us = machine.paused_until_us.max(self.now_us + pause_us);
+            self.simulation.pause(index);
+            self.after(pause_us, Event::FaultStep(FaultStep::Resume(index)));
+        }
+    }
+
+    pub(crate) fn set_wall_skew(&mut self, index: usize, skew_ms: i64) {
+        self.machines[index].wall_skew_ms = skew_ms;
+        self.simulation.set_wall_skew(index, skew_ms);
+        self.invariants.deletion_rules.on_clock_set(self.machines[index].id, skew_ms);
+    }
+
+    fn stall(&mut self, directions: &[(usize, usize)]) {
+        let stall_us = self.random.skewed(1_000_000);
+        for (from, to) in directions {
+            self.simulation.stall(Node::Machine(*from), Node::Machine(*to));
+            self.after(stall_us, Event::FaultStep(FaultStep::Flow(*from, *to)));
+        }
+    }
+
+    fn flow(&mut self, from: usize, to: usize) {
+        let (from, to) = (Node::Machine(from), Node::Machine(to));
+        if self.simulation.stalled_links().contains(&(from, to)) {
+            self.damages.disconnected_us = self.now_us;
+            self.simulation.flow(from, to);
+        }
+    }
+}

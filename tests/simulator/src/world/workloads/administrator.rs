@@ -1,0 +1,35 @@
+//! The administrator, who creates topics, moves replicas, elects leaders, and deletes records.
+
+mod changes;
+pub(crate) mod requests;
+
+use std::collections::BTreeSet;
+
+use varve_protocol::vocabulary::TopicIdPartition;
+use varve_server::coordinator::groups::partition_of;
+
+/// The topic that producers write to.
+pub(crate) const TOPIC: &str = "events";
+/// The topic that is compacted.
+pub(crate) const KEYED_TOPIC: &str = "latest";
+
+/// The state of the administrator.
+#[derive(Debug, Default)]
+pub(crate) struct Administrator {
+    /// The producer IDs that brokers have assigned.
+    producer_ids: BTreeSet<i64>,
+    /// The partitions that store the groups.
+    pub(crate) group_tips: Vec<TopicIdPartition>,
+    /// The partitions that transactional producers write to.
+    pub(crate) transaction_tips: Vec<TopicIdPartition>,
+    /// The partitions that store the state of transactions.
+    pub(crate) coordinator_tips: Vec<TopicIdPartition>,
+    /// A reassignment that will be undone at once.
+    undo: Option<(TopicIdPartition, Vec<i32>)>,
+}
+
+/// The partition, among these, that stores a group or a transactional ID.
+pub(crate) fn partition_for(tips: &[TopicIdPartition], id: &str) -> TopicIdPartition {
+    let count = i32::try_from(tips.len()).expect("partitions are few");
+    tips[usize::try_from(partition_of(id, count)).expect("it is not negative")]
+}

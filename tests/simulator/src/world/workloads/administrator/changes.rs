@@ -1,0 +1,163 @@
+//! The changes that the administrator requests.
+
+use varve_metadata::TRANSACTION_STATE;
+use varve_protocol::messages::create_topics::CreatableTopic;
+use varve_protocol::vocabulary::TopicIdPartition;
+
+use super::requests::new_topic;
+use super::{KEYED_TOPIC, TOPIC};
+use crate::world::workloads::clients::ClientEvent;
+use crate::world::workloads::operations::CACHED_TOPIC;
+use crate::world::workloads::transactions::{PARTITIONS, TRANSACTION_TOPIC};
+use crate::world::{Event, World};
+
+const GROUP_TOPIC: &str = "__consumer_offsets";
+const COMPACTED: &[(&str, &str)] = &[
+    ("cleanup.policy", "compact"),
+    ("min.cleanable.dirty.ratio", "0.1"),
+    ("segment.ms", "1000"),
+    ("delete.retention.ms", "2000"),
+];
+/// Nothing is moved or deleted before this time, so that the first records are written.
+const QUIET_US: u64 = 2_000_000;
+
+impl World {
+    pub(crate) fn administer(&mut self) {
+        self.after(self.profile.administer_every_us, Event::Client(ClientEvent::Administer));
+        self.learn_topics();
+        if self.profile.deletes && !self.is_healed && self.random.one_in(4) {
+            self.delete_records();
+        }
+        if !self.full_disks.is_under_way() {
+            self.next_change();
+        }
+    }
+
+    fn learn_topics(&mut self) {
+        let image = &self.invariants.newest.image;
+        if self.clients.tps().is_empty()
+            && let Some(topic) = image.topic(TOPIC)
+        {
+            self.clients.learn_tips(topic.topic_id_partitions().collect());
+        }
+        if self.clients.administrator.group_tips.is_empty()
+            && let Some(topic) = image.topic(GROUP_TOPIC)
+        {
+            self.clients.administrator.group_tips = topic.topic_id_partitions().collect();
+        }
+        let administrator = &mut self.clients.administrator;
+        let of_transactions = [
+            (TRANSACTION_TOPIC, &mut administrator.transaction_tips),
+            (TRANSACTION_STATE, &mut administrator.coordinator_tips),
+        ];
+        for (name, tips) in of_transactions {
+            if let Some(topic) = image.topic(name).filter(|_| tips.is_empty()) {
+                tips.extend(topic.topic_id_partitions());
+            }
+        }
+        if self.clients.keyed().is_none()
+            && let Some(tp) =
+                image.topic(KEYED_TOPIC).and_then(|topic| topic.topic_id_partitions().next())
+        {
+            self.clients.learn_keyed(tp);
+        }
+    }
+
+    /// Returns the next topic to create, if one is missing.
+    fn missing_topic(&self) -> Option<CreatableTopic> {
+        let internal = if self.profile.compacts { COMPACTED } else { &[] };
+        if self.clients.tps().is_empty() {
+            return Some(self.topic(TOPIC, self.profile.partitions, &[]));
+        }
+        let has_groups = self.profile.groups > 0 || self.profile.transactions;
+        if has_groups && self.clients.administrator.group_tips.is_empty() {
+            return Some(self.topic(GROUP_TOPIC, 2, internal));
+        }
+        if self.profile.transactions && self.clients.administrator.coordinator_tips.is_empty() {
+            return Some(self.topic(TRANSACTION_STATE, 1, internal));
+        }
+        if self.profile.transactions && self.clients.administrator.transaction_tips.is_empty() {
+            return Some(self.topic(TRANSACTION_TOPIC, PARTITIONS, &[]));
+        }
+        if self.profile.compacts && self.clients.keyed().is_none() {
+            return Some(self.topic(KEYED_TOPIC, 1, COMPACTED));
+        }
+        let has_cached = self.invariants.newest.image.topic(CACHED_TOPIC).is_some();
+        (self.profile.caches && !has_cached)
+            .then(|| self.topic(CACHED_TOPIC, 1, &[("write.caching", "true")]))
+    }
+
+    fn next_change(&mut self) {
+        if let Some(topic) = self.missing_topic() {
+            // Replicas cannot be placed before enough brokers exist.
+            let active = self.invariants.newest.image.brokers().filter(|it| it.is_active());
+            if active.count() >= topic.replication_factor.unsigned_abs().into() {
+                self.create_topics(vec![topic]);
+            }
+            return;
+        }
+        let is_busy = self.now_us > QUIET_US && !self.is_healed;
+        let tps = self.clients.all_tips();
+        let tp = tps[self.random.index(tps.len())];
+        if is_busy && let Some((tp, replicas)) = self.clients.administrator.undo.take() {
+            self.move_replicas(tp, Some(replicas));
+        } else if is_busy && self.profile.reassigns && self.random.one_in(3) {
+            self.reassign(tp);
+        } else if is_busy && self.random.one_in(6) {
+            self.elect_preferred(tp);
+        } else if is_busy && self.profile.changes_voters && self.random.one_in(3) {
+            self.change_voters();
+        } else if !(is_busy && self.operate() || self.is_healed && self.delete_flood()) {
+            self.request_producer_id();
+        }
+    }
+
+    fn topic(&self, name: &str, partitions: i32, more: &[(&str, &str)]) -> CreatableTopic {
+        let min_insync = self.profile.min_insync.to_string();
+        let election_wait_ms = self.profile.election_wait_ms.to_string();
+        let mut configs = vec![
+            ("min.insync.replicas", &*min_insync),
+            ("leader.election.wait.ms", &election_wait_ms),
+            ("internal.segment.bytes", "16384"),
+            // Wall clocks jump, so any timestamp is allowed.
+            ("message.timestamp.after.max.ms", "9223372036854775807"),
+            ("retention.ms", "-1"),
+        ];
+        // Compacted topics have their own value.
+        if self.profile.rolls_often && self.profile.has_damage() && !self.profile.compacts {
+            configs.push(("segment.ms", "500"));
+        }
+        configs.extend(more);
+        new_topic(name, partitions, &configs)
+    }
+
+    /// Moves the replicas of a partition, or cancels such a move.
+    fn reassign(&mut self, tp: TopicIdPartition) {
+        let mut brokers: Vec<i32> = (1..=self.profile.brokers).collect();
+        let count = if self.random.one_in(4) { 2 + self.random.index(2) } else { 3 };
+        let mut replicas = Vec::new();
+        while replicas.len() < count {
+            replicas.push(brokers.swap_remove(self.random.index(brokers.len())));
+        }
+        if self.random.one_in(2)
+            && let Some(partition) = self.invariants.newest.image.partition(&tp)
+        {
+            // Undoing the move deletes and creates replicas while maintenance of the old ones is
+            // still running.
+            let before = partition.replicas.iter().map(|id| id.0).collect();
+            self.clients.administrator.undo = Some((tp, before));
+        }
+        let is_cancelled = self.random.one_in(8);
+        self.move_replicas(tp, Some(replicas).filter(|_| !is_cancelled));
+    }
+
+    fn delete_records(&mut self) {
+        let tps = self.clients.tps();
+        if tps.is_empty() || self.now_us < QUIET_US {
+            return;
+        }
+        let tp = tps[self.random.index(tps.len())];
+        let before = self.random.below(self.invariants.committed.end(tp).unsigned_abs() + 1);
+        self.request_deletion(tp, before.cast_signed());
+    }
+}

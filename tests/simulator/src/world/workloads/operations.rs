@@ -1,0 +1,143 @@
+//! What operators do besides reassignments: they change settings, and create and delete hundreds of
+//! topics, even while some brokers are down. Meanwhile, a client writes without a producer ID and
+//! with any `acks`, also to a topic whose `write.caching` changes.
+
+use bytes::Bytes;
+use varve_protocol::messages::create_topics::CreatableTopic;
+use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
+use varve_protocol::vocabulary::Acks;
+use varve_protocol::vocabulary::TimestampMs;
+
+use crate::coverage::Branch;
+use crate::world::connections::{Route, produced};
+use crate::world::workloads::administrator::requests::new_topic;
+use crate::world::workloads::administrator::{KEYED_TOPIC, TOPIC};
+use crate::world::workloads::clients::ClientEvent;
+use crate::world::{Event, World};
+
+/// The topic whose `write.caching` changes.
+pub(crate) const CACHED_TOPIC: &str = "cached";
+
+/// The number of topics that are created at once.
+const FLOOD: usize = 200;
+const FLOOD_PREFIX: &str = "flood-";
+
+/// A setting and its possible values.
+type Setting = (&'static str, &'static [&'static str]);
+
+const SETTINGS: &[Setting] = &[
+    ("retention.ms", &["-1", "0", "1000", "4000", "86400000"]),
+    ("retention.bytes", &["-1", "0", "20000", "100000"]),
+    ("segment.ms", &["200", "1000", "604800000"]),
+    ("segment.index.bytes", &["100", "10485760"]),
+    ("internal.segment.bytes", &["16384", "32768", "65536"]),
+    ("cleanup.policy", &["delete", ""]),
+];
+const KEYED_SETTINGS: &[Setting] = &[
+    ("cleanup.policy", &["compact", "compact", "compact,delete", "delete"]),
+    ("retention.ms", &["-1", "4000"]),
+    ("delete.retention.ms", &["0", "1000", "86400000"]),
+    ("min.compaction.lag.ms", &["0", "1000"]),
+    ("max.compaction.lag.ms", &["1000", "9223372036854775807"]),
+    ("min.cleanable.dirty.ratio", &["0", "0.5"]),
+    ("segment.ms", &["200", "1000", "604800000"]),
+];
+const CACHED_SETTINGS: &[Setting] = &[("write.caching", &["true", "false"])];
+
+impl World {
+    /// Returns whether an operator has requested a change.
+    pub(crate) fn operate(&mut self) -> bool {
+        let profile = &self.profile;
+        let choices = [
+            (profile.retains, TOPIC, SETTINGS),
+            (profile.compacts, KEYED_TOPIC, KEYED_SETTINGS),
+            (profile.caches, CACHED_TOPIC, CACHED_SETTINGS),
+        ];
+        for (is_there, topic, settings) in choices {
+            if is_there && self.random.one_in(4) {
+                let (name, values) = settings[self.random.index(settings.len())];
+                let value = values[self.random.index(values.len())];
+                self.set_topic_config(topic, name, value);
+                return true;
+            }
+        }
+        let floods = self.profile.floods && self.random.one_in(4);
+        if floods && !self.delete_flood() {
+            self.coverage.hit(Branch::TopicsCreated);
+            let new = |number: usize| CreatableTopic {
+                replication_factor: 2,
+                ..new_topic(&format!("{FLOOD_PREFIX}{number}"), 1, &[])
+            };
+            self.create_topics((0..FLOOD).map(new).collect());
+        }
+        floods
+    }
+
+    /// Deletes all topics that were created at once. Returns whether there are any.
+    pub(crate) fn delete_flood(&mut self) -> bool {
+        let names = self.invariants.newest.image.topics().map(|topic| topic.name.to_string());
+        let flood: Vec<_> = names.filter(|name| name.starts_with(FLOOD_PREFIX)).collect();
+        if flood.is_empty() {
+            return false;
+        }
+        self.coverage.hit(Branch::TopicsDeleted);
+        self.delete_topics(flood);
+        true
+    }
+
+    pub(crate) fn begin_operations(&mut self) {
+        self.after(1_000_000, Event::Client(ClientEvent::WriteAnonymous));
+    }
+
+    /// Writes a record that may be lost, and does not repeat it.
+    pub(crate) fn write_anonymous(&mut self) {
+        let (topic, factor) = if self.profile.caches { (CACHED_TOPIC, 1) } else { (TOPIC, 4) };
+        let delay_us = self.random.skewed(factor * self.profile.produce_every_us);
+        self.after(delay_us, Event::Client(ClientEvent::WriteAnonymous));
+        let topic =
+            self.invariants.newest.image.topic(topic).filter(|_| !self.clients.is_stopped());
+        let Some(tp) = topic.and_then(|topic| topic.topic_id_partitions().next()) else { return };
+        let index = self.look_up(tp);
+        let value_bytes = usize::try_from(self.random.between(1, 600)).expect("it is small");
+        let batch = anonymous_batch(value_bytes, self.timestamp());
+        let acks = [Acks::None, Acks::Leader, Acks::All][self.random.index(3)];
+        if acks == Acks::None {
+            return self.produce_without_acks(index, tp, batch);
+        }
+        self.request(Route::to(index), &self.produce_request(tp, batch, acks), move |world, it| {
+            if acks == Acks::Leader && it.is_some_and(|response| produced(&response).is_ok()) {
+                world.coverage.hit(Branch::LeaderAcknowledged);
+            }
+            Ok(())
+        });
+    }
+
+    /// Returns logs of deleted topics that a broker still has.
+    pub(crate) fn stray_logs(&self) -> Option<String> {
+        if !self.profile.floods {
+            return None;
+        }
+        let image = &self.invariants.newest.image;
+        if image.topics().any(|topic| topic.name.starts_with(FLOOD_PREFIX)) {
+            return Some("topics still wait for deletion".to_owned());
+        }
+        for machine in &self.machines {
+            let id = machine.id;
+            let logs = machine.broker.as_ref().map_or(0, |broker| broker.partitions().len());
+            let directories = machine.directories();
+            if directories.len() > logs {
+                return Some(format!("{id} has {logs} logs in {directories:?}"));
+            }
+        }
+        None
+    }
+}
+
+/// A batch with one record and without a producer id, so that brokers do not remember it.
+pub(crate) fn anonymous_batch(value_bytes: usize, timestamp: TimestampMs) -> Bytes {
+    let value = "x".repeat(value_bytes);
+    let mut builder = BatchBuilder::new(Compression::None);
+    let record = NewRecord { timestamp, value: Some(value.as_bytes()), ..NewRecord::default() };
+    builder.push(record).expect("the record fits the batch");
+    builder.build().expect("a batch can be built")
+}

@@ -1,0 +1,141 @@
+//! The requests of the readers, and the checks of their responses.
+
+use varve_protocol::ErrorCode;
+use varve_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, PartitionData};
+use varve_protocol::messages::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic,
+};
+use varve_protocol::vocabulary::TopicIdPartition;
+
+use crate::coverage::Branch;
+use crate::invariants::{CheckResult, stable_reads, violated};
+use crate::world::connections::{Route, result};
+use crate::world::workloads::clients::ClientEvent;
+use crate::world::{Event, World};
+
+const FETCH_BYTES_MAX: i32 = 8 << 10;
+
+/// The timestamp that asks ListOffsets for the end of a partition.
+const LATEST: i64 = -1;
+
+impl World {
+    pub(crate) fn read(&mut self) {
+        let delay_us = self.random.skewed(self.profile.read_every_us);
+        self.after(delay_us, Event::Client(ClientEvent::Read));
+        let tps = self.clients.all_tips();
+        if tps.is_empty() || !self.readers.ends.is_empty() {
+            return;
+        }
+        let tp = tps[self.random.index(tps.len())];
+        let machine = match self.random.one_in(2) {
+            true => self.look_up(tp),
+            false => self.random.index(self.machines.len()),
+        };
+        if self.random.one_in(50) {
+            self.readers.positions.remove(&tp);
+        }
+        if self.random.one_in(4) { self.list_end(machine, tp) } else { self.fetch(machine, tp) }
+    }
+
+    /// Reads all partitions from their start. Returns one that is not read to its end yet.
+    pub(crate) fn read_everything(&mut self) -> Option<String> {
+        if self.readers.ends.is_empty() {
+            let tps = self.clients.all_tips().into_iter();
+            self.readers.ends = tps.map(|tp| (tp, self.invariants.committed.end(tp))).collect();
+            self.readers.positions.clear();
+        }
+        let mut unread = None;
+        for (tp, end) in self.readers.ends.clone() {
+            let position = self.position(tp);
+            if position < end {
+                unread = Some(format!("{tp} can be read up to {position}, but ends at {end}"));
+                let machine = self.look_up(tp);
+                self.fetch(machine, tp);
+            }
+        }
+        unread
+    }
+
+    fn position(&self, tp: TopicIdPartition) -> i64 {
+        self.readers.positions.get(&tp).copied().unwrap_or(0)
+    }
+
+    fn fetch(&mut self, machine: usize, tp: TopicIdPartition) {
+        let from = self.position(tp);
+        let partition = FetchPartition {
+            partition: tp.partition.0,
+            fetch_offset: from,
+            partition_max_bytes: FETCH_BYTES_MAX,
+            ..FetchPartition::default()
+        };
+        let topic =
+            FetchTopic { topic_id: tp.topic_id, partitions: vec![partition], ..Default::default() };
+        let is_read_committed = self.clients.administrator.transaction_tips.contains(&tp);
+        let request = FetchRequest {
+            isolation_level: i8::from(is_read_committed),
+            topics: vec![topic],
+            ..FetchRequest::default()
+        };
+        self.request(Route::to(machine), &request, move |world, response| {
+            let Some(response) = response else { return Ok(()) };
+            let data = &response.responses[0].partitions[0];
+            let Some(next) = world.check_fetched(machine, tp, from, data)? else { return Ok(()) };
+            if is_read_committed {
+                world.check_read_committed(tp, from..next, data)?;
+            }
+            // The position changes if another read has completed first, or the last pass has begun.
+            if world.position(tp) == from {
+                world.readers.positions.insert(tp, next);
+                if !world.readers.ends.is_empty() {
+                    world.fetch(machine, tp);
+                }
+            }
+            Ok(())
+        });
+    }
+
+    /// Returns the next position, if it has changed.
+    fn check_fetched(
+        &self,
+        machine: usize,
+        tp: TopicIdPartition,
+        from: i64,
+        data: &PartitionData,
+    ) -> Result<Option<i64>, crate::invariants::Violation> {
+        if result(data.error_code) == Err(ErrorCode::OffsetOutOfRange) {
+            // The invariants of the log start check that the records may be deleted.
+            let broker = self.machines[machine].broker.as_ref();
+            let start = broker.and_then(|broker| broker.replica(&tp)).map(|view| view.log.0.0);
+            return Ok(start.filter(|start| *start > from));
+        }
+        let records = data.records.to_bytes().expect("they are in memory");
+        let is_compacted = self.invariants.compaction.is_compacted(tp);
+        let id = self.machines[machine].id;
+        stable_reads::check((tp, is_compacted), id, from, records, &self.invariants.committed)
+    }
+
+    /// A fenced broker has no lease, so it must not report an end that its successor has passed.
+    fn list_end(&mut self, machine: usize, tp: TopicIdPartition) {
+        let partition_index = tp.partition.0;
+        let partition =
+            ListOffsetsPartition { partition_index, timestamp: LATEST, ..Default::default() };
+        let topic = ListOffsetsTopic { name: self.topic_name(tp), partitions: vec![partition] };
+        let request =
+            ListOffsetsRequest { replica_id: -1, topics: vec![topic], ..Default::default() };
+        let (id, end) = (self.machines[machine].id, self.invariants.committed.end(tp));
+        let was_fenced = self.invariants.newest.is_fenced(id);
+        self.request(Route::to(machine), &request, move |world, response| {
+            let listed =
+                response.map(|mut response| response.topics.remove(0).partitions.remove(0));
+            let Some(listed) = listed.filter(|listed| listed.error_code == 0) else {
+                return Ok(());
+            };
+            world.coverage.hit(Branch::EndListed);
+            if was_fenced && listed.offset < end {
+                let what = format!("{tp} on {id}: ends at {}, after {end}", listed.offset);
+                return violated("a fenced broker reports no outdated end", what);
+            }
+            CheckResult::Ok(())
+        });
+    }
+}

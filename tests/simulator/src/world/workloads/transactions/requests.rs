@@ -1,0 +1,368 @@
+//! The steps of the producers: their requests, and the responses.
+
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::records::{
+    BatchBuilder, Compression, NewRecord, ValidatedBatch, ValidationLimits, validate_batch,
+};
+use varve_protocol::vocabulary::{TimestampMs, TopicIdPartition};
+
+use super::{IDS, Producer, Request, Step, Transaction, TransactionEvent, Transactions, id_name};
+use super::{TransactionRequest, TransactionResponse};
+use crate::coverage::Branch;
+use crate::invariants::CheckResult;
+use crate::world::workloads::administrator::partition_for;
+use crate::world::workloads::clients::ClientEvent;
+use crate::world::{Event, World};
+
+/// How long a producer waits for a response.
+const PATIENCE_US: u64 = 1_500_000;
+
+/// The average pause between two steps.
+const STEP_PAUSE_US: u64 = 20_000;
+/// The average pause between two transactions.
+const TRANSACTION_PAUSE_US: u64 = 500_000;
+/// The average pause before a step is repeated.
+const RETRY_PAUSE_US: u64 = 50_000;
+/// The limit for producers with one transactional ID. Without a coordinator nobody fences them, so
+/// their number would grow exponentially.
+const COMPETITORS_MAX: usize = 8;
+
+impl World {
+    pub(crate) fn begin_transactions(&mut self) {
+        if !self.profile.transactions {
+            return;
+        }
+        for id in 0..IDS {
+            let delay_us = 1_000_000 + self.random.below(500_000);
+            self.transaction_event(delay_us, TransactionEvent::Start(id));
+        }
+        self.transaction_event(1_500_000, TransactionEvent::Read);
+    }
+
+    pub(crate) fn on_transaction_event(&mut self, event: TransactionEvent) -> CheckResult {
+        match event {
+            TransactionEvent::Start(id) => {
+                self.transactions.producers.push(Producer::new(id));
+                self.take_step(self.transactions.producers.len() - 1);
+                Ok(())
+            }
+            TransactionEvent::Act(index) => {
+                self.take_step(index);
+                Ok(())
+            }
+            TransactionEvent::Arrive { machine, number } => {
+                self.on_step_arrived(machine, number);
+                Ok(())
+            }
+            TransactionEvent::Answer { number, answer } => self.on_step_answered(number, answer),
+            TransactionEvent::Read => self.read_offsets(),
+        }
+    }
+
+    pub(super) fn transaction_event(&mut self, delay_us: u64, event: TransactionEvent) {
+        self.after(delay_us, Event::Client(ClientEvent::Transaction(event)));
+    }
+
+    fn take_step(&mut self, index: usize) {
+        let administrator = &self.clients.administrator;
+        let topics = [
+            &administrator.transaction_tips,
+            &administrator.coordinator_tips,
+            &administrator.group_tips,
+        ];
+        if topics.iter().any(|tips| tips.is_empty()) {
+            self.transaction_event(200_000, TransactionEvent::Act(index));
+            return;
+        }
+        let producer = &self.transactions.producers[index];
+        if producer.is_gone || (!self.is_healed && self.disturb_producer(index)) {
+            return;
+        }
+        if !self.transactions.producers[index].steps.is_empty() || self.begin_transaction(index) {
+            self.send_step(index);
+        }
+    }
+
+    /// A producer may crash, pause or get a competitor. Returns whether it takes no step now.
+    fn disturb_producer(&mut self, index: usize) -> bool {
+        let id = self.transactions.producers[index].id;
+        match self.random.below(120) {
+            0 | 1 => {
+                let line = format_args!("transactional producer {index} crashes");
+                self.trace.line(self.now_us, line);
+                self.transactions.producers[index].is_gone = true;
+                let delay_us = self.random.below(5_000_000);
+                self.transaction_event(delay_us, TransactionEvent::Start(id));
+                true
+            }
+            2 => {
+                let pause_us = self.random.below(3_000_000);
+                self.transaction_event(pause_us, TransactionEvent::Act(index));
+                true
+            }
+            3 | 4 if self.transactions.running(id) < COMPETITORS_MAX => {
+                self.transaction_event(0, TransactionEvent::Start(id));
+                false
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether the producer has begun another transaction.
+    fn begin_transaction(&mut self, index: usize) -> bool {
+        let transactions = &mut self.transactions;
+        let is_abandoned = transactions.is_stopped;
+        if is_abandoned && !std::mem::take(&mut transactions.abandons) {
+            return false;
+        }
+        if is_abandoned {
+            self.coverage.hit(Branch::TransactionAbandoned);
+        }
+        let number = transactions.next_transaction;
+        transactions.next_transaction += 1;
+        let producer = &mut transactions.producers[index];
+        let group = id_name(producer.id);
+        let offsets = partition_for(&self.clients.administrator.group_tips, &group).partition;
+        let is_commit = self.is_healed || !self.random.one_in(4);
+        let is_commit = Some(is_commit).filter(|_| !is_abandoned);
+        producer.begin((number, self.now_us), offsets.0, is_commit, &mut self.random);
+        self.invariants.transactions.on_begun(number, producer.id);
+        true
+    }
+
+    fn send_step(&mut self, index: usize) {
+        let (tp, body) = self.step_request(index);
+        let machine = self.look_up(tp);
+        let number = self.transactions.requests.len() as u64;
+        let line = format_args!(
+            "transactional producer {index} sends {number} to {}: {:?}, transaction {}",
+            machine + 1,
+            self.transactions.producers[index].steps.front(),
+            self.transactions.producers[index].transaction.number
+        );
+        self.trace.line(self.now_us, line);
+        self.transactions.requests.push(Request { producer: index, body });
+        self.transactions.producers[index].request = Some(number);
+        let mut delay_us = self.random.skewed(self.profile.latency_us);
+        if !self.is_healed && self.random.one_in(40) {
+            delay_us += self.random.between(500_000, 2_500_000);
+        }
+        self.transaction_event(delay_us, TransactionEvent::Arrive { machine, number });
+        if !self.is_healed && self.random.one_in(12) {
+            // The request arrives once more, as after a broken connection.
+            delay_us += self.random.below(2_000_000);
+            self.transaction_event(delay_us, TransactionEvent::Arrive { machine, number });
+        }
+        self.transaction_event(PATIENCE_US, TransactionEvent::Answer { number, answer: None });
+    }
+
+    /// The request for the present step, and the partition whose leader handles it.
+    fn step_request(&mut self, index: usize) -> (TopicIdPartition, TransactionRequest) {
+        let timestamp = self.timestamp();
+        let value_bytes = self.random.between(1, self.profile.value_bytes_max);
+        let administrator = &self.clients.administrator;
+        let producer = &mut self.transactions.producers[index];
+        let name = id_name(producer.id);
+        let step = producer.steps.front().cloned().expect("a producer acts while it has steps");
+        let (mut tp, mut batch) = (partition_for(&administrator.coordinator_tips, &name), None);
+        match step {
+            Step::Write { partition, count } => {
+                tp = administrator.transaction_tips[partition.unsigned_abs() as usize];
+                batch = Some((tp, producer.batch(partition, count, (value_bytes, timestamp))));
+            }
+            Step::CommitOffset { .. } => tp = partition_for(&administrator.group_tips, &name),
+            Step::End { is_commit: true } => {
+                let Transaction { number, records, offsets, .. } = &producer.transaction;
+                self.invariants.transactions.on_commit_requested(*number, *records, offsets);
+            }
+            _ => {}
+        }
+        let (identity, transaction) = (producer.identity, producer.transaction.number);
+        (tp, TransactionRequest { step, identity, transaction, batch })
+    }
+
+    /// Handles the response of a broker.
+    pub(super) fn on_transacted(
+        &mut self,
+        index: usize,
+        number: u64,
+        answer: Option<TransactionResponse>,
+    ) -> CheckResult {
+        let id = self.machines[index].id;
+        self.trace.line(self.now_us, format_args!("  {id} answers step {number}: {answer:?}"));
+        match (&self.transactions.request(number).body.step, answer) {
+            (Step::Init { continues }, Some(Ok(identity))) => {
+                let tips = self.clients.administrator.transaction_tips.iter();
+                let ends = tips.map(|tp| (*tp, self.invariants.committed.end(*tp))).collect();
+                self.invariants.transactions.on_initialized(identity, !continues, ends)?;
+            }
+            (Step::End { .. }, Some(Ok(identity))) => {
+                self.invariants.transactions.on_new_epoch(identity);
+            }
+            _ => {}
+        }
+        let delay_us = self.random.skewed(self.profile.latency_us);
+        self.transaction_event(delay_us, TransactionEvent::Answer { number, answer });
+        Ok(())
+    }
+
+    /// A producer receives a response, or its request times out.
+    fn on_step_answered(
+        &mut self,
+        number: u64,
+        answer: Option<TransactionResponse>,
+    ) -> CheckResult {
+        let index = self.transactions.request(number).producer;
+        let producer = &mut self.transactions.producers[index];
+        if producer.is_gone || producer.request != Some(number) {
+            return Ok(());
+        }
+        producer.request = None;
+        let Some(Ok(identity)) = answer else {
+            self.on_step_failed(index, answer.and_then(Result::err));
+            return Ok(());
+        };
+        if std::mem::replace(&mut producer.identity, identity) != identity {
+            producer.sequences.clear();
+        }
+        self.on_step_done(index)
+    }
+
+    fn on_step_done(&mut self, index: usize) -> CheckResult {
+        let producer = &mut self.transactions.producers[index];
+        let step = producer.steps.pop_front().expect("the step was in progress");
+        let mut pause_us = STEP_PAUSE_US;
+        match step {
+            Step::Init { .. } | Step::Add { .. } => {}
+            Step::Write { partition, count } => {
+                producer.batch = None;
+                *producer.sequences.entry(partition).or_insert(0) += count;
+                producer.transaction.records += u64::from(count.unsigned_abs());
+            }
+            Step::CommitOffset { partition } => {
+                producer.transaction.offsets.insert(partition);
+            }
+            Step::End { is_commit } => {
+                if !self.is_healed {
+                    pause_us = TRANSACTION_PAUSE_US;
+                }
+                let Transaction { number, begun_us, .. } = producer.transaction;
+                if is_commit {
+                    self.coverage.hit(Branch::TransactionCommitted);
+                    let committed_us = &mut self.transactions.committed_us[producer.id];
+                    *committed_us = (*committed_us).max(Some(begun_us));
+                } else {
+                    self.coverage.hit(Branch::TransactionAborted);
+                }
+                self.invariants.transactions.on_ended(number, is_commit)?;
+            }
+        }
+        let pause_us = self.random.skewed(pause_us);
+        self.transaction_event(pause_us, TransactionEvent::Act(index));
+        Ok(())
+    }
+
+    /// A step has failed. `None` means that there was no response.
+    fn on_step_failed(&mut self, index: usize, error: Option<ErrorCode>) {
+        let gives_up = self.random.one_in(2);
+        let producer = &mut self.transactions.producers[index];
+        let step = producer.steps.front().cloned();
+        let can_abort = !matches!(step, Some(Step::Init { .. } | Step::End { .. }));
+        match error {
+            Some(ErrorCode::InvalidTxnState)
+                if step == Some(Step::End { is_commit: false }) && !producer.is_version_2() =>
+            {
+                // The coordinator does not know the transaction, because no partition was added.
+                producer.steps.pop_front();
+            }
+            None if can_abort && gives_up => producer.abort(),
+            None => {}
+            Some(error) if is_retriable(error) => {}
+            Some(error) if can_abort && !is_fenced(error) => producer.abort(),
+            Some(_) => return self.on_producer_fenced(index),
+        }
+        let pause_us = self.random.skewed(RETRY_PAUSE_US);
+        self.transaction_event(pause_us, TransactionEvent::Act(index));
+    }
+
+    /// A producer cannot continue. The application starts another one, unless there is one already.
+    fn on_producer_fenced(&mut self, index: usize) {
+        self.trace.line(self.now_us, format_args!("transactional producer {index} is fenced"));
+        let is_replaced = self.transactions.is_replaced(index);
+        let producer = &mut self.transactions.producers[index];
+        producer.is_gone = true;
+        let id = producer.id;
+        if matches!(producer.steps.front(), Some(Step::End { is_commit: true })) {
+            self.coverage.hit(Branch::TransactionUnknown);
+        }
+        if is_replaced {
+            self.coverage.hit(Branch::TransactionalProducerFenced);
+        } else {
+            let delay_us = self.random.skewed(RETRY_PAUSE_US);
+            self.transaction_event(delay_us, TransactionEvent::Start(id));
+        }
+    }
+}
+
+/// Whether a producer was replaced, or its transaction has reached the timeout.
+fn is_fenced(error: ErrorCode) -> bool {
+    matches!(
+        error,
+        ErrorCode::ProducerFenced
+            | ErrorCode::InvalidProducerEpoch
+            | ErrorCode::InvalidProducerIdMapping
+    )
+}
+
+fn is_retriable(error: ErrorCode) -> bool {
+    matches!(
+        error,
+        ErrorCode::ConcurrentTransactions
+            | ErrorCode::CoordinatorLoadInProgress
+            | ErrorCode::CoordinatorNotAvailable
+            | ErrorCode::NotCoordinator
+            | ErrorCode::NotLeaderOrFollower
+            | ErrorCode::NotEnoughReplicas
+            | ErrorCode::NotEnoughReplicasAfterAppend
+            | ErrorCode::RequestTimedOut
+            | ErrorCode::KafkaStorageError
+            | ErrorCode::UnknownTopicOrPartition
+    )
+}
+
+impl Transactions {
+    pub(super) fn request(&self, number: u64) -> &Request {
+        &self.requests[usize::try_from(number).expect("it is an index")]
+    }
+}
+
+impl Producer {
+    /// The batch of the present step. It stays the same when the step is repeated.
+    fn batch(
+        &mut self,
+        partition: i32,
+        count: i32,
+        (value_bytes, timestamp): (u64, TimestampMs),
+    ) -> ValidatedBatch {
+        if let Some(batch) = &self.batch {
+            return batch.clone();
+        }
+        let padding = "x".repeat(usize::try_from(value_bytes).expect("it is small"));
+        let Transaction { number, records, .. } = self.transaction;
+        let mut builder = BatchBuilder::new(Compression::None);
+        for record in records..records + u64::from(count.unsigned_abs()) {
+            let value = format!("{number}/{record}/{padding}");
+            let value = Some(value.as_bytes());
+            let record = NewRecord { timestamp, value, ..NewRecord::default() };
+            builder.push(record).expect("the record fits the batch");
+        }
+        let sequence = self.sequences.get(&partition).copied().unwrap_or(0);
+        let (producer_id, producer_epoch) = self.identity;
+        builder.set_producer(producer_id, producer_epoch, sequence).set_transactional(true);
+        let bytes = builder.build().expect("a batch can be built");
+        let batch =
+            validate_batch(bytes, &ValidationLimits::default()).expect("the batch is valid");
+        self.batch = Some(batch.clone());
+        batch
+    }
+}
