@@ -21,6 +21,7 @@ use tokio::time::Sleep;
 use varve_config::BrokerConfig;
 use varve_runtime::Executor;
 use varve_server::broker::Broker;
+use varve_server::http::handle_get;
 use varve_server::lifecycle::{Setup, launch};
 use varve_storage::SimDisk;
 
@@ -151,10 +152,11 @@ impl Simulation {
         let mut state = self.lock();
         state.network.restore_power(machine);
         state.machines[machine].run += 1;
-        let process = Process { broker: None, shutdown: Some(shutdown), exit: None };
+        let thread = SimThread::main(&self.state, &mut state, machine, disk);
+        let (workers, shutdown) = (Arc::new(thread.clone()), Some(shutdown));
+        let process = Process { broker: None, monitor: None, workers, shutdown, exit: None };
         let before = state.machines[machine].process.replace(process);
         assert!(before.is_none(), "a machine runs one broker");
-        let thread = SimThread::main(&self.state, &mut state, machine, disk);
         drop(state);
         let own = thread.clone();
         let main = async move {
@@ -162,7 +164,10 @@ impl Simulation {
                 Ok(launched) => launched,
                 Err(error) => return own.end_process(Exit::NotStarted(error)),
             };
-            own.with_process(|process| process.broker = Some(Arc::clone(launched.broker())));
+            own.with_process(|process| {
+                process.broker = Some(Arc::clone(launched.broker()));
+                process.monitor = Some(launched.monitor());
+            });
             let served = launched.run_until(async { drop(is_requested.await) }).await;
             own.end_process(if served.is_ok() { Exit::Stopped } else { Exit::Failed });
         };
@@ -255,6 +260,22 @@ impl Simulation {
     pub fn connect_directly(&self, machine: usize) -> Option<std::io::Result<MemoryStream>> {
         let connected = self.lock().network.connect(Node::Direct, machine, KAFKA_PORT)?;
         Some(connected.map(|end| MemoryStream::new(&self.state, end)))
+    }
+
+    /// Calls an endpoint of the HTTP port, without the network. The receiver gets the status and
+    /// the body, unless the broker does not serve.
+    #[must_use]
+    pub fn http_get(&self, machine: usize, path: &'static str) -> oneshot::Receiver<(u16, String)> {
+        let (sender, response) = oneshot::channel();
+        let state = self.lock();
+        let process = state.machines[machine].process.as_ref();
+        let port = process.and_then(|it| Some((Arc::clone(&it.workers), it.monitor.clone()?)));
+        drop(state);
+        if let Some((workers, monitor)) = port {
+            let request = async move { drop(sender.send(handle_get(monitor, path).await)) };
+            workers.spawn("http", Box::pin(request));
+        }
+        response
     }
 
     /// Makes the connections of a client.

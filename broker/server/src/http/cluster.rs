@@ -16,22 +16,27 @@ use crate::overview::{BrokerOverview, ClusterOverview, PartitionOverview, Partit
 /// Creates a response from this broker's view of the cluster, on a thread that may block.
 async fn with_overview(
     observed: Arc<dyn MonitoredBroker>,
-    respond: impl FnOnce(&mut ClusterOverview) -> Response + Send + 'static,
+    respond: impl FnOnce(&ClusterOverview) -> Response + Send + 'static,
 ) -> Response {
-    spawn::blocking(move || match observed.overview() {
-        Some(mut overview) => respond(&mut overview),
-        None => {
-            let body = json!({"error": "this broker is starting and has not joined a cluster yet"});
-            json_response(StatusCode::SERVICE_UNAVAILABLE, &body)
-        }
-    })
-    .await
+    spawn::blocking(move || observed.overview().as_ref().map_or_else(starting, respond)).await
+}
+
+fn starting() -> Response {
+    let body = json!({"error": "this broker is starting and has not joined a cluster yet"});
+    json_response(StatusCode::SERVICE_UNAVAILABLE, &body)
 }
 
 /// Returns 200 if the cluster is healthy, otherwise 503.
 pub(super) async fn health(State(observed): BrokerState) -> Response {
-    with_overview(Arc::clone(&observed), move |overview| {
-        observed.add_warnings(overview);
+    let source = Arc::clone(&observed);
+    let Some(mut overview) = spawn::blocking(move || source.overview()).await else {
+        return starting();
+    };
+    let asked: Vec<_> = overview.brokers.iter().map(|broker| observed.warnings(broker)).collect();
+    for (broker, warnings) in overview.brokers.iter_mut().zip(asked) {
+        broker.warnings = warnings.await;
+    }
+    spawn::blocking(move || {
         let health = overview.health();
         let status =
             if health.is_healthy() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

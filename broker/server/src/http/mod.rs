@@ -22,11 +22,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::{Body, to_bytes};
 use axum::extract::{RawQuery, State};
-use axum::http::StatusCode;
+use axum::http::{Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::json;
+use tower_service::Service;
 
 pub use gauges::{
     CommittedGauge, FollowerGauge, Gauges, GroupGauges, PartitionGauges, write_cluster, write_disk,
@@ -71,6 +73,18 @@ pub fn serve(
     });
     runtime.shutdown_timeout(READERS_SHUTDOWN_TIMEOUT);
     served
+}
+
+/// Handles a GET request without a connection, for simulations. Returns the status and the body.
+///
+/// # Panics
+/// If the path is not a valid URI.
+pub async fn handle_get(observed: Arc<dyn MonitoredBroker>, path: &str) -> (u16, String) {
+    let request = Request::get(path).body(Body::empty()).expect("the path is valid");
+    let Ok(response) = router(observed).call(request).await;
+    let status = response.status().as_u16();
+    let body = to_bytes(response.into_body(), usize::MAX).await.expect("the body is in memory");
+    (status, String::from_utf8_lossy(&body).into_owned())
 }
 
 fn router(observed: Arc<dyn MonitoredBroker>) -> Router {
@@ -151,12 +165,13 @@ async fn metrics(State(observed): BrokerState) -> Response {
     spawn::blocking(move || {
         let mut out = Exposition::default();
         observed.metrics().write(&mut out);
-        out.append(observed.gauges(Detail::Topics));
+        out.append(observed.gauges(Detail::Topics, Vec::new()));
         exposition(out)
     })
     .await
 }
 
 async fn partition_metrics(State(observed): BrokerState) -> Response {
-    spawn::blocking(move || exposition(observed.gauges(Detail::Partitions))).await
+    let lags = observed.follower_lags().await;
+    spawn::blocking(move || exposition(observed.gauges(Detail::Partitions, lags))).await
 }

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use axum::extract::State;
+use varve_partition::shard::FollowerLag;
+use varve_runtime::BoxFuture;
 use varve_runtime::metrics::{Exposition, Metrics};
 
 use super::health::Health;
-use crate::overview::ClusterOverview;
+use crate::overview::{BrokerOverview, ClusterOverview};
 
 /// Which metrics a scrape requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,13 +36,14 @@ pub trait MonitoredBroker: Send + Sync + 'static {
     /// The state of the cluster according to this broker. `None` while it starts. May take long.
     fn overview(&self) -> Option<ClusterOverview>;
 
-    /// Asks the unfenced brokers for their warnings, and adds them to `overview`. Called on a
-    /// blocking thread of a runtime.
-    fn add_warnings(&self, overview: &mut ClusterOverview);
+    /// Starts to ask a broker for its warnings. A fenced broker is not asked.
+    fn warnings(&self, broker: &BrokerOverview) -> BoxFuture<Vec<String>>;
+    /// The lag of the followers of this broker.
+    fn follower_lags(&self) -> BoxFuture<Vec<FollowerLag>>;
 
     /// Metrics that are read from their owners: offsets, sizes, group states. May block on the disk
-    /// and the shards. Called on a blocking thread of a runtime.
-    fn gauges(&self, detail: Detail) -> Exposition;
+    /// and on locks.
+    fn gauges(&self, detail: Detail, lags: Vec<FollowerLag>) -> Exposition;
 }
 
 /// The broker, as an argument of a request handler.

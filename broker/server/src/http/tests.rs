@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 
 use parking_lot::Mutex;
+use varve_partition::shard::FollowerLag;
+use varve_runtime::BoxFuture;
 use varve_runtime::metrics::{Kind, Metrics};
 
 use super::*;
@@ -48,10 +50,14 @@ impl MonitoredBroker for Node {
             ..ClusterOverview::default()
         })
     }
-    fn add_warnings(&self, overview: &mut ClusterOverview) {
-        overview.brokers[1].warnings.push("has set aside 1 item".to_owned());
+    fn warnings(&self, broker: &BrokerOverview) -> BoxFuture<Vec<String>> {
+        let warning = (broker.id == 2).then(|| "has set aside 1 item".to_owned());
+        Box::pin(std::future::ready(warning.into_iter().collect()))
     }
-    fn gauges(&self, detail: Detail) -> Exposition {
+    fn follower_lags(&self) -> BoxFuture<Vec<FollowerLag>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
+    fn gauges(&self, detail: Detail, _: Vec<FollowerLag>) -> Exposition {
         if let Some((begun, released)) = self.slow_scrape.lock().take() {
             begun.send(()).expect("the test waits for it");
             released.recv().expect_err("nothing is sent");

@@ -7,7 +7,7 @@ use std::time::Duration;
 use varve_partition::shard::FollowerLag;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 use varve_runtime::metrics::{Exposition, Kind, Metrics};
-use varve_runtime::{clock, spawn};
+use varve_runtime::{BoxFuture, clock, spawn};
 
 use crate::broker::Broker;
 use crate::coordinator::groups::RebalanceCause;
@@ -15,7 +15,7 @@ use crate::http::{
     self, CommittedGauge, Detail, FollowerGauge, Gauges, GroupGauges, Health, MonitoredBroker,
     PartitionGauges,
 };
-use crate::overview::ClusterOverview;
+use crate::overview::{BrokerOverview, ClusterOverview};
 
 /// How long a scrape waits until the shards return the lag of the followers.
 const LAG_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -25,6 +25,7 @@ const LAG_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 const HEARTBEAT_SILENCE_MS_MAX: i64 = 3_000;
 
 /// The data source of the HTTP port. `broker` is set at the end of the start.
+#[derive(Debug)]
 pub(super) struct BrokerMonitor {
     pub(super) metrics: Arc<Metrics>,
     pub(super) health: Arc<Health>,
@@ -66,40 +67,32 @@ impl MonitoredBroker for BrokerMonitor {
         Some(ClusterOverview::of(&metadata.image(), metadata.fixed(), controller, voters))
     }
 
-    fn add_warnings(&self, overview: &mut ClusterOverview) {
-        let Some(broker) = self.broker.get() else { return };
-        let ask = |id| {
-            let broker = Arc::clone(broker);
-            spawn::started(async move {
-                match broker.forwarder.as_ref().filter(|_| id != broker.metadata.broker_id()) {
-                    Some(forwarder) => forwarder.warnings_of(id).await.unwrap_or_default(),
-                    None => broker.warnings(),
-                }
-            })
-        };
-        let own = broker.metadata.broker_id().0;
-        let is_asked =
-            |id, is_fenced: bool| id == own || (!is_fenced && broker.forwarder.is_some());
-        let asked = overview.brokers.iter_mut().filter(|one| is_asked(one.id, one.is_fenced));
-        let asked: Vec<_> = asked.map(|one| (ask(BrokerId(one.id)), one)).collect();
-        for (warnings, one) in asked {
-            one.warnings = tokio::runtime::Handle::current().block_on(warnings).unwrap_or_default();
-        }
+    fn warnings(&self, asked: &BrokerOverview) -> BoxFuture<Vec<String>> {
+        let (broker, id, is_fenced) =
+            (self.broker.get().cloned(), BrokerId(asked.id), asked.is_fenced);
+        let warnings = spawn::started(async move {
+            let broker = broker?;
+            if id == broker.metadata.broker_id() {
+                return Some(broker.warnings());
+            }
+            broker.forwarder.as_ref().filter(|_| !is_fenced)?.warnings_of(id).await
+        });
+        Box::pin(async move { warnings.await.flatten().unwrap_or_default() })
     }
 
-    fn gauges(&self, detail: Detail) -> Exposition {
+    fn follower_lags(&self) -> BoxFuture<Vec<FollowerLag>> {
+        let broker = self.broker.get().cloned();
+        Box::pin(async move {
+            let Some(broker) = broker else { return Vec::new() };
+            // If a shard is busy for too long, the scrape omits the follower lags.
+            let lags = tokio::time::timeout(LAG_QUERY_TIMEOUT, broker.partitions.follower_lags());
+            lags.await.unwrap_or_default()
+        })
+    }
+
+    fn gauges(&self, detail: Detail, lags: Vec<FollowerLag>) -> Exposition {
         let mut out = Exposition::default();
         let Some(broker) = self.broker.get() else { return out };
-        let lags = match detail {
-            Detail::Topics => Vec::new(),
-            Detail::Partitions => {
-                // If a shard is busy for too long, the scrape omits the follower lags.
-                let lags = async {
-                    tokio::time::timeout(LAG_QUERY_TIMEOUT, broker.partitions.follower_lags()).await
-                };
-                tokio::runtime::Handle::current().block_on(lags).unwrap_or_default()
-            }
-        };
         broker.gauges(lags).write(detail, &mut out);
         if detail == Detail::Topics {
             broker.memory.write(&mut out);

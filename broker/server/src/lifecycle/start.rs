@@ -128,6 +128,7 @@ struct Recovered {
 #[derive(Debug)]
 pub struct Launched {
     broker: Arc<Broker>,
+    monitor: Arc<BrokerMonitor>,
     kafka_addr: SocketAddr,
     stop: watch::Sender<bool>,
     ended: oneshot::Receiver<()>,
@@ -377,7 +378,7 @@ impl Recovered {
             duration_ms = broker.metrics.recovery.took_ms.value(),
             "broker started"
         );
-        Ok(Launched { broker, kafka_addr, stop, ended })
+        Ok(Launched { broker, monitor: bound.monitor, kafka_addr, stop, ended })
     }
 }
 
@@ -386,6 +387,12 @@ impl Launched {
     #[must_use]
     pub fn broker(&self) -> &Arc<Broker> {
         &self.broker
+    }
+
+    /// The data for the HTTP port.
+    #[must_use]
+    pub fn monitor(&self) -> Arc<dyn MonitoredBroker> {
+        Arc::clone(&self.monitor) as _
     }
 
     pub(super) fn kafka_addr(&self) -> SocketAddr {

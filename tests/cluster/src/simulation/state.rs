@@ -6,8 +6,9 @@ use std::task::Waker;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use varve_runtime::Environment;
+use varve_runtime::{Environment, Executor};
 use varve_server::broker::Broker;
+use varve_server::http::MonitoredBroker;
 use varve_server::start_error::StartError;
 
 use crate::network::Network;
@@ -69,6 +70,9 @@ pub(super) struct Machine {
 pub(super) struct Process {
     /// Set once the broker serves.
     pub(super) broker: Option<Arc<Broker>>,
+    /// The data for the HTTP port, set once the broker serves.
+    pub(super) monitor: Option<Arc<dyn MonitoredBroker>>,
+    pub(super) workers: Arc<dyn Executor>,
     pub(super) shutdown: Option<oneshot::Sender<()>>,
     pub(super) exit: Option<Exit>,
 }
