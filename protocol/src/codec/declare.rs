@@ -96,6 +96,17 @@ macro_rules! declare_message {
                 }
                 Ok(())
             }
+
+            #[allow(unused_mut, unused_variables, reason = "some structs are empty")]
+            fn generate(
+                _: $crate::codec::FieldName,
+                values: &mut impl $crate::codec::FieldValues,
+            ) -> Option<Self> {
+                let mut message = Self::default();
+                $(let name = (stringify!($name), stringify!($field));
+                message.$field = $crate::codec::Field::generate(name, values).unwrap_or(message.$field);)*
+                Some(message)
+            }
         }
 
         impl $crate::codec::Message for $name {

@@ -25,10 +25,32 @@ pub trait Field: Sized {
     /// # Errors
     /// [`EncodeError::TooLong`].
     fn encode(&self, writer: &mut Writer, version: i16, flexible: bool) -> Result<(), EncodeError>;
+
+    /// Builds a value for the field with this name from `values`, for tests. `None` if they have
+    /// none. A nullable field is then null, and another one has its default.
+    #[doc(hidden)]
+    fn generate(_name: FieldName, _values: &mut impl FieldValues) -> Option<Self> {
+        None
+    }
+}
+
+/// The name of a struct, and that of one of its fields.
+#[doc(hidden)]
+pub type FieldName = (&'static str, &'static str);
+
+/// Chooses the values for [`Field::generate`].
+#[doc(hidden)]
+pub trait FieldValues {
+    /// A number, an ID, or 0 and 1 for a boolean.
+    fn number(&mut self, name: FieldName) -> Option<i128>;
+    fn string(&mut self, name: FieldName) -> Option<String>;
+    fn bytes(&mut self, name: FieldName) -> Option<Bytes>;
+    /// The length of an array.
+    fn length(&mut self, name: FieldName) -> Option<usize>;
 }
 
 /// A type that can be null.
-pub(crate) trait Nullable: Sized {
+pub(crate) trait Nullable: Field {
     fn decode_nullable(
         reader: &mut Reader,
         version: i16,
@@ -54,6 +76,10 @@ macro_rules! numbers {
                 writer.put(&self.to_be_bytes());
                 Ok(())
             }
+
+            fn generate(name: FieldName, values: &mut impl FieldValues) -> Option<Self> {
+                values.number(name).map(|number| number as Self)
+            }
         }
     )*};
 }
@@ -70,6 +96,10 @@ macro_rules! newtypes {
 
             fn encode(&self, writer: &mut Writer, version: i16, flexible: bool) -> Result<(), EncodeError> {
                 self.0.encode(writer, version, flexible)
+            }
+
+            fn generate(name: FieldName, values: &mut impl FieldValues) -> Option<Self> {
+                Field::generate(name, values).map($type)
             }
         }
     )*};
@@ -128,6 +158,10 @@ impl Field for bool {
     fn encode(&self, writer: &mut Writer, _: i16, _: bool) -> Result<(), EncodeError> {
         writer.put(&[u8::from(*self)]);
         Ok(())
+    }
+
+    fn generate(name: FieldName, values: &mut impl FieldValues) -> Option<bool> {
+        values.number(name).map(|number| number != 0)
     }
 }
 
@@ -236,10 +270,14 @@ impl<T: Nullable> Field for Option<T> {
     fn encode(&self, writer: &mut Writer, version: i16, flexible: bool) -> Result<(), EncodeError> {
         T::encode_nullable(self.as_ref(), writer, version, flexible)
     }
+
+    fn generate(name: FieldName, values: &mut impl FieldValues) -> Option<Self> {
+        Some(T::generate(name, values))
+    }
 }
 
 macro_rules! never_null {
-    ($([$($parameter:ident)?] $type:ty),*) => {$(
+    ($([$($parameter:ident)?] $type:ty: $generate:path),*) => {$(
         impl$(<$parameter: Field>)? Field for $type {
             fn decode(
                 reader: &mut Reader,
@@ -259,11 +297,19 @@ macro_rules! never_null {
             ) -> Result<(), EncodeError> {
                 <$type>::encode_nullable(Some(self), writer, version, flexible)
             }
+
+            fn generate(name: FieldName, values: &mut impl FieldValues) -> Option<Self> {
+                $generate(values, name)
+            }
         }
     )*};
 }
 
-never_null!([] String, [] Bytes, [T] Vec<T>);
+never_null!([] String: FieldValues::string, [] Bytes: FieldValues::bytes, [T] Vec<T>: generate_array);
+
+fn generate_array<T: Field>(values: &mut impl FieldValues, name: FieldName) -> Option<Vec<T>> {
+    Some((0..values.length(name)?).filter_map(|_| T::generate(name, values)).collect())
+}
 
 /// A map is an array of keys with their values. Only varve's own records have maps.
 impl Field for BTreeMap<String, String> {

@@ -16,6 +16,6 @@ pub use frame::{decode_body, encode_request, encode_response, encoded_size};
 pub use header::{RequestHeader, ResponseHeader};
 
 pub use crate::codec::{
-    DecodeError, EncodeError, EncodedFrame, Field, Float64, FramePiece, Message, Reader,
-    RecordPiece, RecordSet, RecordSource, Writer,
+    DecodeError, EncodeError, EncodedFrame, Field, FieldName, FieldValues, Float64, FramePiece,
+    Message, Reader, RecordPiece, RecordSet, RecordSource, Writer,
 };
