@@ -82,6 +82,8 @@ pub enum Sabotage {
     IgnoreOpenTransactions,
     /// A broker without a lease reports end offsets and committed offsets.
     NoLease,
+    /// DescribeConfigs ignores the values that are set for a topic.
+    DescribeDefaults,
     /// The Produce handler treats `acks=all` as `acks=1`.
     IgnoreAcks,
     /// The Fetch handler treats `read_committed` as `read_uncommitted`.

@@ -259,6 +259,8 @@ AddressReused => "address of another broker taken",
     TransactionAbandoned => "transaction left to its timeout",
     /// A producer was replaced while it was running.
     TransactionalProducerFenced => "transactional producer fenced",
+    /// A broker responded to an arbitrary request.
+    ArbitraryRequest => "arbitrary request handled",
     /// After a crash, a log had less than before.
     TornTail => "log lost an unsynced tail",
     /// After a crash, a log had records that were never reported as durable.

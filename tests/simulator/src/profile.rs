@@ -299,6 +299,13 @@ impl Profile {
         self.repeats_damage || self.has(Fault::DiskDamage)
     }
 
+    /// Whether clients send arbitrary requests. Their topics can have a single replica, which does
+    /// not survive damage.
+    #[must_use]
+    pub fn has_arbitrary_requests(&self) -> bool {
+        !self.has_damage()
+    }
+
     /// Whether one disk at a time is damaged often, and the topics must survive that.
     #[must_use]
     pub fn tests_one_disk(&self) -> bool {

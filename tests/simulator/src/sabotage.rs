@@ -148,6 +148,7 @@ impl Bug {
         core("no lease", Sabotage::NoLease, 200),
         storage("any first sequence", StorageSabotage::AnyFirstSequence, 500)
             .only_if(|run| run.in_flight_max > 1 && !run.loses_records()),
+        core("describe default settings", Sabotage::DescribeDefaults, 50),
         core("ignore acks", Sabotage::IgnoreAcks, 50),
         in_transactions("ignore the isolation level", Sabotage::IgnoreIsolationLevel, 50),
         core("wake no readers", Sabotage::WakeNoReaders, 50).only_if(|run| run.groups > 0),

@@ -33,6 +33,8 @@ use crate::world::faults::full_disks::FullDisks;
 use crate::world::logs::Logs;
 use crate::world::workloads::applications::Applications;
 use crate::world::workloads::clients::{ClientEvent, Clients};
+use crate::world::workloads::fuzzer::Fuzzer;
+use crate::world::workloads::inspection::Inspection;
 use crate::world::workloads::members::Members;
 use crate::world::workloads::readers::Readers;
 use crate::world::workloads::transactions::Transactions;
@@ -113,6 +115,8 @@ pub(super) struct World {
     pub(super) applications: Applications,
     pub(super) members: Members,
     pub(super) readers: Readers,
+    pub(super) fuzzer: Fuzzer,
+    pub(super) inspection: Inspection,
     pub(super) transactions: Transactions,
     pub(super) convergence: Convergence,
     pub(super) full_disks: FullDisks,
@@ -203,6 +207,8 @@ impl World {
             applications: Applications::new(&profile),
             members: Members::new(&profile),
             readers: Readers::default(),
+            fuzzer: Fuzzer::default(),
+            inspection: Inspection::default(),
             transactions: Transactions::new(&profile, seed),
             profile,
             random,

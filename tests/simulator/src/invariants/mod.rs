@@ -37,7 +37,7 @@ mod violation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
 use varve_replication::quorum::QuorumStatus;
 use varve_storage::{Disk, SimDisk};
 
@@ -60,6 +60,10 @@ use super::coverage::{Branch, Coverage};
 use crate::durable_log::DurableLogState;
 use crate::process::{MetadataView, Process, ReplicaView};
 
+/// The logs of topics whose names begin with this are not checked. Arbitrary requests may destroy
+/// their records.
+pub(crate) const SCRATCH_PREFIX: &str = "scratch";
+
 /// The versions of a broker's state that were checked last. Unchanged state is not checked again.
 #[derive(Debug, Default)]
 struct LastSeen {
@@ -78,6 +82,7 @@ pub struct Invariants {
     /// The durable state that each broker's metadata log has reported.
     durable_logs: BTreeMap<BrokerId, DurableLogState>,
     last_seen: BTreeMap<BrokerId, LastSeen>,
+    scratch_topics: BTreeSet<TopicId>,
     elections: election_safety::ElectionSafety,
     quorum: quorum_commit::QuorumCommit,
     monotonic: monotonic::Monotonic,
@@ -119,7 +124,7 @@ impl Invariants {
     pub fn after_step(
         &mut self,
         (id, run, wall_ms): (BrokerId, u64, i64),
-        (broker, metadata, role_views): (
+        (broker, metadata, mut role_views): (
             &Process,
             MetadataView,
             Vec<(TopicIdPartition, ReplicaView)>,
@@ -147,6 +152,8 @@ impl Invariants {
             // The rules for a replica also depend on the metadata, so all replicas are checked
             // again.
             last_seen.replicas.clear();
+            let scratch = metadata.image.topics().filter(|it| it.name.starts_with(SCRATCH_PREFIX));
+            self.scratch_topics.extend(scratch.map(|topic| topic.id));
         }
         let reads_shard = reads_shard && shard_version > 0;
         let partitions = reads_shard.then(|| broker.partitions());
@@ -155,6 +162,9 @@ impl Invariants {
             if last_seen.replicas.insert(*tp, *version) != Some(*version) {
                 replicas.extend(broker.replica(tp).map(|view| (*tp, view)));
             }
+        }
+        for views in [&mut role_views, &mut replicas] {
+            views.retain(|(tp, _)| !self.scratch_topics.contains(&tp.topic_id));
         }
         let partitions = partitions.map(|all| all.into_iter().map(|(tp, _)| tp).collect());
         let seen = Seen {

@@ -53,7 +53,8 @@ impl World {
             self.after(CHECK_INTERVAL_US, Event::CheckConvergence);
             return Ok(());
         }
-        match why_not_converged.or_else(|| self.read_everything()) {
+        // The last checks run at the same time.
+        match why_not_converged.or_else(|| self.inspect().or(self.read_everything())) {
             None => {
                 self.check_coordinators()?;
                 self.check_transactions()?;
@@ -121,7 +122,7 @@ impl World {
         if !self.transactions.is_idle() {
             return Some("producers have not finished their transactions".to_owned());
         }
-        if let Some(what) = self.stray_logs() {
+        if let Some(what) = self.unfinished_fuzzing().or_else(|| self.stray_logs()) {
             return Some(what);
         }
         let mut hashes = Vec::new();

@@ -6,6 +6,8 @@
 pub(super) mod administrator;
 pub(super) mod applications;
 pub(super) mod clients;
+pub(super) mod fuzzer;
+pub(super) mod inspection;
 pub(super) mod members;
 pub(super) mod operations;
 pub(super) mod readers;

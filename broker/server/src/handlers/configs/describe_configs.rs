@@ -12,6 +12,7 @@ use varve_protocol::messages::describe_configs::{
     DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult,
     DescribeConfigsSynonym,
 };
+use varve_replication::sabotage::{self, Sabotage};
 
 use super::config_resource::{ResourceError, is_without_keys, parse_own_resource};
 use crate::broker::Broker;
@@ -119,7 +120,11 @@ fn describe_resource(
         ConfigResource::Topic(name) => {
             check_topic_name(&name).map_err(ConfigError::from)?;
             let topic = image.topic(&name).ok_or(ConfigError::UnknownTopic(name))?;
-            Ok(layers.describe_topic(&topic.configs, topic.replication_factor()))
+            let configs = match sabotage::is_on(Sabotage::DescribeDefaults) {
+                true => &Default::default(),
+                false => &topic.configs,
+            };
+            Ok(layers.describe_topic(configs, topic.replication_factor()))
         }
         ConfigResource::Broker(_) => Ok(layers.describe_broker(voter_count)),
         ConfigResource::Cluster => Ok(layers.describe_cluster_defaults(voter_count)),

@@ -13,6 +13,10 @@ pub(crate) const TOPIC: &str = "events";
 /// The topic that is compacted.
 pub(crate) const KEYED_TOPIC: &str = "latest";
 
+/// The types of resources with settings, in Kafka's protocol.
+pub(crate) const TOPIC_RESOURCE: i8 = 2;
+pub(crate) const BROKER_RESOURCE: i8 = 4;
+
 /// The state of the administrator.
 #[derive(Debug, Default)]
 pub(crate) struct Administrator {

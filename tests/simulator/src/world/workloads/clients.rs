@@ -34,6 +34,10 @@ pub(crate) enum ClientEvent {
     Read,
     /// A record without a producer ID is written.
     WriteAnonymous,
+    /// An arbitrary request is sent.
+    Fuzz,
+    /// An endpoint of the HTTP port is called.
+    Scrape,
     /// The administrator acts.
     Administer,
     /// A member of a group acts.

@@ -4,7 +4,7 @@
 mod protocol;
 mod requests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::join_group::JoinGroupResponse;
@@ -94,6 +94,10 @@ impl Members {
         // Some frames take twenty times as long as others.
         let latency_ms = i32::try_from(profile.latency_us / 1_000).expect("it is small");
         Self { members, session_ms: profile.session_ms + 200 * latency_ms, ..Self::default() }
+    }
+
+    pub(crate) fn groups(&self) -> BTreeSet<String> {
+        self.members.iter().map(|member| member.group.clone()).collect()
     }
 
     /// Ends all pauses.

@@ -9,6 +9,7 @@ use varve_protocol::vocabulary::Acks;
 use varve_protocol::vocabulary::TimestampMs;
 
 use crate::coverage::Branch;
+use crate::invariants::SCRATCH_PREFIX;
 use crate::world::connections::{Route, produced};
 use crate::world::workloads::administrator::requests::new_topic;
 use crate::world::workloads::administrator::{KEYED_TOPIC, TOPIC};
@@ -73,10 +74,10 @@ impl World {
         floods
     }
 
-    /// Deletes all topics that were created at once. Returns whether there are any.
+    /// Deletes all temporary topics. Returns whether there are any.
     pub(crate) fn delete_flood(&mut self) -> bool {
         let names = self.invariants.newest.image.topics().map(|topic| topic.name.to_string());
-        let flood: Vec<_> = names.filter(|name| name.starts_with(FLOOD_PREFIX)).collect();
+        let flood: Vec<_> = names.filter(|name| is_temporary(name)).collect();
         if flood.is_empty() {
             return false;
         }
@@ -114,11 +115,11 @@ impl World {
 
     /// Returns logs of deleted topics that a broker still has.
     pub(crate) fn stray_logs(&self) -> Option<String> {
-        if !self.profile.floods {
+        if !self.profile.floods && !self.profile.has_arbitrary_requests() {
             return None;
         }
         let image = &self.invariants.newest.image;
-        if image.topics().any(|topic| topic.name.starts_with(FLOOD_PREFIX)) {
+        if image.topics().any(|topic| is_temporary(&topic.name)) {
             return Some("topics still wait for deletion".to_owned());
         }
         for machine in &self.machines {
@@ -131,6 +132,11 @@ impl World {
         }
         None
     }
+}
+
+/// Whether a topic is deleted before the end of the run.
+fn is_temporary(topic: &str) -> bool {
+    topic.starts_with(FLOOD_PREFIX) || topic.starts_with(SCRATCH_PREFIX)
 }
 
 /// A batch with one record and without a producer id, so that brokers do not remember it.

@@ -156,6 +156,11 @@ impl Transactions {
         }
     }
 
+    /// The transactional IDs of this run.
+    pub(crate) fn ids(&self) -> BTreeSet<String> {
+        (0..self.committed_us.len()).map(id_name).collect()
+    }
+
     /// The timeout of transactions.
     pub(crate) fn timeout_us(&self) -> u64 {
         u64::from(self.timeout_ms.unsigned_abs()) * 1_000

@@ -69,11 +69,12 @@ impl World {
         if self.clients.tps().is_empty() {
             return Some(self.topic(TOPIC, self.profile.partitions, &[]));
         }
-        let has_groups = self.profile.groups > 0 || self.profile.transactions;
+        let has_transactions = self.profile.transactions || self.profile.has_arbitrary_requests();
+        let has_groups = self.profile.groups > 0 || has_transactions;
         if has_groups && self.clients.administrator.group_tips.is_empty() {
             return Some(self.topic(GROUP_TOPIC, 2, internal));
         }
-        if self.profile.transactions && self.clients.administrator.coordinator_tips.is_empty() {
+        if has_transactions && self.clients.administrator.coordinator_tips.is_empty() {
             return Some(self.topic(TRANSACTION_STATE, 1, internal));
         }
         if self.profile.transactions && self.clients.administrator.transaction_tips.is_empty() {

@@ -20,6 +20,7 @@ use varve_protocol::messages::remove_raft_voter::RemoveRaftVoterRequest;
 use varve_protocol::vocabulary::TopicIdPartition;
 use varve_protocol::wire::Request;
 
+use super::TOPIC_RESOURCE;
 use crate::coverage::Branch;
 use crate::invariants::violated;
 use crate::machine::INTERNAL_PORT;
@@ -28,7 +29,6 @@ use crate::world::connections::Route;
 
 const REPLICAS: i16 = 3;
 const TIMEOUT_MS: i32 = 5_000;
-const TOPIC_RESOURCE: i8 = 2;
 
 impl World {
     fn any_broker(&mut self) -> Route {
@@ -63,10 +63,20 @@ impl World {
     }
 
     pub(crate) fn set_topic_config(&mut self, topic: &str, name: &str, value: &str) {
+        self.set_config(TOPIC_RESOURCE, topic, name, value);
+    }
+
+    pub(crate) fn set_config(
+        &mut self,
+        resource_type: i8,
+        resource: &str,
+        name: &str,
+        value: &str,
+    ) {
         let (name, value) = (name.to_owned(), Some(value.to_owned()));
         let resources = vec![AlterConfigsResource {
-            resource_type: TOPIC_RESOURCE,
-            resource_name: topic.to_owned(),
+            resource_type,
+            resource_name: resource.to_owned(),
             configs: vec![AlterableConfig { name, value, ..Default::default() }],
         }];
         let route = self.any_broker();

@@ -35,6 +35,10 @@ impl World {
         self.begin_members();
         self.begin_transactions();
         self.begin_operations();
+        self.after(0, Event::Client(ClientEvent::Scrape));
+        if self.profile.has_arbitrary_requests() {
+            self.after(0, Event::Client(ClientEvent::Fuzz));
+        }
     }
 
     pub(crate) fn client(&mut self, event: ClientEvent) -> CheckResult {
@@ -45,6 +49,8 @@ impl World {
             ClientEvent::Answer { number, result } => self.on_answer(number, result),
             ClientEvent::Application(event) => return self.on_application_event(event),
             ClientEvent::Read => self.read(),
+            ClientEvent::Fuzz => self.fuzz(),
+            ClientEvent::Scrape => self.scrape(),
             ClientEvent::WriteAnonymous => self.write_anonymous(),
             ClientEvent::Administer => self.administer(),
             ClientEvent::Act(member) => self.act(member),
