@@ -38,6 +38,8 @@ pub(super) struct Machine {
     /// Whether the disk has ever been damaged, so that the broker may find corrupt logs.
     pub(super) was_damaged: bool,
     pub(super) is_full: bool,
+    /// Whether the disk has been full in this run.
+    pub(super) was_full: bool,
     /// How far the wall clock is ahead.
     pub(super) wall_skew_ms: i64,
     /// When each replica got a role last.
@@ -96,6 +98,7 @@ impl Machine {
             is_stopping: false,
             was_damaged: false,
             is_full: false,
+            was_full: false,
             wall_skew_ms: 0,
             roles_changed_us: Default::default(),
             address: String::new(),
@@ -146,7 +149,7 @@ impl Machine {
     pub(super) fn start(&mut self, index: usize, simulation: &Simulation) {
         self.run += 1;
         self.started_us = simulation.now_us();
-        (self.has_failed, self.is_stopping) = (false, false);
+        (self.has_failed, self.is_stopping, self.was_full) = (false, false, self.is_full);
         let mut config = self.config.clone();
         config.cluster.voters.clone_from(&self.voters);
         config.listeners.kafka.advertised = Some(format!("{}:{KAFKA_PORT}", host(index)));

@@ -92,6 +92,7 @@ pub(super) enum FaultStep {
     Backup,
     /// The faults that precede damage.
     PrepareDamage,
+
     /// A disk is damaged. The broker `behind` has missed the last records.
     Damage {
         behind: Option<usize>,

@@ -175,10 +175,15 @@ impl Executor for SimThread {
     }
 
     fn spawn_blocking(&self, job: Job) {
-        let delay_us = self.state.lock().timing.sync_us;
         let mut state = self.state.lock();
         state.next_thread += 1;
         let thread = Self { id: ThreadId { number: state.next_thread, ..self.id }, ..self.clone() };
+        let (now_us, delay_us) = (state.now_us, state.timing.sync_us);
+        let slow_until_us = state.machines[self.id.machine].slow_until_us;
+        // Some jobs hang for as long as the disk is slow.
+        if slow_until_us > now_us && state.random.one_in(2) {
+            state.scheduler.block(thread.id, now_us, slow_until_us);
+        }
         drop(state);
         thread.spawn_delayed("blocking job", Box::pin(async move { job() }), Some(delay_us));
     }

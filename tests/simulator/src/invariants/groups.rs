@@ -91,9 +91,6 @@ impl Groups {
                 GroupRequestKind::Commit(_),
                 GroupResponse::Failed(ErrorCode::IllegalGeneration | ErrorCode::UnknownMemberId),
             ) => coverage.hit(Branch::CommitFenced),
-            (_, GroupResponse::Failed(ErrorCode::CoordinatorLoadInProgress)) => {
-                coverage.hit(Branch::CoordinatorLoading);
-            }
             (_, GroupResponse::Offsets(found))
                 if asked.was_fenced || newest.is_leader(asked.tp, id) =>
             {

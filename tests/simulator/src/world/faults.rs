@@ -116,16 +116,7 @@ impl World {
                     self.machines[target].disk.fail_write_at(writes);
                 }
             }
-            Fault::FullDisk => {
-                self.coverage.hit(Branch::FullDisk);
-                self.damages.last_copies.on_expiry();
-                let room = self.random.below(30_000);
-                let machine = &mut self.machines[target];
-                machine.disk.set_capacity(Some(machine.disk.bytes_used() + room));
-                machine.is_full = true;
-                let full_us = self.random.skewed(1_500_000);
-                self.after(full_us, Event::FaultStep(FaultStep::Room(target)));
-            }
+            Fault::FullDisk => self.fill_disk(target),
             Fault::Split => {
                 self.coverage.hit(Branch::Split);
                 let sides: Vec<bool> = (0..count).map(|_| self.random.one_in(2)).collect();
@@ -174,6 +165,7 @@ impl World {
             }
             FaultStep::Backup => self.take_next_backup(),
             FaultStep::PrepareDamage => self.prepare_damage(),
+
             FaultStep::Damage { behind } => self.damage_disks(behind),
         }
         Ok(())
@@ -193,7 +185,7 @@ impl World {
         self.after(delay_us, Event::FaultStep(FaultStep::Repair(index, run)));
     }
 
-    /// Before a process starts, its settings may change, or a power cut may be scheduled.
+    /// Before a process starts, its settings may change, and its disk may fill up or lose its power.
     pub(crate) fn prepare_start(&mut self, index: usize) {
         if self.damages.has(index) {
             self.machines[index].disk.evict_all();
@@ -202,11 +194,22 @@ impl World {
         if self.is_healed {
             return;
         }
-        if self.profile.resizes && self.random.one_in(2) {
+        // A new data directory has no reserved space yet.
+        if self.profile.has(Fault::FullDisk)
+            && self.machines[index].run == 0
+            && self.random.one_in(32)
+        {
+            self.fill_disk(index);
+        }
+        let is_resized = self.profile.resizes && self.random.one_in(2);
+        if is_resized {
             self.coverage.hit(Branch::StorageChanged);
             self.machines[index].change_storage(&mut self.random);
         }
-        if self.profile.has(Fault::PowerCutAtSync) && self.random.one_in(8) {
+        // A start with other settings replaces files.
+        if self.profile.has(Fault::PowerCutAtSync)
+            && self.random.one_in(if is_resized { 3 } else { 8 })
+        {
             let syncs = self.random.below(STARTING_SYNCS);
             self.machines[index].disk.power_cut_at_sync(syncs);
         }
@@ -246,6 +249,17 @@ impl World {
         self.applications.end_faults();
         self.begin_convergence();
         Ok(())
+    }
+
+    fn fill_disk(&mut self, index: usize) {
+        self.coverage.hit(Branch::FullDisk);
+        self.damages.last_copies.on_expiry();
+        let room = self.random.below(30_000);
+        let machine = &mut self.machines[index];
+        machine.disk.set_capacity(Some(machine.disk.bytes_used() + room));
+        (machine.is_full, machine.was_full) = (true, true);
+        let full_us = self.random.skewed(1_500_000);
+        self.after(full_us, Event::FaultStep(FaultStep::Room(index)));
     }
 
     fn make_room(&mut self, index: usize) {

@@ -79,7 +79,7 @@ impl World {
         match exit {
             Exit::Stopped => self.coverage.hit(Branch::Shutdown),
             Exit::NotStarted(_) if machine.has_failed => {}
-            Exit::NotStarted(_) if machine.is_full => self.coverage.hit(Branch::FullAtStart),
+            Exit::NotStarted(_) if machine.was_full => self.coverage.hit(Branch::FullAtStart),
             Exit::NotStarted(error) if !self.damages.has_lost() => {
                 return violated(STARTS, format!("broker {}: {error}", machine.id));
             }

@@ -132,18 +132,15 @@ impl Members {
 
 impl Member {
     fn on_joined(&mut self, answer: JoinGroupResponse) {
-        match ErrorCode::from_code(answer.error_code) {
-            ErrorCode::None => {
-                let is_leader = answer.leader == answer.member_id;
-                self.id = answer.member_id;
-                self.generation = answer.generation_id;
-                let members = answer.members.into_iter().map(|member| member.member_id);
-                let mut members: Vec<_> = members.filter(|_| is_leader).collect();
-                members.sort_unstable();
-                self.state = MemberState::Joined(members);
-            }
-            ErrorCode::MemberIdRequired => self.id = answer.member_id,
-            error => self.on_error(error),
+        let is_leader = answer.leader == answer.member_id;
+        self.id = answer.member_id;
+        // The first response only assigns the member ID.
+        if answer.error_code == 0 {
+            self.generation = answer.generation_id;
+            let members = answer.members.into_iter().map(|member| member.member_id);
+            let mut members: Vec<_> = members.filter(|_| is_leader).collect();
+            members.sort_unstable();
+            self.state = MemberState::Joined(members);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Damage to one file.
 
 use varve_protocol::records::BatchHeader;
+use varve_protocol::vocabulary::TopicIdPartition;
 use varve_storage::DiskFault;
 
 use super::Damage;
@@ -122,8 +123,8 @@ impl World {
             Branch::ReadError => disk.inject_fault(path, DiskFault::Unreadable { sector }, is_seen),
             Branch::LostWrite | Branch::TornWrite => disk.lose_last_write(path, sector, is_seen),
             Branch::MisdirectedWrite => {
-                let is_same_place = source != path && self.random.one_in(2);
-                let from = match is_same_place {
+                let is_same_sector = source != path && self.random.one_in(2);
+                let from = match is_same_sector {
                     true => sector,
                     false => self.pick(&disk.synced_sectors(source))?,
                 };
@@ -137,6 +138,12 @@ impl World {
             }
         }
         Some(format!("sector {sector} at {at}, seen: {is_seen}"))
+    }
+
+    pub(super) fn lose_log(&mut self, index: usize, tp: TopicIdPartition) {
+        let directory = format!("p/{:032x}-{}", tp.topic_id.0, tp.partition.0);
+        self.machines[index].disk.lose_file(&directory);
+        self.note_damage(index, Branch::DamagedSegment, Branch::MissingDirectory, &directory, "");
     }
 
     /// Flips a bit in the last batch of every log, where no later batch can contradict it.

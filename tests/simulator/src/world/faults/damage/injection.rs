@@ -58,6 +58,9 @@ impl World {
         if self.is_healed {
             return;
         }
+        if self.profile.damaged_disks_max > 1 && self.random.one_in(2) && self.lose_two_logs() {
+            return;
+        }
         let (delay_us, behind) = match self.random.index(3) {
             0 => (0, None),
             1 => {
@@ -83,10 +86,15 @@ impl World {
             return;
         }
         let index = self.choose_disk();
-        self.damage_disk(index);
+        // An old copy agrees with a broker that is behind, so it is the hardest to notice.
+        let is_restored = behind.is_some() && self.random.one_in(3);
+        self.damage_disk(
+            index,
+            if is_restored { Self::restore_backup } else { Self::damage_anything },
+        );
         if self.profile.damaged_disks_max > 1 && self.random.one_in(2) {
             let other = self.choose_disk();
-            self.damage_disk(other);
+            self.damage_disk(other, Self::damage_anything);
         }
         match self.random.index(4) {
             0 => {}
@@ -96,17 +104,39 @@ impl World {
         }
     }
 
-    fn damage_disk(&mut self, index: usize) {
+    /// Two replicas of a partition lose their logs. The third has the last copy, but often returns
+    /// after the others have elected a leader. Returns whether this is possible now.
+    fn lose_two_logs(&mut self) -> bool {
+        let Some(tp) = self.clients.tps().first().copied() else { return false };
+        let partition = self.invariants.newest.image.partition(&tp);
+        let replicas = partition.iter().flat_map(|it| &it.replicas).copied().map(index_of);
+        let [one, other, late] = replicas.collect::<Vec<_>>()[..] else { return false };
+        if !self.damages.disks.is_empty() || self.invariants.committed.end(tp) == 0 {
+            return false;
+        }
+        [one, other, late].into_iter().for_each(|index| self.crash(index));
+        self.machines[late].down_until_us = self.now_us + self.random.skewed(8_000_000);
+        for index in [one, other] {
+            self.damage_disk(index, |world, index, _| world.lose_log(index, tp));
+        }
+        true
+    }
+
+    fn damage_anything(&mut self, index: usize, damage: &mut Damage) {
+        match self.random.index(12) {
+            0 => self.replace_disk(index, damage),
+            1..4 => self.restore_backup(index, damage),
+            4..6 => (0..4).for_each(|_| self.damage_file(index, damage)),
+            6 => self.damage_log_ends(index),
+            _ => self.damage_file(index, damage),
+        }
+    }
+
+    fn damage_disk(&mut self, index: usize, apply: impl FnOnce(&mut Self, usize, &mut Damage)) {
         self.count_situation(index);
         let is_first = !self.damages.has(index);
         let mut damage = self.damages.disks.remove(&index).unwrap_or_default();
-        match self.random.index(12) {
-            0 => self.replace_disk(index, &mut damage),
-            1..4 => self.restore_backup(index, &mut damage),
-            4..6 => (0..4).for_each(|_| self.damage_file(index, &mut damage)),
-            6 => self.damage_log_ends(index),
-            _ => self.damage_file(index, &mut damage),
-        }
+        apply(self, index, &mut damage);
         let machine = &mut self.machines[index];
         machine.was_damaged = true;
         damage.run = machine.run;

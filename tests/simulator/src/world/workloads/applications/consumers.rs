@@ -4,7 +4,7 @@
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use varve_client::{AssignmentStrategy, CommitPolicy, Event, OffsetReset};
+use varve_client::{AssignmentStrategy, CommitPolicy, ConsumeError, Event, OffsetReset};
 use varve_protocol::messages::offset_commit::OffsetCommitRequest;
 
 use super::{ApplicationEvent, Report};
@@ -88,6 +88,8 @@ impl World {
         let record = match received {
             Poll::Pending => return Ok(false),
             Poll::Ready(Ok(Some(record))) => record,
+            // No replica may be left that can read the records.
+            Poll::Ready(Err(ConsumeError::Corrupt { .. })) if self.may_stop() => return Ok(false),
             ended => {
                 return violated(
                     "a consumer reports no error",

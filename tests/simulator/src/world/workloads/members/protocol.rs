@@ -38,7 +38,10 @@ impl World {
                     protocols: vec![JoinGroupRequestProtocol { name, metadata: Bytes::new() }],
                     ..Default::default()
                 };
-                self.coordinate(route, number, &request, |it| Ok(GroupResponse::Joined(it)));
+                self.coordinate(route, number, &request, |it| match result(it.error_code) {
+                    Ok(()) | Err(ErrorCode::MemberIdRequired) => Ok(GroupResponse::Joined(it)),
+                    Err(error) => Err(error),
+                });
             }
             GroupRequestKind::Sync(assignments) => {
                 let assignments = assignments.into_iter().map(|(member_id, partitions)| {

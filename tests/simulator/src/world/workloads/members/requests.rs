@@ -1,5 +1,6 @@
 //! The requests of members to their coordinators, and the responses.
 
+use varve_protocol::ErrorCode;
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use super::Member;
@@ -124,6 +125,10 @@ impl World {
         let id = self.machines[index].id;
         self.trace.line(self.now_us, format_args!("  {id} answers member's {number}: {answer:?}"));
         self.trace.note(&[number, index as u64]);
+        // A broker waits for its log longer than the member waits for the broker.
+        if matches!(answer, Some(GroupResponse::Failed(ErrorCode::CoordinatorLoadInProgress))) {
+            self.coverage.hit(Branch::CoordinatorLoading);
+        }
         let coordinators = self.machines[index].broker.as_ref().map(|broker| broker.coordinators());
         for coordinator in coordinators.unwrap_or_default() {
             self.invariants.groups.on_coordinator(id, &coordinator, &self.invariants.newest)?;
