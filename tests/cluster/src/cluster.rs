@@ -94,15 +94,15 @@ impl TestCluster {
     /// A client with the settings that [`client_builder`](Self::client_builder) has.
     ///
     /// # Panics
-    /// If no broker answers.
+    /// If no broker responds.
     pub async fn client(&self) -> Client {
-        self.client_builder().build().await.expect("a broker of the test cluster answers")
+        self.client_builder().build().await.expect("a broker of the test cluster responds")
     }
 
     /// Like [`client`](Self::client), but returns an error, for example when most brokers are down.
     ///
     /// # Errors
-    /// No broker answers.
+    /// No broker responds.
     pub async fn try_client(&self) -> Result<Client, ConnectError> {
         self.client_builder().build().await
     }
@@ -224,7 +224,7 @@ impl TestCluster {
         self.coordinator(InternalTopic::TransactionState, transactional_id)
     }
 
-    /// The controller.
+    /// The leader of the metadata quorum, if there is one.
     #[must_use]
     pub fn controller(&self) -> Option<BrokerId> {
         let controllers = self.serving().filter(|broker| broker.metadata.is_controller());

@@ -21,7 +21,7 @@ const SILENCE_US_MAX: u64 = 3_000_000;
 /// The average time until held requests arrive, after their client has closed the connection.
 const HELD_US: u64 = 100_000;
 
-/// A place in the network.
+/// An endpoint of connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Node {
     /// The machine with this index.

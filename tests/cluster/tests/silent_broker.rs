@@ -1,4 +1,4 @@
-//! Time limits of calls while a broker does not answer, or while the client has lost its network.
+//! Time limits of calls while a broker does not respond, or while the client has lost its network.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
@@ -139,7 +139,7 @@ fn a_topic_is_created_while_the_controller_is_silent() {
     });
 }
 
-/// The first request may be processed when the broker answers again. By then the name can belong to a new topic.
+/// The first request may be processed when the broker responds again. By then the name can belong to a new topic.
 #[test]
 fn a_late_deletion_does_not_affect_a_new_topic() {
     for_each_broker(|case| async move {
@@ -200,7 +200,7 @@ fn a_closing_producer_sends_its_batch_to_the_new_leader() {
 }
 
 #[test]
-fn offsets_of_a_missing_topic_are_refused() {
+fn offsets_of_a_missing_topic_are_rejected() {
     for_each_broker(|case| async move {
         let client = connected_client(&case.cluster).await;
         case.begin_silence();

@@ -24,7 +24,7 @@ struct Wait {
     call: &'static str,
     /// While one broker does not respond.
     one_silent: u64,
-    /// Whatever fails.
+    /// The limit for all other faults.
     limit: u64,
 }
 

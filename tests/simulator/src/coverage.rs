@@ -10,10 +10,8 @@ macro_rules! branches {
         }
 
         impl Branch {
-            /// All branches.
             pub const ALL: &[Branch] = &[$(Branch::$name,)*];
 
-            /// A description.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
@@ -158,7 +156,7 @@ PowerCut => "power cut",
     /// A batch was acknowledged.
     Acknowledged => "batch acknowledged",
     /// A batch that the log already had was acknowledged again.
-    Duplicate => "retry answered with the first offset",
+    Duplicate => "retry acknowledged with the first offset",
     /// The client crate's producer sent a batch again.
     CrateRetried => "client crate: batch sent again",
     /// That producer raised its epoch and restarted its sequences.
@@ -172,7 +170,7 @@ PowerCut => "power cut",
     /// A producer received an error because too few replicas are in sync.
     NotEnoughReplicas => "produce: not enough replicas",
     /// A producer received no response in time.
-    Unanswered => "produce: no answer",
+    NoResponse => "produce: no response",
     /// A producer received an error because a disk is full.
     DiskFull => "produce: disk full",
     /// A broker that is not a voter registered.
@@ -207,7 +205,7 @@ PowerCut => "power cut",
     /// A broker started at an address that another broker had before.
 AddressReused => "address of another broker taken",
     /// All leaders rejected records because of low disk space.
-    SpaceLow => "records refused on full disks",
+    SpaceLow => "records rejected on full disks",
     /// A topic was deleted while the disks were completely full.
     TopicDeletedOnFullDisk => "topic deleted on full disks",
     /// Records were deleted while the disks were completely full.

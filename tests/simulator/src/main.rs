@@ -88,9 +88,9 @@ fn find_bug(name: &str) -> Result<Bug, String> {
 }
 
 fn run_one(seed: u64, arguments: &Arguments) -> ExitCode {
-    let (is_read, bug, length) = (arguments.trace, arguments.bug, arguments.length());
-    let options = RunOptions { is_read, bug, length };
-    if is_read {
+    let (keeps_lines, bug, length) = (arguments.trace, arguments.bug, arguments.length());
+    let options = RunOptions { keeps_lines, bug, length };
+    if keeps_lines {
         println!("{:?}", Profile::of(seed, length));
     }
     let outcome = simulate(seed, options);

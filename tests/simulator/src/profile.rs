@@ -49,9 +49,9 @@ pub struct Profile {
     pub in_flight_max: usize,
     /// The number of partitions of the topic.
     pub partitions: i32,
-    /// `min.insync.replicas`.
+    /// The setting `min.insync.replicas`.
     pub min_insync: usize,
-    /// `replica.lag.time.max.ms`.
+    /// The setting `replica.lag.time.max.ms`.
     pub lag_ms_max: u64,
     /// The maximum size of a value in bytes.
     pub value_bytes_max: u64,
@@ -99,7 +99,7 @@ pub struct Profile {
     pub rolls_often: bool,
     /// The number of disks that may be damaged at the same time.
     pub damaged_disks_max: usize,
-    /// `leader.election.wait.ms`.
+    /// The setting `leader.election.wait.ms`.
     pub election_wait_ms: i64,
     /// The possible faults with their weights.
     pub weights: Vec<(Fault, u64)>,
@@ -110,7 +110,6 @@ pub struct Profile {
 pub enum Timestamps {
     /// The current time.
     Present,
-    /// No timestamps.
     Missing,
     /// A time one month ago.
     Old,

@@ -10,21 +10,20 @@ use super::profile::{Fault, Profile, Timestamps};
 /// A deliberate bug.
 #[derive(Clone, Copy, Debug)]
 pub struct Bug {
-    /// A description.
     pub name: &'static str,
     /// The bug must be found within this number of relevant seeds, regardless of the first
     /// seed.
     pub seeds_max: u64,
     /// Whether the search takes minutes.
     pub is_slow: bool,
-    place: Place,
+    component: Component,
     /// Whether a run with this profile is likely to reveal the bug. The search skips other seeds.
     is_relevant: fn(&Profile) -> bool,
 }
 
 /// The part of the code with the bug.
 #[derive(Clone, Copy, Debug)]
-enum Place {
+enum Component {
     /// Replication, the controller, groups, transactions.
     Core(Sabotage),
     Storage(StorageSabotage),
@@ -36,12 +35,12 @@ enum Place {
     DirectorySyncs,
 }
 
-const fn bug(name: &'static str, place: Place, seeds_max: u64) -> Bug {
-    Bug { name, seeds_max, is_slow: false, place, is_relevant: |_| true }
+const fn bug(name: &'static str, component: Component, seeds_max: u64) -> Bug {
+    Bug { name, seeds_max, is_slow: false, component, is_relevant: |_| true }
 }
 
 const fn core(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> Bug {
-    bug(name, Place::Core(sabotage), seeds_max)
+    bug(name, Component::Core(sabotage), seeds_max)
 }
 
 /// For bugs that only transactional producers reveal.
@@ -55,11 +54,11 @@ const fn with_damage(name: &'static str, sabotage: Sabotage, seeds_max: u64) -> 
 }
 
 const fn storage(name: &'static str, sabotage: StorageSabotage, seeds_max: u64) -> Bug {
-    bug(name, Place::Storage(sabotage), seeds_max)
+    bug(name, Component::Storage(sabotage), seeds_max)
 }
 
 const fn client(name: &'static str, sabotage: ClientSabotage, seeds_max: u64) -> Bug {
-    bug(name, Place::Client(sabotage), seeds_max)
+    bug(name, Component::Client(sabotage), seeds_max)
 }
 
 /// Whether faults last long enough for records to reach their delivery timeout.
@@ -78,12 +77,12 @@ impl Bug {
     pub const ALL: &[Bug] = &[
         core("acknowledge before replicating", Sabotage::AcknowledgeBeforeReplicating, 50),
         core("truncate to the high watermark", Sabotage::TruncateToHighWatermark, 50),
-        bug("skip an fsync", Place::Syncs("/journal-"), 50),
+        bug("skip an fsync", Component::Syncs("/journal-"), 50),
         core("forget the vote", Sabotage::ForgetVote, 50),
         core("ISR change without epoch check", Sabotage::IsrWithoutEpochs, 3_000),
         core("high watermark ahead of durable", Sabotage::HighWatermarkAheadOfDurable, 50),
-        bug("skip a directory's sync", Place::DirectorySyncs, 50),
-        bug("skip the quorum's fsync", Place::Syncs("metadata"), 50),
+        bug("skip a directory's sync", Component::DirectorySyncs, 50),
+        bug("skip the quorum's fsync", Component::Syncs("metadata"), 50),
         core("high watermark without the pending ISR", Sabotage::IgnorePendingIsr, 50),
         core("progress before the logs are compared", Sabotage::CountUnreconciled, 200),
         core("fetch without epochs", Sabotage::FetchWithoutEpochs, 100),
@@ -100,7 +99,7 @@ impl Bug {
         core("forget generations", Sabotage::ForgetGenerations, 100).only_if(|run| run.groups > 0),
         storage("dedup window of one", StorageSabotage::DedupWindowOfOne, 50),
         storage("no dedup", StorageSabotage::NoDedup, 50),
-        core("answer DeleteRecords without the followers", Sabotage::DeleteAlone, 100)
+        core("confirm DeleteRecords without the followers", Sabotage::DeleteAlone, 100)
             .only_if(|run| run.deletes),
         // Several connections must break in a row, which is more likely with many batches.
         client(
@@ -113,7 +112,7 @@ impl Bug {
         })
         .slow(),
         client(
-            "report refused batches as not written",
+            "report rejected batches as not written",
             ClientSabotage::TakeRefusalsForUnwritten,
             1_000,
         )
@@ -203,10 +202,10 @@ impl Bug {
 
     /// Applies the bug to a disk, if it affects disks.
     pub(super) fn arm(self, disk: &SimDisk) {
-        match self.place {
-            Place::Syncs(part) => disk.skip_syncs_of(part),
-            Place::DirectorySyncs => disk.skip_syncs_of_directories(),
-            Place::Core(_) | Place::Storage(_) | Place::Client(_) => {}
+        match self.component {
+            Component::Syncs(part) => disk.skip_syncs_of(part),
+            Component::DirectorySyncs => disk.skip_syncs_of_directories(),
+            Component::Core(_) | Component::Storage(_) | Component::Client(_) => {}
         }
     }
 }
@@ -220,16 +219,16 @@ impl Armed {
     pub(super) fn new(bug: Option<Bug>) -> Self {
         use varve_replication::sabotage as core;
         use varve_storage::sabotage as storage;
-        core::set(match bug.map(|bug| bug.place) {
-            Some(Place::Core(sabotage)) => Some(sabotage),
+        core::set(match bug.map(|bug| bug.component) {
+            Some(Component::Core(sabotage)) => Some(sabotage),
             _ => None,
         });
-        storage::set(match bug.map(|bug| bug.place) {
-            Some(Place::Storage(sabotage)) => Some(sabotage),
+        storage::set(match bug.map(|bug| bug.component) {
+            Some(Component::Storage(sabotage)) => Some(sabotage),
             _ => None,
         });
-        varve_client::set_sabotage(match bug.map(|bug| bug.place) {
-            Some(Place::Client(sabotage)) => Some(sabotage),
+        varve_client::set_sabotage(match bug.map(|bug| bug.component) {
+            Some(Component::Client(sabotage)) => Some(sabotage),
             _ => None,
         });
         Self(())

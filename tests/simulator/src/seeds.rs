@@ -34,7 +34,6 @@ pub struct Summary {
 /// The options for many runs.
 #[derive(Clone, Debug)]
 pub struct SeedsOptions {
-    /// The seeds.
     pub seeds: Range<u64>,
     /// The length of each run.
     pub length: Length,
@@ -61,7 +60,6 @@ pub fn unobserved() -> Observer {
     Arc::new(|_: &Summary, _, _: &Outcome| {})
 }
 
-/// Runs seeds.
 #[must_use]
 pub fn run(options: &SeedsOptions, observer: &Observer) -> Summary {
     let next = Arc::new(AtomicU64::new(options.seeds.start));

@@ -61,7 +61,6 @@ pub struct Outcome {
     pub acknowledged: u64,
 }
 
-/// An event.
 #[derive(Debug)]
 pub(super) enum Event {
     Start(usize),
@@ -141,7 +140,7 @@ pub(super) struct Convergence {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RunOptions {
     /// Whether the result contains a readable trace.
-    pub is_read: bool,
+    pub keeps_lines: bool,
     /// A deliberate bug.
     pub bug: Option<Bug>,
     /// The length of the run.
@@ -180,7 +179,7 @@ fn outcome(mut world: World, violation: Option<Violation>) -> Outcome {
 }
 
 impl World {
-    fn new(seed: u64, RunOptions { is_read, bug, length }: RunOptions) -> Self {
+    fn new(seed: u64, RunOptions { keeps_lines, bug, length }: RunOptions) -> Self {
         let mut random = Random::new(seed);
         let profile = Profile::draw(&mut random, length);
         let machine = |id| Machine::new(BrokerId(id), random.draw(), &profile);
@@ -224,7 +223,7 @@ impl World {
             full_disks: FullDisks::default(),
             invariants: Invariants::default(),
             coverage: Coverage::default(),
-            trace: Trace::new(is_read),
+            trace: Trace::new(keeps_lines),
             events: 0,
             is_over: false,
         };

@@ -1,4 +1,4 @@
-//! A1, A17: an acknowledged batch is committed at the acknowledged offset, and is durable on at
+//! An acknowledged batch is committed at the acknowledged offset, and is durable on at
 //! least `min.insync.replicas` replicas.
 //!
 //! There are two exceptions, because a leader may act on outdated metadata. First, a replica that
@@ -16,9 +16,8 @@ use super::{CheckResult, violated};
 /// The conditions for an acknowledgement.
 #[derive(Debug)]
 pub struct Demand<'a> {
-    /// All brokers.
     pub brokers: &'a [BrokerId],
-    /// `min.insync.replicas`.
+    /// The setting `min.insync.replicas`.
     pub min_insync: usize,
     /// The leader has not processed the newest metadata of the partition, or processed it after
     /// the batch was sent. In both cases, it may have decided with older metadata.
@@ -28,9 +27,7 @@ pub struct Demand<'a> {
 /// A batch that was sent.
 #[derive(Clone, Copy, Debug)]
 pub struct Sent {
-    /// The partition.
     pub tp: TopicIdPartition,
-    /// The CRC.
     pub crc: u32,
     /// The id of the producer.
     pub producer: i64,
@@ -48,7 +45,6 @@ impl Sent {
     }
 }
 
-/// Counts acknowledgements.
 #[derive(Debug, Default)]
 pub struct Acknowledged {
     /// The number of acknowledgements.
@@ -60,7 +56,7 @@ impl Acknowledged {
     ///
     /// # Errors
     /// If the acknowledgement is wrong.
-    pub fn on_answer(
+    pub fn on_response(
         &mut self,
         sent: Sent,
         offset: Offset,
@@ -74,12 +70,12 @@ impl Acknowledged {
                 "{sent:?} at {offset}, but the committed end is {}",
                 committed.end(sent.tp)
             );
-            return violated("A1: acknowledged records are committed", what);
+            return violated("acknowledged records are committed", what);
         };
         let batch = known[at];
         if (batch.crc, batch.producer, batch.sequence) != (sent.crc, sent.producer, sent.sequence) {
             let what = format!("{sent:?} at {offset}, but the log has {batch:?} there");
-            return violated("A5: an acknowledgement contains the offset of its batch", what);
+            return violated("an acknowledgement contains the offset of its batch", what);
         }
         let is_in = |log: &ReplicaLog| {
             let is_unknown = log.has_unknown_end && log.end() < batch.next;
@@ -95,7 +91,7 @@ impl Acknowledged {
         if holders < demand.min_insync {
             let least = demand.min_insync;
             let what = format!("{sent:?} at {offset} is on {holders} of {least} replicas");
-            return violated("A17: acknowledged records are on enough replicas", what);
+            return violated("acknowledged records are on enough replicas", what);
         }
         Ok(())
     }

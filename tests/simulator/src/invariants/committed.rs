@@ -1,5 +1,5 @@
-//! R4: records below any high watermark never change. This also checks idempotence: no batch exists
-//! twice (A7), and the batches of each producer are in order without gaps (A9).
+//! Records below any high watermark never change. This also checks idempotence: no batch exists
+//! twice, and the batches of each producer are in order without gaps.
 //!
 //! If all records of a producer were deleted, brokers may forget it. A replica that is created
 //! afterwards has none of its records, and accepts any batch as the first one, like Kafka.
@@ -66,7 +66,7 @@ impl Committed {
             }
             if known.base < high_watermark {
                 let what = format!("{tp} on {}: {own:?} where {known:?} is committed", seen.id);
-                return violated("R4: committed records never change", what);
+                return violated("committed records never change", what);
             }
             break;
         }
@@ -119,7 +119,7 @@ impl CommittedLog {
         }
         if (batch.sequence != next || batch.producer_epoch < epoch) && end > start {
             let what = format!("{tp}: {batch:?}, the next sequence of epoch {epoch} is {next}");
-            return violated("A7, A9: each batch is in the log once and in order", what);
+            return violated("each batch is in the log once and in order", what);
         }
         let next = batch.sequence + batch.count;
         self.producers.insert(batch.producer, (batch.producer_epoch, next, batch.next));

@@ -1,4 +1,4 @@
-//! B1: a committed offset is a register. Members never commit less than the offset that they
+//! A committed offset is a register. Members never commit less than the offset that they
 //! fetched. Acknowledged values therefore never go back: neither in later acknowledgements, nor in
 //! the state and the responses of the current coordinator.
 
@@ -10,7 +10,7 @@ use varve_server::coordinator::groups::partition_of;
 use super::{CheckResult, violated};
 use crate::process::CoordinatorView;
 
-const NAME: &str = "B1: committed offsets never decrease";
+const NAME: &str = "committed offsets never decrease";
 
 /// The acknowledged offset of each partition.
 pub(super) type Floor = BTreeMap<i32, i64>;

@@ -181,7 +181,7 @@ impl Compaction {
         let is_whole = |pair: &[BatchMark]| pair[0].next == pair[1].base;
         if !batches.windows(2).all(is_whole) {
             let what = format!("{tp} on {id}: {batches:?}");
-            return Err(Violation { invariant: "R11: a log has no gaps", what });
+            return Err(Violation { invariant: "a log has no gaps", what });
         }
         Ok(batches)
     }
@@ -289,7 +289,7 @@ fn check_rewritten(
 
 fn keyed_records(batch: &RecordBatch) -> Result<Vec<KeyedRecord>, Violation> {
     let unreadable = |error: &dyn std::fmt::Display| Violation {
-        invariant: "R11: a log returns the records that were written",
+        invariant: "a log returns the records that were written",
         what: format!("{:?}: {error}", batch.header()),
     };
     if batch.header().record_count == 0 {
@@ -307,5 +307,5 @@ fn keyed_records(batch: &RecordBatch) -> Result<Vec<KeyedRecord>, Violation> {
 
 fn unreadable(tp: TopicIdPartition, id: BrokerId, error: &str) -> Violation {
     let what = format!("{tp} on {id}: {error}");
-    Violation { invariant: "R11: a log returns the records that were written", what }
+    Violation { invariant: "a log returns the records that were written", what }
 }

@@ -1,4 +1,4 @@
-//! R11: after a crash, a log has everything that the replica ever reported as durable, without
+//! After a crash, a log has everything that the replica ever reported as durable, without
 //! gaps.
 
 use super::replica_log::{BatchMark, Changed};
@@ -22,7 +22,7 @@ pub(super) fn check(
                 "{tp} on {id}: durable end {}, {batch:?} is {found:?} after the crash",
                 before.durable
             );
-            return violated("R11: durable records survive a crash", what);
+            return violated("durable records survive a crash", what);
         }
     }
     let end = batches.last().map_or(0, |batch| batch.next);

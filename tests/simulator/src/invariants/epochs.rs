@@ -1,4 +1,4 @@
-//! R9: the epoch cache matches the epochs of the batches. It may also have epochs without records.
+//! The epoch cache matches the epochs of the batches. It may also have epochs without records.
 //! Epochs and offsets both increase (KIP-101, KIP-279).
 
 use super::replica_log::{BatchMark, Changed};
@@ -13,7 +13,7 @@ pub(super) fn check(
     let rises = |pair: &[(_, _)]| pair[0] < pair[1] && pair[0].1 < pair[1].1;
     if !view.epochs.windows(2).all(rises) {
         let what = format!("{} on {}: {:?}", changed.tp, changed.id, view.epochs);
-        return violated("R9: leader epochs increase", what);
+        return violated("leader epochs increase", what);
     }
     let log_start = view.log.0.0;
     // A replica that copies a compacted log does not know the epochs of removed batches.
@@ -28,7 +28,7 @@ pub(super) fn check(
                 "{} on {}: {batch:?}, the cache has {epoch:?}: {:?}",
                 changed.tp, changed.id, view.epochs
             );
-            return violated("R9: the epoch cache matches the batches", what);
+            return violated("the epoch cache matches the batches", what);
         }
     }
     Ok(())

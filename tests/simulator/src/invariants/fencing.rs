@@ -1,4 +1,4 @@
-//! B2: a commit of an old generation is rejected (KIP-62, KAFKA-20066). No commit is acknowledged
+//! A commit of an old generation is rejected (KIP-62, KAFKA-20066). No commit is acknowledged
 //! if a newer generation was complete when it was requested.
 
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ impl Fencing {
     pub(super) fn on_acknowledged(&self, generation: i32, complete: i32) -> CheckResult {
         if generation < complete {
             let what = format!("generation {generation}, when {complete} was complete");
-            return violated("B2: commits of an old generation are refused", what);
+            return violated("commits of an old generation are rejected", what);
         }
         Ok(())
     }

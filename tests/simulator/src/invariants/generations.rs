@@ -1,4 +1,4 @@
-//! B3: each generation exists only once. It has one leader and one set of members, and no partition
+//! Each generation exists only once. It has one leader and one set of members, and no partition
 //! is assigned to two members.
 
 use std::collections::BTreeMap;
@@ -22,20 +22,20 @@ pub(super) struct Generations {
 
 impl Generations {
     /// A member receives its generation.
-    pub(super) fn on_joined(&mut self, group: &str, answer: &JoinGroupResponse) -> CheckResult {
-        let known = self.known.entry((group.to_owned(), answer.generation_id)).or_default();
+    pub(super) fn on_joined(&mut self, group: &str, response: &JoinGroupResponse) -> CheckResult {
+        let known = self.known.entry((group.to_owned(), response.generation_id)).or_default();
         if known.leader.is_empty() {
-            known.leader.clone_from(&answer.leader);
+            known.leader.clone_from(&response.leader);
         }
         let mut members: Vec<_> =
-            answer.members.iter().map(|member| member.member_id.clone()).collect();
+            response.members.iter().map(|member| member.member_id.clone()).collect();
         members.sort_unstable();
         if known.members.is_empty() {
             known.members.clone_from(&members);
         }
-        if known.leader != answer.leader || (!members.is_empty() && known.members != members) {
-            let what = format!("{group}: {known:?}, then {answer:?}");
-            return violated("B3: each generation is assigned once", what);
+        if known.leader != response.leader || (!members.is_empty() && known.members != members) {
+            let what = format!("{group}: {known:?}, then {response:?}");
+            return violated("each generation is assigned once", what);
         }
         Ok(())
     }
@@ -53,7 +53,7 @@ impl Generations {
             if owner != member {
                 let what =
                     format!("{group}, {generation}: {owner} and {member} both own {partition}");
-                return violated("B3: a partition has one owner", what);
+                return violated("a partition has one owner", what);
             }
         }
         Ok(())

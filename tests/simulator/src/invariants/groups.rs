@@ -34,7 +34,7 @@ pub struct Groups {
 impl Groups {
     /// A member of a group sends a request to its coordinator.
     #[must_use]
-    pub fn on_asked(&self, group: &str, tp: TopicIdPartition, was_fenced: bool) -> Asked {
+    pub fn on_group_request(&self, group: &str, tp: TopicIdPartition, was_fenced: bool) -> Asked {
         Asked { tp, floor: self.offsets.of(group), complete: self.fencing.of(group), was_fenced }
     }
 
@@ -61,17 +61,17 @@ impl Groups {
     ///
     /// # Errors
     /// The first violation.
-    pub(crate) fn on_answer(
+    pub(crate) fn on_response(
         &mut self,
         id: BrokerId,
         (request, asked): (&GroupRequest, &Asked),
-        answer: &GroupResponse,
+        response: &GroupResponse,
         (newest, coverage): (&Newest, &mut Coverage),
     ) -> CheckResult {
         let group = &request.group;
-        match (&request.kind, answer) {
-            (_, GroupResponse::Joined(answer)) if answer.error_code == 0 => {
-                self.generations.on_joined(group, answer)?;
+        match (&request.kind, response) {
+            (_, GroupResponse::Joined(response)) if response.error_code == 0 => {
+                self.generations.on_joined(group, response)?;
             }
             (_, GroupResponse::Assigned(assignment)) => {
                 coverage.hit(Branch::Assigned);

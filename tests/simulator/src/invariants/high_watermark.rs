@@ -1,4 +1,4 @@
-//! R6: a leader's high watermark advances only to an offset that every member of committed ∪
+//! A leader's high watermark advances only to an offset that every member of committed ∪
 //! pending ISR has reported as durable in this epoch, and really has. It never goes back while the
 //! process runs and is in sync. A replica that is not in sync may start again, with the batch that
 //! contains the start of the leader's log.
@@ -12,7 +12,7 @@ use super::replica_log::Replicas;
 use super::{CheckResult, Seen, violated};
 use crate::process::ReplicaView;
 
-const NAME: &str = "R6: the high watermark is durable on all in-sync replicas";
+const NAME: &str = "the high watermark is durable on all in-sync replicas";
 
 /// The run of the process and the log, the leader epoch, and the high watermark.
 type Known = ((u64, u64), LeaderEpoch, i64);
@@ -45,7 +45,7 @@ impl HighWatermarks {
             && newest.holds(tp, seen.id)
         {
             let what = format!("{tp} on {}: from {before} to {high_watermark}", seen.id);
-            return violated("R6: the high watermark never decreases", what);
+            return violated("the high watermark never decreases", what);
         }
         let (_, durable, end) = view.log;
         if positions.durable_end > durable

@@ -1,4 +1,4 @@
-//! R7: each leader epoch has only one leader. R3: the leader is in its own ISR.
+//! Each leader epoch has only one leader. The leader is in its own ISR.
 
 use std::collections::BTreeMap;
 
@@ -30,11 +30,11 @@ impl Leaders {
         // it wrote but did not sync are lost (KIP-320).
         if known != own {
             let what = format!("{tp}, epoch {epoch}: {known:?} and {own:?}");
-            return violated("R7: there is one leader per epoch", what);
+            return violated("there is one leader per epoch", what);
         }
         if !view.isr.as_ref().is_some_and(|isr| isr.members().contains(&seen.id)) {
             let what = format!("{tp}: {} leads with {:?}", seen.id, view.isr);
-            return violated("R3: the leader is in sync", what);
+            return violated("the leader is in sync", what);
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! A18, A13: the log start of an in-sync replica never goes back, and is committed. There are two
+//! The log start of an in-sync replica never goes back, and is committed. There are two
 //! exceptions. After a crash, it may go back if retention had moved it, because retention saves the
 //! new start only later. A replica that is copied again may start with the batch that contains the
 //! leader's log start. Records that DeleteRecords has deleted stay deleted under every later leader
@@ -58,13 +58,13 @@ impl LogStarts {
         let is_retained = run != seen.run && rules.has_retained(tp);
         if now < before && !is_retained && newest.holds(tp, seen.id) {
             let what = format!("{tp} on {}: from {before} to {now}", seen.id);
-            return violated("A18: the log start never decreases", what);
+            return violated("the log start never decreases", what);
         }
         let (deleted, epoch) = self.deleted.get(&tp).copied().unwrap_or_default();
         let leads = view.role.name == ReplicaRole::Leader && view.role.leader_epoch >= epoch;
         if leads && now < deleted {
             let what = format!("{tp} on {}: starts at {now}, deleted up to {deleted}", seen.id);
-            return violated("A18: deleted records do not reappear", what);
+            return violated("deleted records do not reappear", what);
         }
         if leads && deleted > 0 && view.role.leader_epoch > epoch {
             coverage.hit(Branch::LedAfterDeletion);
@@ -74,7 +74,7 @@ impl LogStarts {
         }
         if now > view.positions.high_watermark.0 {
             let what = format!("{tp} on {}: {now}, {:?}", seen.id, view.positions);
-            return violated("A13: log start <= high watermark", what);
+            return violated("log start <= high watermark", what);
         }
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! The partitions in the newest metadata: R3 (the leader is in the ISR), R7 (epochs increase), R8
-//! (each change has its own partition epoch, KIP-497), and R10 (a broker that restarts leaves every
+//! The partitions in the newest metadata: the leader is in the ISR, epochs increase,
+//! each change has its own partition epoch (KIP-497), and a broker that restarts leaves every
 //! ISR unless it has the only replica, KIP-903).
 
 use std::sync::Arc;
@@ -17,7 +17,6 @@ use crate::process::ReplicaView;
 pub struct Newest {
     /// The index of the last entry that it contains.
     pub index: u64,
-    /// The metadata.
     pub image: Arc<MetadataImage>,
 }
 
@@ -106,7 +105,7 @@ fn check(
         return violated("the ISR is a subset of the replicas", format!("{tp}: {now:?}"));
     }
     if now.leader.is_some_and(|leader| !now.isr.contains(&leader)) {
-        return violated("R3: the leader is in sync", format!("{tp}: {now:?}"));
+        return violated("the leader is in sync", format!("{tp}: {now:?}"));
     }
     let Some(before) = before else { return Ok(()) };
     match (before.is_reassigning(), now.is_reassigning()) {
@@ -119,15 +118,12 @@ fn check(
         || before.partition_epoch > now.partition_epoch
         || (has_changed && before.partition_epoch == now.partition_epoch)
     {
-        return violated(
-            "R8: each change increases the epoch",
-            format!("{tp}: {before:?}, {now:?}"),
-        );
+        return violated("each change increases the epoch", format!("{tp}: {before:?}, {now:?}"));
     }
     if before.leader != now.leader {
         if before.leader_epoch == now.leader_epoch {
             let what = format!("{tp}: {before:?}, {now:?}");
-            return violated("R7: there is one leader per epoch", what);
+            return violated("there is one leader per epoch", what);
         }
         coverage.hit(match now.leader {
             Some(_) => Branch::LeaderMoved,
@@ -154,7 +150,7 @@ fn check_restarts(
         let (Some(before), Some(now)) = (old.broker(*id), new.broker(*id)) else { continue };
         if before.incarnation != now.incarnation {
             let what = format!("{tp}: broker {id} has just registered again; {partition:?}");
-            return violated("R10: a restarted broker is not in sync", what);
+            return violated("a restarted broker is not in sync", what);
         }
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! A3, A4, A5, A7, A9 for the individual records of a client crate producer. Each committed record
+//! Checks the individual records of a client crate producer. Each committed record
 //! was sent, and was not reported as unwritten. It exists once, in the order in which the producer
 //! accepted it, and at the reported offset. The producer may resend its batches with other sequence
 //! numbers, so those numbers do not identify records.
@@ -54,7 +54,7 @@ impl Records {
             Some(at) if *at == offset || offset < 0 => Ok(()),
             at => {
                 let what = format!("record {record} is reported at {offset}, but it is at {at:?}");
-                violated("A1, A5: a record is at the offset that its producer reports", what)
+                violated("a record is at the offset that its producer reports", what)
             }
         }
     }
@@ -83,12 +83,12 @@ impl Records {
         }
         let name = (tp, batch.producer, batch.producer_epoch, batch.sequence, batch.crc);
         let Some(records) = self.sent.get(&name) else {
-            return violated("A3: every committed record was sent", format!("{tp}: {batch:?}"));
+            return violated("every committed record was sent", format!("{tp}: {batch:?}"));
         };
         for (record, offset) in records.iter().zip(batch.base..) {
             if let Some(at) = self.committed.get(record).filter(|at| **at >= start) {
                 let what = format!("{tp}: record {record} at {at} and at {offset}");
-                return violated("A7: a record is in the log once", what);
+                return violated("a record is in the log once", what);
             }
             if self.unwritten.contains(record) {
                 return aborted(*record, offset);
@@ -99,7 +99,7 @@ impl Records {
                 && end > start
             {
                 let what = format!("{tp}: record {record} at {offset}, after {last}");
-                return violated("A9: records are in their producer's order", what);
+                return violated("records are in their producer's order", what);
             }
             self.committed.insert(*record, offset);
         }
@@ -109,5 +109,5 @@ impl Records {
 
 fn aborted(record: u64, offset: i64) -> CheckResult {
     let what = format!("record {record}, reported as not written, is at {offset}");
-    violated("A4: a record that is reported as not written never appears", what)
+    violated("a record that is reported as not written never appears", what)
 }

@@ -21,7 +21,6 @@ pub struct BatchMark {
     pub next: i64,
     /// The epoch of the leader that wrote the batch.
     pub epoch: i32,
-    /// The CRC.
     pub crc: u32,
     /// The id of the producer.
     pub producer: i64,
@@ -87,7 +86,6 @@ pub(super) type Records<'a> = &'a dyn Fn(&TopicIdPartition, Offset) -> (Bytes, b
 /// The batches that any replica of a partition ever had, by leader epoch and base offset.
 type Written = BTreeMap<(i32, i64), BatchMark>;
 
-/// All replicas.
 #[derive(Debug, Default)]
 pub struct Replicas {
     logs: BTreeMap<(TopicIdPartition, BrokerId), ReplicaLog>,

@@ -17,7 +17,6 @@ pub struct Seen {
     pub run: u64,
     /// Its wall clock.
     pub wall_ms: i64,
-    /// Its metadata.
     pub metadata: MetadataView,
     /// The images whose settings its logs may have.
     pub in_effect: Vec<Arc<MetadataImage>>,

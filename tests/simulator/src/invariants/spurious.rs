@@ -1,4 +1,4 @@
-//! C4: a leader recognizes a duplicate of any of the last five batches of a producer, and never
+//! A leader recognizes a duplicate of any of the last five batches of a producer, and never
 //! treats it as out of order (KIP-98, KAFKA-5494). Deleted batches may be forgotten.
 
 use varve_protocol::vocabulary::BrokerId;
@@ -19,8 +19,8 @@ pub(crate) fn check(
     let is_own = |batch: &&BatchMark| batch.producer == producer && batch.next > log.start;
     let own = log.batches.iter().rev().filter(is_own);
     if let Some(batch) = own.take(WINDOW).find(|batch| batch.crc == crc) {
-        let what = format!("{tp} on {id}: {batch:?} is refused as out of order");
-        return violated("C4: only a sequence gap causes OUT_OF_ORDER_SEQUENCE_NUMBER", what);
+        let what = format!("{tp} on {id}: {batch:?} is rejected as out of order");
+        return violated("only a sequence gap causes OUT_OF_ORDER_SEQUENCE_NUMBER", what);
     }
     Ok(())
 }

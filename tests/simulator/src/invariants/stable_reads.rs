@@ -1,4 +1,4 @@
-//! A12: every record that a consumer reads is committed and does not change, even if a deposed
+//! Every record that a consumer reads is committed and does not change, even if a deposed
 //! leader responds. A batch of a compacted log may have fewer records.
 
 use bytes::Bytes;
@@ -18,7 +18,7 @@ pub(crate) fn check(
     records: Bytes,
     committed: &Committed,
 ) -> Result<Option<i64>, Violation> {
-    let wrong = |what: String| Violation { invariant: "A12: reads are stable", what };
+    let wrong = |what: String| Violation { invariant: "reads are stable", what };
     let known = committed.of(tp);
     let mut next = None;
     for batch in Batches::new(records) {

@@ -9,13 +9,14 @@ use super::{CheckResult, Seen, violated};
 #[derive(Debug, Default)]
 pub(super) struct StateMachine {
     hashes: BTreeMap<u64, (u64, BrokerId)>,
-    shown: BTreeMap<BrokerId, (u64, u64)>,
+    checked: BTreeMap<BrokerId, (u64, u64)>,
 }
 
 impl StateMachine {
     pub(super) fn on_image(&mut self, seen: &Seen) -> CheckResult {
         let index = seen.metadata.status.applied;
-        if self.shown.insert(seen.id, (seen.run, index)) == Some((seen.run, index)) || index == 0 {
+        if self.checked.insert(seen.id, (seen.run, index)) == Some((seen.run, index)) || index == 0
+        {
             return Ok(());
         }
         let hash = seen.metadata.image.hash();

@@ -1,4 +1,4 @@
-//! R1, R2 (StrongIsr and WeakIsr in the TLA+ model): every committed record is durable on every
+//! StrongIsr and WeakIsr in the TLA+ model: every committed record is durable on every
 //! member of the last committed ISR, because any of them may be elected. The same holds for eligible
 //! replicas (KIP-966), unless their disk is damaged and they are in doubt.
 
@@ -36,10 +36,7 @@ pub(super) fn check(
                     known.len(),
                     committed.end(tp)
                 );
-                return violated(
-                    "R1: in-sync and eligible replicas have all committed records",
-                    what,
-                );
+                return violated("in-sync and eligible replicas have all committed records", what);
             }
         }
     }

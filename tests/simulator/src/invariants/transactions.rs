@@ -1,6 +1,6 @@
-//! T1: a transaction is visible as a whole or not at all, with its records and offsets (KIP-98).
-//! T2: a `read_committed` consumer reads each committed record once and in order, and no record of
-//! an open or aborted transaction. T3: a producer that was replaced writes nothing more.
+//! A transaction is visible as a whole or not at all, with its records and offsets (KIP-98).
+//! A `read_committed` consumer reads each committed record once and in order, and no record of
+//! an open or aborted transaction. A producer that was replaced writes nothing more.
 //!
 //! Producers number their transactions, and the records of each transaction. The offset that a
 //! transaction commits for a group is its number.
@@ -12,9 +12,9 @@ use varve_server::coordinator::transactions::ProducerIdentity;
 
 use super::{CheckResult, Committed, violated};
 
-const WHOLE: &str = "T1: a transaction is visible as a whole or not at all";
-const READ: &str = "T2: read_committed returns each committed record once and in order";
-const DECIDED: &str = "T2: only committed transactions are visible";
+const WHOLE: &str = "a transaction is visible as a whole or not at all";
+const READ: &str = "read_committed returns each committed record once and in order";
+const DECIDED: &str = "only committed transactions are visible";
 
 /// A record: the number of its transaction, and its own number in it.
 pub type TransactionalRecord = (u64, u64);
@@ -106,7 +106,7 @@ impl Transactions {
     ) -> CheckResult {
         if !self.identities.insert(identity) && is_new {
             let what = format!("{identity:?} is assigned to another producer");
-            return violated("T3: each producer has its own epoch", what);
+            return violated("each producer has its own epoch", what);
         }
         self.fences.push(Fence { identity, ends });
         Ok(())
@@ -169,11 +169,11 @@ impl Transactions {
     /// The first violation.
     pub fn check_all(
         &self,
-        tips: &[TopicIdPartition],
+        tps: &[TopicIdPartition],
         offsets: &BTreeMap<(usize, i32), i64>,
         committed: &Committed,
     ) -> CheckResult {
-        for (partition, tp) in tips.iter().enumerate() {
+        for (partition, tp) in tps.iter().enumerate() {
             let (read, end) = (self.positions.get(&partition), committed.end(*tp));
             if read.copied().unwrap_or(0) < end {
                 let what = format!("partition {partition} is read up to {read:?}, not to {end}");
@@ -250,7 +250,7 @@ impl Transactions {
                 });
                 if let Some(batch) = fenced {
                     let what = format!("{tp}: {batch:?}, when epoch {epoch} was assigned at {end}");
-                    return violated("T3: a replaced producer writes nothing more", what);
+                    return violated("a replaced producer writes nothing more", what);
                 }
             }
         }

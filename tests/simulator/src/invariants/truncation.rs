@@ -1,4 +1,4 @@
-//! R5: exposed records are never truncated. Records that contradict them may be. So may those of a
+//! Exposed records are never truncated. Records that contradict them may be. So may those of a
 //! replica that is not in sync and follows a deposed leader, because the records that the new
 //! leader commits do not need to exist there.
 
@@ -29,7 +29,7 @@ pub(super) fn check(
             .is_ok_and(|at| known[at] == *batch)
         {
             let what = format!("{} on {}: {batch:?}", changed.tp, changed.id);
-            return violated("R5: committed records are never truncated", what);
+            return violated("committed records are never truncated", what);
         }
     }
     Ok(())

@@ -3,7 +3,6 @@
 /// A violation of an invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The invariant.
     pub invariant: &'static str,
     /// What was observed.
     pub what: String,

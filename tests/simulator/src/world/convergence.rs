@@ -86,7 +86,7 @@ impl World {
 
     /// Returns what is still wrong.
     fn why_not_converged(&mut self) -> Option<String> {
-        let tps = self.clients.all_tips();
+        let tps = self.clients.all_partitions();
         if self.clients.tps().is_empty() {
             return Some("the topic does not exist".to_owned());
         }
@@ -116,8 +116,8 @@ impl World {
             return Some(what);
         }
         self.members.stop();
-        if self.clients.has_unanswered() || !self.applications.is_idle() {
-            return Some("batches are not answered".to_owned());
+        if self.clients.has_open_batches() || !self.applications.is_idle() {
+            return Some("batches have no response".to_owned());
         }
         if !self.transactions.is_idle() {
             return Some("producers have not finished their transactions".to_owned());
@@ -196,7 +196,7 @@ impl World {
 
     /// Checks that all replicas have the same bytes.
     fn compare_replicas(&self) -> Option<String> {
-        for tp in self.clients.all_tips() {
+        for tp in self.clients.all_partitions() {
             if self.invariants.compaction.is_compacted(tp) {
                 // Each replica compacts by itself. The invariants compare the contents before
                 // compaction.

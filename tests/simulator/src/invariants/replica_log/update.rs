@@ -91,7 +91,7 @@ impl Replicas {
         log.is_stale = log.has_unknown_end;
         if log.end() != end.0 && start != end && !log.has_unknown_end {
             let what = format!("{tp} on {}: ends at {end}, its batches at {}", seen.id, log.end());
-            return Err(Violation { invariant: "R11: a log has no gaps", what });
+            return Err(Violation { invariant: "a log has no gaps", what });
         }
         (log.start, log.size_bytes) = (start.0, view.size_bytes);
         log.durable = log.durable.max(durable.0.min(log.end()));
@@ -157,7 +157,7 @@ fn deleted(
     // An empty log may start inside a batch. The replica then receives the whole batch.
     if !actual.is_empty() && batches.last().map(|last| last.next) != Some(first) {
         let what = format!("{tp}: a log begins at {first}, committed is {}", committed.end(tp));
-        return Err(Violation { invariant: "A18: only what is committed is deleted", what });
+        return Err(Violation { invariant: "only what is committed is deleted", what });
     }
     batches.extend(actual);
     Ok(batches)
@@ -173,7 +173,7 @@ fn marks(records: Bytes) -> Result<Vec<BatchMark>, Violation> {
     let mut marks = Vec::new();
     for batch in Batches::new(records) {
         let batch = batch.map_err(|error| Violation {
-            invariant: "R11: a log returns the records that were written",
+            invariant: "a log returns the records that were written",
             what: error.to_string(),
         })?;
         marks.push(mark(batch.header()));

@@ -4,7 +4,7 @@
 //! ```text
 //! cluster at rest ─► Filling ─► Full ─► Freeing ─► Resuming ─► rest again
 //!                    topics     writes   one remedy    writes
-//!                    written    refused  of three   taken
+//!                    written    rejected of three      accepted
 //! ```
 //!
 //! The disks keep the size at which they were full until leaders accept writes again.
@@ -42,8 +42,8 @@ pub(crate) struct FullDisks {
 
     /// Partitions whose leader accepted a write in this stage, or rejected it because of low disk
     /// space.
-    taken: BTreeSet<TopicIdPartition>,
-    refused: BTreeSet<TopicIdPartition>,
+    accepted: BTreeSet<TopicIdPartition>,
+    rejected: BTreeSet<TopicIdPartition>,
 }
 
 impl FullDisks {

@@ -23,17 +23,17 @@ pub(crate) struct Administrator {
     /// The producer IDs that brokers have assigned.
     producer_ids: BTreeSet<i64>,
     /// The partitions that store the groups.
-    pub(crate) group_tips: Vec<TopicIdPartition>,
+    pub(crate) group_partitions: Vec<TopicIdPartition>,
     /// The partitions that transactional producers write to.
-    pub(crate) transaction_tips: Vec<TopicIdPartition>,
+    pub(crate) transaction_partitions: Vec<TopicIdPartition>,
     /// The partitions that store the state of transactions.
-    pub(crate) coordinator_tips: Vec<TopicIdPartition>,
+    pub(crate) coordinator_partitions: Vec<TopicIdPartition>,
     /// A reassignment that will be undone at once.
     undo: Option<(TopicIdPartition, Vec<i32>)>,
 }
 
 /// The partition, among these, that stores a group or a transactional ID.
-pub(crate) fn partition_for(tips: &[TopicIdPartition], id: &str) -> TopicIdPartition {
-    let count = i32::try_from(tips.len()).expect("partitions are few");
-    tips[usize::try_from(partition_of(id, count)).expect("it is not negative")]
+pub(crate) fn partition_for(tps: &[TopicIdPartition], id: &str) -> TopicIdPartition {
+    let count = i32::try_from(tps.len()).expect("partitions are few");
+    tps[usize::try_from(partition_of(id, count)).expect("it is not negative")]
 }

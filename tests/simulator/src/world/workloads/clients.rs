@@ -27,7 +27,7 @@ pub(crate) enum ClientEvent {
     /// A request arrives at a machine.
     Arrive { machine: usize, number: u64 },
     /// The response arrives, or `None` if there is none.
-    Answer { number: u64, result: Option<Result<Offset, ErrorCode>> },
+    Response { number: u64, result: Option<Result<Offset, ErrorCode>> },
     /// An event of the applications.
     Application(ApplicationEvent),
     /// A reader reads.
@@ -43,12 +43,12 @@ pub(crate) enum ClientEvent {
     /// A member of a group acts.
     Act(usize),
     /// A request of a member arrives at a machine.
-    Ask { machine: usize, number: u64 },
+    GroupRequest { machine: usize, number: u64 },
 
     /// An event of the transactional producers.
     Transaction(TransactionEvent),
     /// The response arrives, or `None` if there is none.
-    GroupResponse { number: u64, answer: Option<GroupResponse> },
+    GroupResponse { number: u64, response: Option<GroupResponse> },
 }
 
 /// A batch that is not acknowledged yet, or that follows such a batch.
@@ -136,11 +136,14 @@ impl Clients {
 
     /// The partitions that producers write to, that of the compacted topic, and those of groups and
     /// transactions.
-    pub(crate) fn all_tips(&self) -> Vec<TopicIdPartition> {
+    pub(crate) fn all_partitions(&self) -> Vec<TopicIdPartition> {
         let administrator = &self.administrator;
-        let of_transactions =
-            administrator.transaction_tips.iter().chain(&administrator.coordinator_tips);
-        let others = self.keyed.iter().chain(&administrator.group_tips).chain(of_transactions);
+        let of_transactions = administrator
+            .transaction_partitions
+            .iter()
+            .chain(&administrator.coordinator_partitions);
+        let others =
+            self.keyed.iter().chain(&administrator.group_partitions).chain(of_transactions);
         self.tps.iter().chain(others).copied().collect()
     }
 
@@ -163,7 +166,7 @@ impl Clients {
         self.tps.get(index).copied().or(self.keyed).expect("the index is below the count")
     }
 
-    pub(crate) fn learn_tips(&mut self, tps: Vec<TopicIdPartition>) {
+    pub(crate) fn learn_partitions(&mut self, tps: Vec<TopicIdPartition>) {
         self.tps = tps;
     }
 
@@ -190,7 +193,7 @@ impl Clients {
         self.is_stopped
     }
 
-    pub(crate) fn has_unanswered(&self) -> bool {
+    pub(crate) fn has_open_batches(&self) -> bool {
         self.windows.iter().flatten().any(|window| !window.open.is_empty())
     }
 }

@@ -131,13 +131,13 @@ impl Members {
 }
 
 impl Member {
-    fn on_joined(&mut self, answer: JoinGroupResponse) {
-        let is_leader = answer.leader == answer.member_id;
-        self.id = answer.member_id;
+    fn on_joined(&mut self, response: JoinGroupResponse) {
+        let is_leader = response.leader == response.member_id;
+        self.id = response.member_id;
         // The first response only assigns the member ID.
-        if answer.error_code == 0 {
-            self.generation = answer.generation_id;
-            let members = answer.members.into_iter().map(|member| member.member_id);
+        if response.error_code == 0 {
+            self.generation = response.generation_id;
+            let members = response.members.into_iter().map(|member| member.member_id);
             let mut members: Vec<_> = members.filter(|_| is_leader).collect();
             members.sort_unstable();
             self.state = MemberState::Joined(members);

@@ -41,7 +41,7 @@ pub(crate) enum TransactionEvent {
     /// A request arrives at a machine.
     Arrive { machine: usize, number: u64 },
     /// The response arrives, or `None` if there is none.
-    Answer { number: u64, answer: Option<TransactionResponse> },
+    Response { number: u64, response: Option<TransactionResponse> },
     /// The committed offsets of the groups are read.
     Read,
 }

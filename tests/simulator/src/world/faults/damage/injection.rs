@@ -159,7 +159,7 @@ impl World {
         if damaged.len() >= self.profile.damaged_disks_max {
             return damaged[self.random.index(damaged.len())];
         }
-        let tps = self.clients.all_tips();
+        let tps = self.clients.all_partitions();
         let tp = tps.get(self.random.index(2 * tps.len() + 1));
         let leader = tp.and_then(|tp| self.invariants.newest.image.partition(tp)?.leader);
         leader.map_or_else(|| self.random.index(self.machines.len()), index_of)

@@ -40,7 +40,7 @@ impl World {
             return;
         }
         let invariants = &self.invariants;
-        for tp in self.clients.all_tips() {
+        for tp in self.clients.all_partitions() {
             let is_moving =
                 invariants.newest.image.partition(&tp).is_none_or(|it| it.is_reassigning());
             let may_expire = invariants.compaction.is_compacted(tp)

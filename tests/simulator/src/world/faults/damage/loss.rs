@@ -38,7 +38,7 @@ impl World {
         };
         let is_exposed = self.is_beyond_promise()
             && (self.is_quorum_exposed()
-                || self.clients.all_tips().iter().any(has_no_intact_candidate));
+                || self.clients.all_partitions().iter().any(has_no_intact_candidate));
         self.damages.is_exposed |= is_exposed;
     }
 
@@ -125,7 +125,7 @@ impl World {
         let Some(aftermath) = &self.damages.aftermath else { return Ok(false) };
         if self.now_us >= aftermath.until_us {
             if !aftermath.has_lost_metadata {
-                self.clients.all_tips().iter().try_for_each(|tp| self.compare_in_sync(tp))?;
+                self.clients.all_partitions().iter().try_for_each(|tp| self.compare_in_sync(tp))?;
             }
             self.check_last_copies()?;
             return Ok(true);

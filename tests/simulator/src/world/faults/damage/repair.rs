@@ -61,7 +61,7 @@ impl World {
         if metadata.published < self.invariants.newest.index || metadata.status.is_catching_up {
             return Some(format!("its metadata is behind: {:?}", metadata.status));
         }
-        let tps = self.clients.all_tips();
+        let tps = self.clients.all_partitions();
         tps.iter().find_map(|tp| self.why_incomplete((machine.id, broker), tp))
     }
 

@@ -41,12 +41,12 @@ impl World {
             Stage::Before | Stage::After => return Ok(true),
             _ if !all_serve => None,
             Stage::Filling => self.write_bulk().then_some(Stage::Full),
-            Stage::Full => self.are_writes_refused().then(|| {
+            Stage::Full => self.are_writes_rejected().then(|| {
                 let remedies = [Remedy::DeleteTopic, Remedy::DeleteRecords, Remedy::LowerRetention];
                 Stage::Freeing(remedies[self.random.index(remedies.len())])
             }),
             Stage::Freeing(remedy) => self.free_space(remedy).then_some(Stage::Resuming),
-            Stage::Resuming => self.are_writes_taken().then_some(Stage::After),
+            Stage::Resuming => self.are_writes_accepted().then_some(Stage::After),
         };
         let Some(next) = next else {
             if self.now_us > self.full_disks.since_us + STAGE_US_MAX {
@@ -120,17 +120,17 @@ impl World {
     }
 
     /// Whether every leader rejects records, even those that would fit into its current file.
-    fn are_writes_refused(&mut self) -> bool {
+    fn are_writes_rejected(&mut self) -> bool {
         // Other programs use the space that checkpoints and closed segments free in the meantime.
         for machine in &self.machines {
             machine.disk.set_capacity(Some(machine.disk.bytes_used()));
         }
-        let refuses = |machine: &Machine| machine.disk.space_guard().refuses(AppendOrigin::Leader);
-        if !self.machines.iter().all(refuses) {
+        let rejects = |machine: &Machine| machine.disk.space_guard().refuses(AppendOrigin::Leader);
+        if !self.machines.iter().all(rejects) {
             return false;
         }
         let tps = self.partitions_of(RESUMED_TOPIC);
-        if tps.iter().all(|tp| self.full_disks.refused.contains(tp)) {
+        if tps.iter().all(|tp| self.full_disks.rejected.contains(tp)) {
             self.coverage.hit(Branch::SpaceLow);
             return true;
         }
@@ -173,9 +173,9 @@ impl World {
         false
     }
 
-    fn are_writes_taken(&mut self) -> bool {
+    fn are_writes_accepted(&mut self) -> bool {
         let tps = self.partitions_of(RESUMED_TOPIC);
-        if tps.iter().all(|tp| self.full_disks.taken.contains(tp)) {
+        if tps.iter().all(|tp| self.full_disks.accepted.contains(tp)) {
             return true;
         }
         tps.into_iter().for_each(|tp| self.probe(tp, 1));
@@ -190,8 +190,8 @@ impl World {
         let request = self.produce_request(tp, batch, Acks::All);
         self.request(Route::to(index_of(leader)), &request, move |world, response| {
             match response.as_ref().map(produced) {
-                Some(Ok(_)) => world.full_disks.taken.insert(tp),
-                Some(Err(ErrorCode::KafkaStorageError)) => world.full_disks.refused.insert(tp),
+                Some(Ok(_)) => world.full_disks.accepted.insert(tp),
+                Some(Err(ErrorCode::KafkaStorageError)) => world.full_disks.rejected.insert(tp),
                 _ => false,
             };
             Ok(())

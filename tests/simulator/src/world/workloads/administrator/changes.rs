@@ -38,21 +38,21 @@ impl World {
         if self.clients.tps().is_empty()
             && let Some(topic) = image.topic(TOPIC)
         {
-            self.clients.learn_tips(topic.topic_id_partitions().collect());
+            self.clients.learn_partitions(topic.topic_id_partitions().collect());
         }
-        if self.clients.administrator.group_tips.is_empty()
+        if self.clients.administrator.group_partitions.is_empty()
             && let Some(topic) = image.topic(GROUP_TOPIC)
         {
-            self.clients.administrator.group_tips = topic.topic_id_partitions().collect();
+            self.clients.administrator.group_partitions = topic.topic_id_partitions().collect();
         }
         let administrator = &mut self.clients.administrator;
         let of_transactions = [
-            (TRANSACTION_TOPIC, &mut administrator.transaction_tips),
-            (TRANSACTION_STATE, &mut administrator.coordinator_tips),
+            (TRANSACTION_TOPIC, &mut administrator.transaction_partitions),
+            (TRANSACTION_STATE, &mut administrator.coordinator_partitions),
         ];
-        for (name, tips) in of_transactions {
-            if let Some(topic) = image.topic(name).filter(|_| tips.is_empty()) {
-                tips.extend(topic.topic_id_partitions());
+        for (name, tps) in of_transactions {
+            if let Some(topic) = image.topic(name).filter(|_| tps.is_empty()) {
+                tps.extend(topic.topic_id_partitions());
             }
         }
         if self.clients.keyed().is_none()
@@ -71,13 +71,14 @@ impl World {
         }
         let has_transactions = self.profile.transactions || self.profile.has_arbitrary_requests();
         let has_groups = self.profile.groups > 0 || has_transactions;
-        if has_groups && self.clients.administrator.group_tips.is_empty() {
+        if has_groups && self.clients.administrator.group_partitions.is_empty() {
             return Some(self.topic(GROUP_TOPIC, 2, internal));
         }
-        if has_transactions && self.clients.administrator.coordinator_tips.is_empty() {
+        if has_transactions && self.clients.administrator.coordinator_partitions.is_empty() {
             return Some(self.topic(TRANSACTION_STATE, 1, internal));
         }
-        if self.profile.transactions && self.clients.administrator.transaction_tips.is_empty() {
+        if self.profile.transactions && self.clients.administrator.transaction_partitions.is_empty()
+        {
             return Some(self.topic(TRANSACTION_TOPIC, PARTITIONS, &[]));
         }
         if self.profile.compacts && self.clients.keyed().is_none() {
@@ -98,7 +99,7 @@ impl World {
             return;
         }
         let is_busy = self.now_us > QUIET_US && !self.is_healed;
-        let tps = self.clients.all_tips();
+        let tps = self.clients.all_partitions();
         let tp = tps[self.random.index(tps.len())];
         if is_busy && let Some((tp, replicas)) = self.clients.administrator.undo.take() {
             self.move_replicas(tp, Some(replicas));

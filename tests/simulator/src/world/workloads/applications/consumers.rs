@@ -49,7 +49,7 @@ impl World {
         );
         let member = &mut self.applications.members[index];
         if member.consumer.is_none() {
-            let has_topic = !self.clients.administrator.group_tips.is_empty();
+            let has_topic = !self.clients.administrator.group_partitions.is_empty();
             if has_topic && !std::mem::replace(&mut member.is_building, true) {
                 self.build_consumer(index);
             }

@@ -46,7 +46,7 @@ impl World {
             ClientEvent::Produce(producer) => self.make_batch(producer),
             ClientEvent::Retry(producer, partition) => self.send_again(producer, partition),
             ClientEvent::Arrive { machine, number } => self.on_request(machine, number),
-            ClientEvent::Answer { number, result } => self.on_answer(number, result),
+            ClientEvent::Response { number, result } => self.on_response(number, result),
             ClientEvent::Application(event) => return self.on_application_event(event),
             ClientEvent::Read => self.read(),
             ClientEvent::Fuzz => self.fuzz(),
@@ -54,10 +54,12 @@ impl World {
             ClientEvent::WriteAnonymous => self.write_anonymous(),
             ClientEvent::Administer => self.administer(),
             ClientEvent::Act(member) => self.act(member),
-            ClientEvent::Ask { machine, number } => self.on_asked(machine, number),
+            ClientEvent::GroupRequest { machine, number } => self.on_group_request(machine, number),
 
             ClientEvent::Transaction(event) => return self.on_transaction_event(event),
-            ClientEvent::GroupResponse { number, answer } => self.on_group_response(number, answer),
+            ClientEvent::GroupResponse { number, response } => {
+                self.on_group_response(number, response)
+            }
         }
         Ok(())
     }
@@ -93,8 +95,8 @@ impl World {
         let is_acknowledged = false;
         let open = Open { batch, sequence, made_us: now_us, is_acknowledged, request: None };
         window.open.push_back(open);
-        let place = window.open.len() - 1;
-        self.send_batch(producer, partition, place);
+        let position = window.open.len() - 1;
+        self.send_batch(producer, partition, position);
     }
 
     /// A batch for the compacted topic, with few different keys and some tombstones. Some keys are
@@ -139,7 +141,7 @@ impl World {
         })
     }
 
-    fn send_batch(&mut self, producer: usize, partition: usize, place: usize) {
+    fn send_batch(&mut self, producer: usize, partition: usize, position: usize) {
         let tp = self.clients.target(partition);
         let known = self.clients.windows[producer][partition].leader;
         let machine = known.unwrap_or_else(|| self.look_up(tp));
@@ -147,7 +149,7 @@ impl World {
         self.clients.next_request += 1;
         let window = &mut self.clients.windows[producer][partition];
         window.leader = Some(machine);
-        let open = &mut window.open[place];
+        let open = &mut window.open[position];
         open.request = Some(number);
         let request = Request { producer, partition, sequence: open.sequence };
         self.clients.requests.insert(number, request);
@@ -166,7 +168,7 @@ impl World {
         if !(is_first && self.random.one_in(2)) {
             self.at(at_us, Event::Client(ClientEvent::Arrive { machine, number }));
         }
-        self.after(PATIENCE_US, Event::Client(ClientEvent::Answer { number, result: None }));
+        self.after(PATIENCE_US, Event::Client(ClientEvent::Response { number, result: None }));
     }
 
     /// Asks a random broker for the leader. Returns a random machine if that broker does not know
@@ -195,7 +197,7 @@ impl World {
             let at_us = world.now_us + world.random.skewed(world.profile.latency_us);
             let order = world.clients.response_order.entry((producer, machine)).or_default();
             let at_us = order.next_arrival_us(at_us);
-            world.at(at_us, Event::Client(ClientEvent::Answer { number, result }));
+            world.at(at_us, Event::Client(ClientEvent::Response { number, result }));
             Ok(())
         });
     }
@@ -229,14 +231,14 @@ impl World {
             min_insync: self.profile.min_insync,
             is_behind: !leads || changed_us.is_some_and(|changed_us| *changed_us >= sent.at_us),
         };
-        self.invariants.acknowledged.on_answer(sent, offset, known, &demand)
+        self.invariants.acknowledged.on_response(sent, offset, known, &demand)
     }
 
-    fn on_answer(&mut self, number: u64, result: Option<Result<Offset, ErrorCode>>) {
+    fn on_response(&mut self, number: u64, result: Option<Result<Offset, ErrorCode>>) {
         let Some(request) = self.clients.requests.get(&number) else { return };
         let Request { producer, partition, sequence } = *request;
         match &result {
-            None => self.coverage.hit(Branch::Unanswered),
+            None => self.coverage.hit(Branch::NoResponse),
             Some(Err(ErrorCode::NotLeaderOrFollower)) => self.coverage.hit(Branch::NotLeader),
             Some(Err(ErrorCode::NotEnoughReplicas | ErrorCode::NotEnoughReplicasAfterAppend)) => {
                 self.coverage.hit(Branch::NotEnoughReplicas)
@@ -249,15 +251,15 @@ impl World {
         self.clients.requests.remove(&number);
         self.trace.line(self.now_us, format_args!("client {producer} gets {number}: {result:?}"));
         let window = &mut self.clients.windows[producer][partition];
-        let Some(place) = window.open.iter().position(|open| open.sequence == sequence) else {
+        let Some(position) = window.open.iter().position(|open| open.sequence == sequence) else {
             return;
         };
-        if window.open[place].request != Some(number) {
+        if window.open[position].request != Some(number) {
             return;
         }
-        window.open[place].request = None;
+        window.open[position].request = None;
         if matches!(result, Some(Ok(_))) {
-            let open = &mut window.open[place];
+            let open = &mut window.open[position];
             open.is_acknowledged = true;
             window.acknowledged_made_us = window.acknowledged_made_us.max(Some(open.made_us));
             while window.open.front().is_some_and(|open| open.is_acknowledged) {
@@ -285,10 +287,10 @@ impl World {
             return;
         }
         window.is_broken = false;
-        let is_open = |place: &usize| !window.open[*place].is_acknowledged;
-        for place in (0..window.open.len()).filter(is_open).collect::<Vec<_>>() {
+        let is_open = |position: &usize| !window.open[*position].is_acknowledged;
+        for position in (0..window.open.len()).filter(is_open).collect::<Vec<_>>() {
             self.coverage.hit(Branch::Duplicate);
-            self.send_batch(producer, partition, place);
+            self.send_batch(producer, partition, position);
         }
     }
 }

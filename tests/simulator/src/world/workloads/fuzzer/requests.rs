@@ -60,7 +60,7 @@ impl World {
         let delay_us = self.random.below(2 * self.profile.faults_us / REQUESTS);
         self.after(delay_us, Event::Client(ClientEvent::Fuzz));
         // Brokers would create the internal topics with other settings.
-        if !self.clients.administrator.coordinator_tips.is_empty() {
+        if !self.clients.administrator.coordinator_partitions.is_empty() {
             let apis = if self.random.one_in(2) { FREQUENT } else { ApiKey::ALL };
             sender(apis[self.random.index(apis.len())])(self);
         }
@@ -73,8 +73,10 @@ impl World {
         let request = R::generate(("", ""), &mut values).expect("a struct has a value");
         let administrator = &self.clients.administrator;
         let tp = values.subject().and_then(|subject| match subject {
-            Subject::Group(id) => Some(partition_for(&administrator.group_tips, &id)),
-            Subject::Transaction(id) => Some(partition_for(&administrator.coordinator_tips, &id)),
+            Subject::Group(id) => Some(partition_for(&administrator.group_partitions, &id)),
+            Subject::Transaction(id) => {
+                Some(partition_for(&administrator.coordinator_partitions, &id))
+            }
             Subject::Topic(name) => {
                 let topic_id = image.topic_id(&name)?;
                 Some(TopicIdPartition { topic_id, partition: PartitionIndex(0) })

@@ -144,9 +144,10 @@ impl World {
         let (mut groups, mut transactions) = (self.members.groups(), self.transactions.ids());
         let (all_groups, all_transactions) = (groups.clone(), transactions.clone());
         let first =
-            groups.first().map(|it| (it.clone(), coordinator(&administrator.group_tips, it)));
-        groups.retain(|it| coordinator(&administrator.group_tips, it) == Some(id));
-        transactions.retain(|it| coordinator(&administrator.coordinator_tips, it) == Some(id));
+            groups.first().map(|it| (it.clone(), coordinator(&administrator.group_partitions, it)));
+        groups.retain(|it| coordinator(&administrator.group_partitions, it) == Some(id));
+        transactions
+            .retain(|it| coordinator(&administrator.coordinator_partitions, it) == Some(id));
         if let Some((key, found)) = first {
             let request =
                 FindCoordinatorRequest { coordinator_keys: vec![key], ..Default::default() };

@@ -21,7 +21,7 @@ const REBALANCE_MS: i32 = 1_500;
 
 impl World {
     /// The request with this number arrives at a broker.
-    pub(crate) fn on_asked(&mut self, machine: usize, number: u64) {
+    pub(crate) fn on_group_request(&mut self, machine: usize, number: u64) {
         let Some(request) = self.members.requests.get(&number) else { return };
         let GroupRequest { group: group_id, member: member_id, generation: generation_id, kind } =
             request.body.clone();

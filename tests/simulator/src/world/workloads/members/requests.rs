@@ -33,7 +33,7 @@ impl World {
         if member.paused_until_us > now_us
             || member.request.is_some()
             || self.members.is_stopped
-            || self.clients.administrator.group_tips.is_empty()
+            || self.clients.administrator.group_partitions.is_empty()
         {
             return;
         }
@@ -97,7 +97,7 @@ impl World {
         member.coordinator = Some(machine);
         member.request = Some(number);
         let was_fenced = self.invariants.newest.is_fenced(self.machines[machine].id);
-        let asked = self.invariants.groups.on_asked(&member.group, tp, was_fenced);
+        let asked = self.invariants.groups.on_group_request(&member.group, tp, was_fenced);
         let is_join = matches!(body.kind, GroupRequestKind::Join);
         let line = format_args!("member {index} asks {number} of {}: {body:?}", machine + 1);
         self.trace.line(self.now_us, line);
@@ -106,13 +106,16 @@ impl World {
         let at_us = self.now_us + self.random.skewed(self.profile.latency_us);
         let order = self.members.request_order.entry((index, machine)).or_default();
         let at_us = order.next_arrival_us(at_us);
-        self.at(at_us, Event::Client(ClientEvent::Ask { machine, number }));
+        self.at(at_us, Event::Client(ClientEvent::GroupRequest { machine, number }));
         let patience_us = if is_join { self.profile.join_patience_us } else { PATIENCE_US };
-        self.after(patience_us, Event::Client(ClientEvent::GroupResponse { number, answer: None }));
+        self.after(
+            patience_us,
+            Event::Client(ClientEvent::GroupResponse { number, response: None }),
+        );
     }
 
     fn group_tp(&self, group: &str) -> TopicIdPartition {
-        partition_for(&self.clients.administrator.group_tips, group)
+        partition_for(&self.clients.administrator.group_partitions, group)
     }
 
     /// Handles the response of a coordinator.
@@ -120,40 +123,41 @@ impl World {
         &mut self,
         index: usize,
         number: u64,
-        answer: Option<GroupResponse>,
+        response: Option<GroupResponse>,
     ) -> CheckResult {
         let id = self.machines[index].id;
-        self.trace.line(self.now_us, format_args!("  {id} answers member's {number}: {answer:?}"));
+        self.trace
+            .line(self.now_us, format_args!("  {id} responds to member's {number}: {response:?}"));
         self.trace.note(&[number, index as u64]);
         // A broker waits for its log longer than the member waits for the broker.
-        if matches!(answer, Some(GroupResponse::Failed(ErrorCode::CoordinatorLoadInProgress))) {
+        if matches!(response, Some(GroupResponse::Failed(ErrorCode::CoordinatorLoadInProgress))) {
             self.coverage.hit(Branch::CoordinatorLoading);
         }
         let coordinators = self.machines[index].broker.as_ref().map(|broker| broker.coordinators());
         for coordinator in coordinators.unwrap_or_default() {
             self.invariants.groups.on_coordinator(id, &coordinator, &self.invariants.newest)?;
         }
-        if let (Some(request), Some(answer)) = (self.members.requests.get(&number), &answer) {
+        if let (Some(request), Some(response)) = (self.members.requests.get(&number), &response) {
             let (body, asked) = (&request.body, &request.asked);
             let known = (&self.invariants.newest, &mut self.coverage);
-            self.invariants.groups.on_answer(id, (body, asked), answer, known)?;
+            self.invariants.groups.on_response(id, (body, asked), response, known)?;
         }
         let delay_us = self.random.skewed(self.profile.latency_us);
-        let event = ClientEvent::GroupResponse { number, answer };
+        let event = ClientEvent::GroupResponse { number, response };
         self.after(delay_us, Event::Client(event));
         Ok(())
     }
 
     /// A member receives a response, or its request times out.
-    pub(crate) fn on_group_response(&mut self, number: u64, answer: Option<GroupResponse>) {
+    pub(crate) fn on_group_response(&mut self, number: u64, response: Option<GroupResponse>) {
         let Some(request) = self.members.requests.remove(&number) else { return };
         let Request { member: index, body, made_us, .. } = request;
         let member = &mut self.members.members[index];
         member.request = None;
         let was_leaving = member.state == MemberState::Leaving;
-        match (answer, body.kind) {
+        match (response, body.kind) {
             (None, _) => member.coordinator = None,
-            (Some(GroupResponse::Joined(answer)), _) => member.on_joined(answer),
+            (Some(GroupResponse::Joined(response)), _) => member.on_joined(response),
             (Some(GroupResponse::Assigned(text)), _) => {
                 let partitions = text.split(',').filter_map(|part| part.parse().ok());
                 member.state = MemberState::Assigned(partitions.collect());

@@ -22,7 +22,7 @@ impl World {
     pub(crate) fn read(&mut self) {
         let delay_us = self.random.skewed(self.profile.read_every_us);
         self.after(delay_us, Event::Client(ClientEvent::Read));
-        let tps = self.clients.all_tips();
+        let tps = self.clients.all_partitions();
         if tps.is_empty() || !self.readers.ends.is_empty() {
             return;
         }
@@ -40,7 +40,7 @@ impl World {
     /// Reads all partitions from their start. Returns one that is not read to its end yet.
     pub(crate) fn read_everything(&mut self) -> Option<String> {
         if self.readers.ends.is_empty() {
-            let tps = self.clients.all_tips().into_iter();
+            let tps = self.clients.all_partitions().into_iter();
             self.readers.ends = tps.map(|tp| (tp, self.invariants.committed.end(tp))).collect();
             self.readers.positions.clear();
         }
@@ -70,7 +70,7 @@ impl World {
         };
         let topic =
             FetchTopic { topic_id: tp.topic_id, partitions: vec![partition], ..Default::default() };
-        let is_read_committed = self.clients.administrator.transaction_tips.contains(&tp);
+        let is_read_committed = self.clients.administrator.transaction_partitions.contains(&tp);
         let request = FetchRequest {
             isolation_level: i8::from(is_read_committed),
             topics: vec![topic],

@@ -62,7 +62,8 @@ impl World {
             }
         }
         let administrator = &self.clients.administrator;
-        for tp in administrator.transaction_tips.iter().chain(&administrator.group_tips) {
+        for tp in administrator.transaction_partitions.iter().chain(&administrator.group_partitions)
+        {
             let leader =
                 self.leader_index(tp).and_then(|leader| self.machines[leader].broker.as_ref());
             let Some(replica) = leader.and_then(|broker| broker.replica(tp)) else {
@@ -85,10 +86,10 @@ impl World {
         if !self.profile.transactions {
             return Ok(());
         }
-        let tips = self.clients.administrator.transaction_tips.clone();
+        let tps = self.clients.administrator.transaction_partitions.clone();
         let offsets = (0..self.machines.len()).flat_map(|machine| self.group_offsets(machine));
         let offsets = offsets.collect();
-        self.invariants.transactions.check_all(&tips, &offsets, &self.invariants.committed)
+        self.invariants.transactions.check_all(&tps, &offsets, &self.invariants.committed)
     }
 }
 

@@ -54,7 +54,9 @@ impl World {
                 self.on_step_arrived(machine, number);
                 Ok(())
             }
-            TransactionEvent::Answer { number, answer } => self.on_step_answered(number, answer),
+            TransactionEvent::Response { number, response } => {
+                self.on_step_response(number, response)
+            }
             TransactionEvent::Read => self.read_offsets(),
         }
     }
@@ -66,11 +68,11 @@ impl World {
     fn take_step(&mut self, index: usize) {
         let administrator = &self.clients.administrator;
         let topics = [
-            &administrator.transaction_tips,
-            &administrator.coordinator_tips,
-            &administrator.group_tips,
+            &administrator.transaction_partitions,
+            &administrator.coordinator_partitions,
+            &administrator.group_partitions,
         ];
-        if topics.iter().any(|tips| tips.is_empty()) {
+        if topics.iter().any(|tps| tps.is_empty()) {
             self.transaction_event(200_000, TransactionEvent::Act(index));
             return;
         }
@@ -122,7 +124,7 @@ impl World {
         transactions.next_transaction += 1;
         let producer = &mut transactions.producers[index];
         let group = id_name(producer.id);
-        let offsets = partition_for(&self.clients.administrator.group_tips, &group).partition;
+        let offsets = partition_for(&self.clients.administrator.group_partitions, &group).partition;
         let is_commit = self.is_healed || !self.random.one_in(4);
         let is_commit = Some(is_commit).filter(|_| !is_abandoned);
         producer.begin((number, self.now_us), offsets.0, is_commit, &mut self.random);
@@ -153,7 +155,7 @@ impl World {
             delay_us += self.random.below(2_000_000);
             self.transaction_event(delay_us, TransactionEvent::Arrive { machine, number });
         }
-        self.transaction_event(PATIENCE_US, TransactionEvent::Answer { number, answer: None });
+        self.transaction_event(PATIENCE_US, TransactionEvent::Response { number, response: None });
     }
 
     /// The request for the present step, and the partition whose leader handles it.
@@ -164,13 +166,14 @@ impl World {
         let producer = &mut self.transactions.producers[index];
         let name = id_name(producer.id);
         let step = producer.steps.front().cloned().expect("a producer acts while it has steps");
-        let (mut tp, mut batch) = (partition_for(&administrator.coordinator_tips, &name), None);
+        let (mut tp, mut batch) =
+            (partition_for(&administrator.coordinator_partitions, &name), None);
         match step {
             Step::Write { partition, count } => {
-                tp = administrator.transaction_tips[partition.unsigned_abs() as usize];
+                tp = administrator.transaction_partitions[partition.unsigned_abs() as usize];
                 batch = Some((tp, producer.batch(partition, count, (value_bytes, timestamp))));
             }
-            Step::CommitOffset { .. } => tp = partition_for(&administrator.group_tips, &name),
+            Step::CommitOffset { .. } => tp = partition_for(&administrator.group_partitions, &name),
             Step::End { is_commit: true } => {
                 let Transaction { number, records, offsets, .. } = &producer.transaction;
                 self.invariants.transactions.on_commit_requested(*number, *records, offsets);
@@ -186,14 +189,15 @@ impl World {
         &mut self,
         index: usize,
         number: u64,
-        answer: Option<TransactionResponse>,
+        response: Option<TransactionResponse>,
     ) -> CheckResult {
         let id = self.machines[index].id;
-        self.trace.line(self.now_us, format_args!("  {id} answers step {number}: {answer:?}"));
-        match (&self.transactions.request(number).body.step, answer) {
+        self.trace
+            .line(self.now_us, format_args!("  {id} responds to step {number}: {response:?}"));
+        match (&self.transactions.request(number).body.step, response) {
             (Step::Init { continues }, Some(Ok(identity))) => {
-                let tips = self.clients.administrator.transaction_tips.iter();
-                let ends = tips.map(|tp| (*tp, self.invariants.committed.end(*tp))).collect();
+                let tps = self.clients.administrator.transaction_partitions.iter();
+                let ends = tps.map(|tp| (*tp, self.invariants.committed.end(*tp))).collect();
                 self.invariants.transactions.on_initialized(identity, !continues, ends)?;
             }
             (Step::End { .. }, Some(Ok(identity))) => {
@@ -202,15 +206,15 @@ impl World {
             _ => {}
         }
         let delay_us = self.random.skewed(self.profile.latency_us);
-        self.transaction_event(delay_us, TransactionEvent::Answer { number, answer });
+        self.transaction_event(delay_us, TransactionEvent::Response { number, response });
         Ok(())
     }
 
     /// A producer receives a response, or its request times out.
-    fn on_step_answered(
+    fn on_step_response(
         &mut self,
         number: u64,
-        answer: Option<TransactionResponse>,
+        response: Option<TransactionResponse>,
     ) -> CheckResult {
         let index = self.transactions.request(number).producer;
         let producer = &mut self.transactions.producers[index];
@@ -218,8 +222,8 @@ impl World {
             return Ok(());
         }
         producer.request = None;
-        let Some(Ok(identity)) = answer else {
-            self.on_step_failed(index, answer.and_then(Result::err));
+        let Some(Ok(identity)) = response else {
+            self.on_step_failed(index, response.and_then(Result::err));
             return Ok(());
         };
         if std::mem::replace(&mut producer.identity, identity) != identity {
