@@ -201,7 +201,7 @@ fn search(arguments: &Arguments) -> ExitCode {
         println!("{}", reported(bug, search));
         missed.fetch_or(search.mean().is_none(), Ordering::Relaxed);
     });
-    seeds::search_all(&bugs, (arguments.from, rounds), threads, &observer);
+    seeds::search_all(&bugs, arguments.from, rounds, threads, &observer);
     match has_missed.load(Ordering::Relaxed) {
         true => ExitCode::FAILURE,
         false => ExitCode::SUCCESS,

@@ -135,7 +135,8 @@ pub type BugSearchObserver = Arc<dyn Fn(Bug, &BugSearch) + Send + Sync>;
 /// Searches for bugs on several threads, with one thread for each bug.
 pub fn search_all(
     bugs: &[Bug],
-    (from, rounds): (u64, u64),
+    from: u64,
+    rounds: u64,
     threads: usize,
     observer: &BugSearchObserver,
 ) {

@@ -60,7 +60,8 @@ impl Acknowledged {
         &mut self,
         sent: Sent,
         offset: Offset,
-        (committed, replicas): (&Committed, &Replicas),
+        committed: &Committed,
+        replicas: &Replicas,
         demand: &Demand<'_>,
     ) -> CheckResult {
         self.count += 1;

@@ -9,9 +9,9 @@ use varve_metadata::MetadataImage;
 use varve_protocol::vocabulary::{BrokerId, TopicId, TopicIdPartition};
 
 use super::replica_log::Records;
-use super::{CheckResult, Seen, violated};
+use super::seen::SeenReplica;
+use super::{CheckResult, violated};
 use crate::coverage::{Branch, Coverage};
-use crate::process::ReplicaView;
 
 const SETTING: &str = "write.caching";
 
@@ -52,9 +52,8 @@ impl Caching {
 
     pub(super) fn check(
         &mut self,
-        seen: &Seen,
-        tp: TopicIdPartition,
-        (view, records): (&ReplicaView, Records<'_>),
+        SeenReplica { seen, tp, view }: SeenReplica<'_>,
+        records: Records<'_>,
         coverage: &mut Coverage,
     ) -> CheckResult {
         let syncs = seen.in_effect.iter().all(|image| {

@@ -8,6 +8,7 @@
 //! invariants then use the original batch, as if the log had never been compacted.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use bytes::Bytes;
 use varve_metadata::MetadataImage;
@@ -135,10 +136,12 @@ impl Compaction {
     /// has. The log begins at `start`.
     pub(super) fn restored(
         &mut self,
-        (tp, id): (TopicIdPartition, BrokerId),
-        (start, from): (i64, i64),
+        tp: TopicIdPartition,
+        id: BrokerId,
+        Range { start, end: from }: Range<i64>,
         records: Bytes,
-        (committed, coverage): (&Committed, &mut Coverage),
+        committed: &Committed,
+        coverage: &mut Coverage,
     ) -> Result<Vec<BatchMark>, Violation> {
         self.count_committed(tp, committed);
         let mut batches: Vec<BatchMark> = Vec::new();
@@ -155,7 +158,7 @@ impl Compaction {
             for gone in gone {
                 coverage.hit(Branch::BatchCompacted);
                 is_compacted = true;
-                self.check_gone((tp, id), gone, (from, &[]))?;
+                self.check_gone(tp, id, gone, from, &[])?;
                 self.absent.entry((tp, id)).or_default().insert(gone.base);
                 batches.push(*gone);
             }
@@ -163,8 +166,8 @@ impl Compaction {
             if kept.len() != usize::try_from(written.count).expect("counts are not negative") {
                 coverage.hit(Branch::BatchRewritten);
                 is_compacted = true;
-                check_rewritten((tp, id), &batch, &written)?;
-                self.check_gone((tp, id), &written, (from, &kept))?;
+                check_rewritten(tp, id, &batch, &written)?;
+                self.check_gone(tp, id, &written, from, &kept)?;
             }
             if let Some(absent) = self.absent.get_mut(&(tp, id)) {
                 absent.remove(&written.base);
@@ -175,7 +178,7 @@ impl Compaction {
             batches.push(written);
         }
         if is_compacted {
-            self.check_deleted((tp, id), &held, next)?;
+            self.check_deleted(tp, id, &held, next)?;
         }
         self.held.insert((tp, id), held);
         let is_whole = |pair: &[BatchMark]| pair[0].next == pair[1].base;
@@ -218,7 +221,8 @@ impl Compaction {
     /// Checks that a log that ends at `end` has no deleted value without its tombstone.
     fn check_deleted(
         &self,
-        (tp, id): (TopicIdPartition, BrokerId),
+        tp: TopicIdPartition,
+        id: BrokerId,
         held: &BTreeMap<i64, KeyedRecord>,
         end: i64,
     ) -> CheckResult {
@@ -239,9 +243,11 @@ impl Compaction {
     /// Checks that every record of a batch from `from` on that the replica removed is outdated.
     fn check_gone(
         &self,
-        (tp, id): (TopicIdPartition, BrokerId),
+        tp: TopicIdPartition,
+        id: BrokerId,
         batch: &BatchMark,
-        (from, kept): (i64, &[KeyedRecord]),
+        from: i64,
+        kept: &[KeyedRecord],
     ) -> CheckResult {
         let written = self.written.get(&tp).and_then(|it| it.get(&(batch.base, batch.epoch)));
         let Some(written) = written else { return Ok(()) };
@@ -269,7 +275,8 @@ impl Compaction {
 /// Checks that the header of a compacted batch is unchanged, and that clients can read the batch
 /// even if it is empty.
 fn check_rewritten(
-    (tp, id): (TopicIdPartition, BrokerId),
+    tp: TopicIdPartition,
+    id: BrokerId,
     batch: &RecordBatch,
     written: &BatchMark,
 ) -> CheckResult {

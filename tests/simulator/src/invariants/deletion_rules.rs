@@ -6,15 +6,16 @@
 //! what its leader has deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use varve_metadata::TopicImage;
 use varve_partition::shard::ReplicaRole;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
 use super::replica_log::Changed;
+use super::seen::SeenReplica;
 use super::{BatchMark, CheckResult, Committed, Compaction, Seen, violated};
 use crate::coverage::{Branch, Coverage};
-use crate::process::ReplicaView;
 
 const NAME: &str = "only an active deletion rule removes records";
 
@@ -125,9 +126,10 @@ impl DeletionRules {
 
     pub(super) fn check(
         &mut self,
-        seen: &Seen,
-        tp: TopicIdPartition,
-        (view, known, is_excused): (&ReplicaView, (&Committed, &Compaction), bool),
+        replica @ SeenReplica { seen, tp, view }: SeenReplica<'_>,
+        committed: &Committed,
+        compaction: &Compaction,
+        is_excused: bool,
         coverage: &mut Coverage,
     ) -> CheckResult {
         let start = view.log.0.0;
@@ -144,7 +146,7 @@ impl DeletionRules {
                         format!("{tp} on {}: starts at {start}, no leader after {from}", seen.id);
                     violated("a follower takes its log start from the leader", what)
                 } else {
-                    self.check_retention(seen, tp, (allowed, from), (view, known), coverage)
+                    self.check_retention(replica, allowed..from, committed, compaction, coverage)
                 };
                 if checked.is_err() {
                     // A damaged log must get its first records back before it is in sync.
@@ -165,10 +167,10 @@ impl DeletionRules {
     /// the log. The log started at `before` previously.
     fn check_retention(
         &self,
-        seen: &Seen,
-        tp: TopicIdPartition,
-        (before, from): (i64, i64),
-        (view, (committed, compaction)): (&ReplicaView, (&Committed, &Compaction)),
+        SeenReplica { seen, tp, view }: SeenReplica<'_>,
+        Range { start: before, end: from }: Range<i64>,
+        committed: &Committed,
+        compaction: &Compaction,
         coverage: &mut Coverage,
     ) -> CheckResult {
         let start = view.log.0.0;

@@ -8,7 +8,8 @@ use crate::process::ReplicaView;
 pub(super) fn check(
     changed: &Changed,
     batches: &[BatchMark],
-    (view, compaction): (&ReplicaView, &Compaction),
+    view: &ReplicaView,
+    compaction: &Compaction,
 ) -> CheckResult {
     let rises = |pair: &[(_, _)]| pair[0] < pair[1] && pair[0].1 < pair[1].1;
     if !view.epochs.windows(2).all(rises) {

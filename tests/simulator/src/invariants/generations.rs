@@ -43,7 +43,8 @@ impl Generations {
     /// A member receives its assignment.
     pub(super) fn on_assigned(
         &mut self,
-        (group, generation): (&str, i32),
+        group: &str,
+        generation: i32,
         member: &str,
         assignment: &str,
     ) -> CheckResult {

@@ -64,9 +64,11 @@ impl Groups {
     pub(crate) fn on_response(
         &mut self,
         id: BrokerId,
-        (request, asked): (&GroupRequest, &Asked),
+        request: &GroupRequest,
+        asked: &Asked,
         response: &GroupResponse,
-        (newest, coverage): (&Newest, &mut Coverage),
+        newest: &Newest,
+        coverage: &mut Coverage,
     ) -> CheckResult {
         let group = &request.group;
         match (&request.kind, response) {
@@ -79,8 +81,13 @@ impl Groups {
                     coverage.hit(Branch::CoordinatorMoved);
                 }
                 self.fencing.on_assigned(group, request.generation);
-                let generation = (group.as_str(), request.generation);
-                self.generations.on_assigned(generation, &request.member, assignment)?;
+
+                self.generations.on_assigned(
+                    group,
+                    request.generation,
+                    &request.member,
+                    assignment,
+                )?;
             }
             (GroupRequestKind::Commit(offsets), GroupResponse::Done) => {
                 coverage.hit(Branch::OffsetsCommitted);

@@ -9,8 +9,8 @@ use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, TopicIdPartition};
 
 use super::membership::Newest;
 use super::replica_log::Replicas;
-use super::{CheckResult, Seen, violated};
-use crate::process::ReplicaView;
+use super::seen::SeenReplica;
+use super::{CheckResult, violated};
 
 const NAME: &str = "the high watermark is durable on all in-sync replicas";
 
@@ -30,10 +30,9 @@ impl HighWatermarks {
 
     pub(super) fn check(
         &mut self,
-        seen: &Seen,
-        tp: TopicIdPartition,
-        view: &ReplicaView,
-        (replicas, newest): (&Replicas, &Newest),
+        SeenReplica { seen, tp, view }: SeenReplica<'_>,
+        replicas: &Replicas,
+        newest: &Newest,
     ) -> CheckResult {
         let positions = view.positions;
         let high_watermark = positions.high_watermark.0;

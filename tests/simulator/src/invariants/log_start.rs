@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use varve_partition::shard::ReplicaRole;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, TopicIdPartition};
 
-use super::{CheckResult, DeletionRules, Newest, Seen, violated};
+use super::seen::SeenReplica;
+use super::{CheckResult, DeletionRules, Newest, violated};
 use crate::coverage::{Branch, Coverage};
 use crate::process::ReplicaView;
 
@@ -47,9 +48,9 @@ impl LogStarts {
 
     pub(super) fn check(
         &mut self,
-        seen: &Seen,
-        tp: TopicIdPartition,
-        (view, newest, rules): (&ReplicaView, &Newest, &DeletionRules),
+        SeenReplica { seen, tp, view }: SeenReplica<'_>,
+        newest: &Newest,
+        rules: &DeletionRules,
         coverage: &mut Coverage,
     ) -> CheckResult {
         let now = view.log.0.0;

@@ -1,6 +1,6 @@
 //! The partitions in the newest metadata: the leader is in the ISR, epochs increase,
 //! each change has its own partition epoch (KIP-497), and a broker that restarts leaves every
-//! ISR unless it has the only replica, KIP-903).
+//! ISR unless it has the only replica (KIP-903).
 
 use std::sync::Arc;
 

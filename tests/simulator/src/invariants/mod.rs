@@ -52,13 +52,14 @@ pub use records::PRODUCER_IDS_FROM;
 use replica_log::Records;
 pub use replica_log::{BatchMark, Replicas};
 pub use seen::Seen;
+use seen::SeenReplica;
 pub use transactions::{TransactionalRecord, Transactions};
 pub use violation::{CheckResult, Violation};
 pub(super) use violation::{is_about_quorum, violated};
 
 use super::coverage::{Branch, Coverage};
 use crate::durable_log::DurableLogState;
-use crate::process::{MetadataView, Process, ReplicaView};
+use crate::process::{Process, ReplicaView};
 
 /// The logs of topics whose names begin with this are not checked. Arbitrary requests may destroy
 /// their records.
@@ -116,22 +117,21 @@ pub struct Invariants {
 }
 
 impl Invariants {
-    /// Checks a broker after a step, with the time of its wall clock, its metadata, and the states
+    /// Checks a broker after a step, with the time of its wall clock, and the states
     /// of its replicas during the step.
     ///
     /// # Errors
     /// The first violation.
     pub fn after_step(
         &mut self,
-        (id, run, wall_ms): (BrokerId, u64, i64),
-        (broker, metadata, mut role_views): (
-            &Process,
-            MetadataView,
-            Vec<(TopicIdPartition, ReplicaView)>,
-        ),
+        id: BrokerId,
+        run: u64,
+        wall_ms: i64,
+        broker: &Process,
+        mut role_views: Vec<(TopicIdPartition, ReplicaView)>,
         coverage: &mut Coverage,
     ) -> CheckResult {
-        let last_seen = self.last_seen.entry(id).or_default();
+        let (metadata, last_seen) = (broker.metadata(), self.last_seen.entry(id).or_default());
         let (durable_log_version, shard_version) =
             (broker.durable_log_version(), broker.shard_version());
         let is_new_run = last_seen.run != run;
@@ -211,8 +211,8 @@ impl Invariants {
         let role_views = seen.role_views.iter().filter(|(tp, _)| !self.caching.is_cached(*tp));
         for (tp, view) in role_views {
             self.leaders.check(&seen, *tp, view)?;
-            let known = (&self.replicas, &self.newest);
-            self.high_watermarks.check(&seen, *tp, view, known)?;
+            let replica = SeenReplica { seen: &seen, tp: *tp, view };
+            self.high_watermarks.check(replica, &self.replicas, &self.newest)?;
             self.last_stable.check(&seen, *tp, view)?;
             self.replicas.complete(*tp, seen.id, view);
             self.committed.on_view(&seen, *tp, view, &mut self.replicas)?;
@@ -227,11 +227,12 @@ impl Invariants {
             self.deletion_rules.retain(seen.id, tps);
         }
         for (tp, view) in &seen.replicas {
+            let replica = SeenReplica { seen: &seen, tp: *tp, view };
             if self.caching.is_cached(*tp) {
-                self.caching.check(&seen, *tp, (view, records), coverage)?;
+                self.caching.check(replica, records, coverage)?;
                 continue;
             }
-            self.check_replica(&seen, (*tp, view), records, coverage)?;
+            self.check_replica(replica, records, coverage)?;
         }
         let views = seen.role_views.iter().chain(&seen.replicas);
         self.changed.extend(views.map(|(tp, _)| *tp));
@@ -257,14 +258,17 @@ impl Invariants {
 
     fn check_replica(
         &mut self,
-        seen: &Seen,
-        (tp, view): (TopicIdPartition, &ReplicaView),
+        replica @ SeenReplica { seen, tp, view }: SeenReplica<'_>,
         records: Records<'_>,
         coverage: &mut Coverage,
     ) -> CheckResult {
-        let known = (records, &self.committed);
-        let changed =
-            self.replicas.on_view(seen, tp, view, known, (&mut self.compaction, coverage))?;
+        let changed = self.replicas.on_view(
+            replica,
+            records,
+            &self.committed,
+            &mut self.compaction,
+            coverage,
+        )?;
         // A log on a damaged disk may lose records, and a compacted log that may have missed
         // tombstones is emptied. Neither happens while it is in sync.
         let is_emptied = self.compaction.is_compacted(tp) && view.log.0 == view.log.2;
@@ -274,19 +278,25 @@ impl Invariants {
         self.deletion_rules.on_batches(seen, &changed, batches);
         if !is_excused {
             durable::check(&changed, batches, coverage)?;
-            truncation::check(&changed, view, (&self.committed, &self.newest), coverage)?;
+            truncation::check(&changed, view, &self.committed, &self.newest, coverage)?;
         }
         if self.replicas.get(tp, seen.id).is_some_and(|log| !log.has_derived) {
-            epochs::check(&changed, batches, (view, &self.compaction))?;
+            epochs::check(&changed, batches, view, &self.compaction)?;
         }
         if self.replicas.is_damaged(seen.id) {
             self.log_starts.on_damaged_replica(tp, view);
         }
-        self.log_starts.check(seen, tp, (view, &self.newest, &self.deletion_rules), coverage)?;
-        let known = (&self.committed, &self.compaction);
-        self.deletion_rules.check(seen, tp, (view, known, is_excused), coverage)?;
+        self.log_starts.check(replica, &self.newest, &self.deletion_rules, coverage)?;
+
+        self.deletion_rules.check(
+            replica,
+            &self.committed,
+            &self.compaction,
+            is_excused,
+            coverage,
+        )?;
         self.leaders.check(seen, tp, view)?;
-        self.high_watermarks.check(seen, tp, view, (&self.replicas, &self.newest))?;
+        self.high_watermarks.check(replica, &self.replicas, &self.newest)?;
         self.last_stable.check(seen, tp, view)?;
         self.committed.on_view(seen, tp, view, &mut self.replicas)
     }

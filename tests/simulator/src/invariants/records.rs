@@ -7,9 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use varve_protocol::records::BatchHeader;
 use varve_protocol::vocabulary::TopicId;
 use varve_protocol::vocabulary::TopicIdPartition;
 
+use super::replica_log::mark;
 use super::{BatchMark, CheckResult, violated};
 
 /// The first ID of raw producers. Brokers assign smaller ones.
@@ -40,9 +42,9 @@ impl Records {
     }
 
     /// A batch with these records is sent.
-    pub fn on_sent(&mut self, tp: TopicIdPartition, mark: (i64, i16, i32, u32), records: Vec<u64>) {
-        let (producer, epoch, sequence, crc) = mark;
-        self.sent.insert((tp, producer, epoch, sequence, crc), records);
+    pub fn on_sent(&mut self, tp: TopicIdPartition, header: &BatchHeader, records: Vec<u64>) {
+        let BatchMark { producer, producer_epoch, sequence, crc, .. } = mark(header);
+        self.sent.insert((tp, producer, producer_epoch, sequence, crc), records);
     }
 
     /// The producer reports that a record was written at this offset.

@@ -31,3 +31,11 @@ pub struct Seen {
     /// The replicas that have changed.
     pub replicas: Vec<(TopicIdPartition, ReplicaView)>,
 }
+
+/// One of the replicas that a broker had during a step.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SeenReplica<'a> {
+    pub(super) seen: &'a Seen,
+    pub(super) tp: TopicIdPartition,
+    pub(super) view: &'a ReplicaView,
+}

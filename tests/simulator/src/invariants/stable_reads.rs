@@ -5,21 +5,22 @@ use bytes::Bytes;
 use varve_protocol::records::Batches;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
-use super::{Committed, Violation};
+use super::{Committed, Compaction, Violation};
 
 /// Checks what a consumer read from broker `id` at `position`. Returns the next position, if there were records.
 ///
 /// # Errors
 /// If the records are not committed.
 pub(crate) fn check(
-    (tp, is_compacted): (TopicIdPartition, bool),
+    tp: TopicIdPartition,
     id: BrokerId,
     position: i64,
     records: Bytes,
     committed: &Committed,
+    compaction: &Compaction,
 ) -> Result<Option<i64>, Violation> {
     let wrong = |what: String| Violation { invariant: "reads are stable", what };
-    let known = committed.of(tp);
+    let (known, is_compacted) = (committed.of(tp), compaction.is_compacted(tp));
     let mut next = None;
     for batch in Batches::new(records) {
         let batch = batch.map_err(|error| wrong(error.to_string()))?;

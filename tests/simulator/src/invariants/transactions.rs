@@ -6,6 +6,7 @@
 //! transaction commits for a group is its number.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use varve_protocol::vocabulary::TopicIdPartition;
 use varve_server::coordinator::transactions::ProducerIdentity;
@@ -138,7 +139,7 @@ impl Transactions {
     pub fn on_read(
         &mut self,
         partition: usize,
-        (from, to): (i64, i64),
+        Range { start: from, end: to }: Range<i64>,
         records: &[(i64, TransactionalRecord)],
     ) -> CheckResult {
         let position = self.positions.entry(partition).or_insert(0);

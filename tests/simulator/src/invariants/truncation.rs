@@ -12,7 +12,8 @@ use crate::process::ReplicaView;
 pub(super) fn check(
     changed: &Changed,
     view: &ReplicaView,
-    (committed, newest): (&Committed, &Newest),
+    committed: &Committed,
+    newest: &Newest,
     coverage: &mut Coverage,
 ) -> CheckResult {
     if changed.cut.is_empty() {

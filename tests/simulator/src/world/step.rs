@@ -67,9 +67,9 @@ impl World {
             return Ok(());
         }
         let wall_ms = WALL_MS + (now_us / 1_000).cast_signed() + machine.wall_skew_ms;
-        let observation = (broker, broker.metadata(), role_views);
+
         let checked =
-            self.invariants.after_step((id, run, wall_ms), observation, &mut self.coverage);
+            self.invariants.after_step(id, run, wall_ms, broker, role_views, &mut self.coverage);
         checked.or_else(|violation| self.excuse(violation))
     }
 

@@ -6,17 +6,18 @@ use varve_protocol::vocabulary::{BrokerId, Offset, TopicIdPartition};
 
 use super::{BatchMark, Changed, Records, ReplicaLog, Replicas, Written, mark};
 use crate::coverage::Coverage;
-use crate::invariants::{Committed, Compaction, Seen, Violation};
+use crate::invariants::seen::SeenReplica;
+use crate::invariants::{Committed, Compaction, Violation};
 use crate::process::ReplicaView;
 
 impl Replicas {
     pub(in crate::invariants) fn on_view(
         &mut self,
-        seen: &Seen,
-        tp: TopicIdPartition,
-        view: &ReplicaView,
-        (records, committed): (Records<'_>, &Committed),
-        (compaction, coverage): (&mut Compaction, &mut Coverage),
+        SeenReplica { seen, tp, view }: SeenReplica<'_>,
+        records: Records<'_>,
+        committed: &Committed,
+        compaction: &mut Compaction,
+        coverage: &mut Coverage,
     ) -> Result<Changed, Violation> {
         let log = self.logs.entry((tp, seen.id)).or_default();
         if log.run == seen.run && log.created_version != view.created_version {
@@ -36,11 +37,10 @@ impl Replicas {
                 let first = next(&actual);
                 let (records, is_complete) = records(&tp, Offset(first));
                 // A tombstone may be among the batches that cannot be read.
-                let offsets = (if had_derived || has_derived { first } else { start.0 }, first);
+                let offsets =
+                    if had_derived || has_derived { first..first } else { start.0..first };
                 let read = match is_compacted {
-                    true => {
-                        compaction.restored((tp, id), offsets, records, (committed, coverage))?
-                    }
+                    true => compaction.restored(tp, id, offsets, records, committed, coverage)?,
                     false => marks(records)?,
                 };
                 written.extend(read.iter().map(|batch| ((batch.epoch, batch.base), *batch)));
@@ -51,7 +51,7 @@ impl Replicas {
                 has_derived = true;
                 // A log does not know the epochs of batches that compaction has removed.
                 let known = if is_compacted { committed.of(tp) } else { &[] };
-                let Some(batch) = derived(next(&actual), view, (written, known)) else { break };
+                let Some(batch) = derived(next(&actual), view, written, known) else { break };
                 actual.push(batch);
             }
             deleted(tp, from, start.min(end), committed, actual)
@@ -111,7 +111,7 @@ impl Replicas {
     ) {
         let log = self.logs.get_mut(&(tp, id)).filter(|log| log.has_unknown_end);
         let (Some(log), Some(written)) = (log, self.written.get(&tp)) else { return };
-        while let Some(batch) = derived(log.end(), view, (written, &[])) {
+        while let Some(batch) = derived(log.end(), view, written, &[]) {
             log.batches.push(batch);
         }
     }
@@ -122,7 +122,8 @@ impl Replicas {
 fn derived(
     offset: i64,
     view: &ReplicaView,
-    (written, others): (&Written, &[BatchMark]),
+    written: &Written,
+    others: &[BatchMark],
 ) -> Option<BatchMark> {
     let contains = |batch: &&BatchMark| batch.base <= offset && offset < batch.next;
     let by_epoch = epoch_at(view, offset).and_then(|epoch| {

@@ -221,12 +221,12 @@ impl Producer {
     /// `None` if the producer does not end the transaction.
     fn begin(
         &mut self,
-        (number, now_us): (u64, u64),
+        transaction: Transaction,
         offsets_partition: i32,
         is_commit: Option<bool>,
         random: &mut Random,
     ) {
-        self.transaction = Transaction { number, begun_us: now_us, ..Transaction::default() };
+        self.transaction = transaction;
         let mut added = BTreeSet::new();
         for _ in 0..random.between(1, 3) {
             let partition = random_partition(random);

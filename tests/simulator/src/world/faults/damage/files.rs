@@ -64,8 +64,8 @@ impl World {
         }
         // A misdirected write comes from a similar file, so that it looks as valid as possible.
         let source = of_kind[self.random.index(of_kind.len())];
-        let Some(detail) = self.apply(index, fault, (path, source)) else { return false };
-        self.note_damage(index, (kind, fault), path, &detail);
+        let Some(detail) = self.apply(index, fault, path, source) else { return false };
+        self.note_damage(index, kind, fault, path, &detail);
         // These faults can leave a file as it was before its last write. No broker can tell that
         // from a crash before the write.
         let may_undo_write = matches!(
@@ -87,8 +87,8 @@ impl World {
     }
 
     /// Returns the details for the trace, or `None` if the file has no synced data to damage.
-    fn apply(&mut self, index: usize, fault: Branch, files: (&str, &str)) -> Option<String> {
-        let (disk, (path, source)) = (self.machines[index].disk.clone(), files);
+    fn apply(&mut self, index: usize, fault: Branch, path: &str, source: &str) -> Option<String> {
+        let disk = self.machines[index].disk.clone();
         if let Branch::MissingFile | Branch::MissingDirectory = fault {
             let directory = path.rsplit_once('/').filter(|_| fault == Branch::MissingDirectory);
             disk.lose_file(directory.map_or(path, |(directory, _)| directory));
@@ -156,12 +156,11 @@ impl World {
         for log in segments.chunk_by(|one, next| directory(one) == directory(next)) {
             let Some(path) = log.last() else { continue };
             let Some(detail) = self.flip_unchecked_bit(index, path, 1) else { continue };
-            self.note_damage(index, (Branch::DamagedSegment, Branch::FlippedBit), path, &detail);
+            self.note_damage(index, Branch::DamagedSegment, Branch::FlippedBit, path, &detail);
         }
     }
 
-    fn note_damage(&mut self, index: usize, what: (Branch, Branch), path: &str, detail: &str) {
-        let (kind, fault) = what;
+    fn note_damage(&mut self, index: usize, kind: Branch, fault: Branch, path: &str, detail: &str) {
         self.coverage.hit(kind);
         self.coverage.hit(fault);
         self.trace.note(&[kind as u64, fault as u64]);

@@ -62,12 +62,13 @@ impl World {
             return Some(format!("its metadata is behind: {:?}", metadata.status));
         }
         let tps = self.clients.all_partitions();
-        tps.iter().find_map(|tp| self.why_incomplete((machine.id, broker), tp))
+        tps.iter().find_map(|tp| self.why_incomplete(machine.id, broker, tp))
     }
 
     fn why_incomplete(
         &self,
-        (id, broker): (BrokerId, &Process),
+        id: BrokerId,
+        broker: &Process,
         tp: &TopicIdPartition,
     ) -> Option<String> {
         let partition = self.invariants.newest.image.partition(tp)?;

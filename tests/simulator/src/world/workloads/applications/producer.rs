@@ -115,8 +115,8 @@ impl World {
                 "crate's producer sends {numbers:?}: {tp}, epoch {epoch}, sequence {sequence}"
             );
             self.trace.line(self.now_us, line);
-            let mark = (header.producer_id.0, epoch, sequence, header.crc);
-            self.invariants.committed.records.on_sent(tp, mark, numbers);
+
+            self.invariants.committed.records.on_sent(tp, header, numbers);
             let sent_us = &mut self.applications.sent_us;
             if *sent_us.entry((epoch, sequence, header.crc)).or_insert(self.now_us) < self.now_us {
                 self.coverage.hit(Branch::CrateRetried);

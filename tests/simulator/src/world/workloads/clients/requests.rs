@@ -12,7 +12,7 @@ use varve_test::simulation::WALL_MS;
 
 use super::{ClientEvent, Open, PRODUCERS, Request};
 use crate::coverage::Branch;
-use crate::invariants::{CheckResult, Demand, Sent, spurious};
+use crate::invariants::{CheckResult, Demand, Invariants, Sent, spurious};
 use crate::profile::Timestamps;
 use crate::world::connections::{Route, produced};
 use crate::world::{Event, World, index_of};
@@ -86,8 +86,8 @@ impl World {
         let timestamp = self.timestamp();
         let bytes = bytes.expect("it is small");
         let batch = match partition < self.clients.tps.len() {
-            true => batch((producer, sequence), count, bytes, timestamp),
-            false => self.keyed_batch((producer, sequence), count, bytes, timestamp),
+            true => batch(producer, sequence, count, bytes, timestamp),
+            false => self.keyed_batch(producer, sequence, count, bytes, timestamp),
         };
         let now_us = self.now_us;
         let window = &mut self.clients.windows[producer][partition];
@@ -103,7 +103,8 @@ impl World {
     /// written for one second, and deleted for good two seconds later.
     fn keyed_batch(
         &mut self,
-        (producer, sequence): (usize, i32),
+        producer: usize,
+        sequence: i32,
         count: i32,
         bytes: usize,
         timestamp: TimestampMs,
@@ -222,7 +223,7 @@ impl World {
         };
         self.coverage.hit(Branch::Acknowledged);
         let ids: Vec<_> = self.machines.iter().map(|machine| machine.id).collect();
-        let known = (&self.invariants.committed, &self.invariants.replicas);
+
         let view = machine.broker.as_ref().and_then(|it| it.replica(&sent.tp));
         let leads = view.is_some_and(|it| self.invariants.newest.is_led_by(sent.tp, &it));
         let changed_us = machine.roles_changed_us.get(&sent.tp);
@@ -231,7 +232,8 @@ impl World {
             min_insync: self.profile.min_insync,
             is_behind: !leads || changed_us.is_some_and(|changed_us| *changed_us >= sent.at_us),
         };
-        self.invariants.acknowledged.on_response(sent, offset, known, &demand)
+        let Invariants { acknowledged, committed, replicas, .. } = &mut self.invariants;
+        acknowledged.on_response(sent, offset, committed, replicas, &demand)
     }
 
     fn on_response(&mut self, number: u64, result: Option<Result<Offset, ErrorCode>>) {
@@ -296,7 +298,8 @@ impl World {
 }
 
 fn batch(
-    (producer, sequence): (usize, i32),
+    producer: usize,
+    sequence: i32,
     count: i32,
     bytes: usize,
     timestamp: TimestampMs,

@@ -7,7 +7,7 @@ use super::Member;
 use super::{MemberState, PATIENCE_US, Request};
 use crate::coverage::Branch;
 use crate::group_messages::{GroupRequest, GroupRequestKind, GroupResponse};
-use crate::invariants::CheckResult;
+use crate::invariants::{CheckResult, Invariants};
 use crate::world::workloads::administrator::partition_for;
 use crate::world::workloads::clients::ClientEvent;
 use crate::world::{Event, World};
@@ -138,9 +138,15 @@ impl World {
             self.invariants.groups.on_coordinator(id, &coordinator, &self.invariants.newest)?;
         }
         if let (Some(request), Some(response)) = (self.members.requests.get(&number), &response) {
-            let (body, asked) = (&request.body, &request.asked);
-            let known = (&self.invariants.newest, &mut self.coverage);
-            self.invariants.groups.on_response(id, (body, asked), response, known)?;
+            let Invariants { groups, newest, .. } = &mut self.invariants;
+            groups.on_response(
+                id,
+                &request.body,
+                &request.asked,
+                response,
+                newest,
+                &mut self.coverage,
+            )?;
         }
         let delay_us = self.random.skewed(self.profile.latency_us);
         let event = ClientEvent::GroupResponse { number, response };

@@ -8,7 +8,7 @@ use varve_protocol::messages::list_offsets::{
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use crate::coverage::Branch;
-use crate::invariants::{CheckResult, stable_reads, violated};
+use crate::invariants::{CheckResult, Invariants, stable_reads, violated};
 use crate::world::connections::{Route, result};
 use crate::world::workloads::clients::ClientEvent;
 use crate::world::{Event, World};
@@ -109,9 +109,9 @@ impl World {
             return Ok(start.filter(|start| *start > from));
         }
         let records = data.records.to_bytes().expect("they are in memory");
-        let is_compacted = self.invariants.compaction.is_compacted(tp);
+        let Invariants { committed, compaction, .. } = &self.invariants;
         let id = self.machines[machine].id;
-        stable_reads::check((tp, is_compacted), id, from, records, &self.invariants.committed)
+        stable_reads::check(tp, id, from, records, committed, compaction)
     }
 
     /// A fenced broker has no lease, so it must not report an end that its successor has passed.

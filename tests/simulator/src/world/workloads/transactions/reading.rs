@@ -35,7 +35,7 @@ impl World {
     ) -> CheckResult {
         let partition = tp.partition.0.unsigned_abs() as usize;
         let records = visible_records(data);
-        self.invariants.transactions.on_read(partition, (read.start, read.end), &records)
+        self.invariants.transactions.on_read(partition, read, &records)
     }
 
     /// The committed offsets that a machine coordinates, by transactional ID and partition.

@@ -127,7 +127,8 @@ impl World {
         let offsets = partition_for(&self.clients.administrator.group_partitions, &group).partition;
         let is_commit = self.is_healed || !self.random.one_in(4);
         let is_commit = Some(is_commit).filter(|_| !is_abandoned);
-        producer.begin((number, self.now_us), offsets.0, is_commit, &mut self.random);
+        let transaction = Transaction { number, begun_us: self.now_us, ..Transaction::default() };
+        producer.begin(transaction, offsets.0, is_commit, &mut self.random);
         self.invariants.transactions.on_begun(number, producer.id);
         true
     }
@@ -171,7 +172,7 @@ impl World {
         match step {
             Step::Write { partition, count } => {
                 tp = administrator.transaction_partitions[partition.unsigned_abs() as usize];
-                batch = Some((tp, producer.batch(partition, count, (value_bytes, timestamp))));
+                batch = Some((tp, producer.batch(partition, count, value_bytes, timestamp)));
             }
             Step::CommitOffset { .. } => tp = partition_for(&administrator.group_partitions, &name),
             Step::End { is_commit: true } => {
@@ -346,7 +347,8 @@ impl Producer {
         &mut self,
         partition: i32,
         count: i32,
-        (value_bytes, timestamp): (u64, TimestampMs),
+        value_bytes: u64,
+        timestamp: TimestampMs,
     ) -> ValidatedBatch {
         if let Some(batch) = &self.batch {
             return batch.clone();
