@@ -136,7 +136,7 @@ fn run_many(arguments: &Arguments) -> ExitCode {
     if !summary.failed.is_empty() {
         return ExitCode::FAILURE;
     }
-    let missing: Vec<_> = summary.coverage.missing().map(Branch::name).collect();
+    let missing: Vec<_> = summary.coverage.missing(seeds).map(Branch::name).collect();
     // Few seeds do not cover every situation. Long runs, and runs with one cluster size, do not
     // have to.
     let has_all = length == Length::Short && arguments.brokers.is_none();
