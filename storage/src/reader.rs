@@ -342,7 +342,7 @@ impl<D: Disk> LogReader<D> {
         let wanted = RangeLimits { limit, at_least_one, upper, segment_end };
         let is_trusted = request.is_for_replica && segment.is_fresh(begin, self.shared.hot_bytes());
         // The check reports any corruption there.
-        let trusted = is_trusted.then(|| segment.find_end(&file, begin, limit, upper));
+        let trusted = is_trusted.then(|| segment.find_end(&file, first, limit, upper));
         let range = match trusted {
             Some(Ok(Some((end, next_offset)))) => CheckedRange::trusted(end, next_offset),
             _ => check_range(&self.shared, segment, &file, first, wanted)?,

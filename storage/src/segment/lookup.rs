@@ -151,40 +151,51 @@ impl<D: Disk> Segment<D> {
         Ok(None)
     }
 
-    /// Finds the last batch from `begin` on that ends at or before `limit` and has only records
-    /// below `upper`. Returns its end position and end offset. `None` if there is no such batch.
-    /// Reads only headers.
+    /// Finds the last batch from `first` on that ends at or before `limit` and has only records
+    /// below `upper`. Returns its end position and end offset. Reads only a few headers.
+    ///
+    /// Returns `None` if there is no such batch, or if the first or the last batch follows a gap.
+    /// No CRC covers a base offset, so a gap may be corruption that a follower cannot detect. It
+    /// detects a wrong offset between the two, because the next batch then goes back.
     pub(crate) fn find_end(
         self: &Arc<Self>,
         file: &D::File,
-        begin: u64,
+        first: FoundBatch,
         limit: u64,
         upper: i64,
     ) -> Result<Option<(u64, i64)>, ScanError> {
         let (segment_end, segment_next) = self.end();
-        if limit >= segment_end && upper >= segment_next {
-            return Ok(Some((segment_end, segment_next)));
+        let (limit, upper) = (limit.min(segment_end), upper.min(segment_next));
+        let end_of = |batch: &ScannedBatch| {
+            let end = (batch.end_position(), batch.header.next_offset().0);
+            (end.0 <= limit && end.1 <= upper).then_some(end)
+        };
+        let is_contiguous = first.batch.header.base_offset.0 == first.expected;
+        let Some(mut end) = end_of(&first.batch).filter(|_| is_contiguous) else { return Ok(None) };
+        if end.0 == limit {
+            return Ok(Some(end));
         }
+        // The scan must include the last batch. The batch at the last entry may exceed the limits.
+        let entries_back = if (limit, upper) == (segment_end, segment_next) { 1 } else { 2 };
+        let start_of = |entry: &IndexEntry| {
+            (u64::from(entry.position), self.base_offset + i64::from(entry.relative_offset))
+        };
         let known = self.with_index(|index| {
-            let behind = |entry: &IndexEntry| {
-                u64::from(entry.position) <= limit
-                    && self.base_offset + i64::from(entry.relative_offset) <= upper
-            };
-            let count = index.entries().partition_point(behind);
-            let last = count.checked_sub(1).map(|last| index.entries()[last])?;
-            let offset = self.base_offset + i64::from(last.relative_offset);
-            (u64::from(last.position) > begin).then_some((u64::from(last.position), offset))
+            let is_within =
+                |entry: &IndexEntry| start_of(entry).0 < limit && start_of(entry).1 < upper;
+            let count = index.entries().partition_point(is_within);
+            count.checked_sub(entries_back).map(|at| start_of(&index.entries()[at]))
         })?;
-        let mut found = known;
-        let mut scan =
-            HeaderScan::new(file, known.map_or(begin, |(position, _)| position), segment_end);
+        let mut next = known.filter(|known| known.0 > end.0).unwrap_or(end);
+        let mut scan = HeaderScan::new(file, next.0, segment_end);
         while let Some(batch) = scan.next_batch()? {
-            if batch.end_position() > limit || batch.header.next_offset().0 > upper {
-                break;
+            if batch.header.base_offset.0 != next.1 {
+                return Ok(None);
             }
-            found = Some((batch.end_position(), batch.header.next_offset().0));
+            let Some(batch_end) = end_of(&batch) else { break };
+            (end, next) = (batch_end, batch_end);
         }
-        Ok(found)
+        Ok(Some(end))
     }
 
     /// A position at or before the batch that contains `offset`, and the lowest possible offset of

@@ -313,6 +313,33 @@ fn followers_receive_unchecked_only_batches_of_this_process() {
     assert!(matches!(read, Err(ReadError::Corrupt(_))), "{read:?}");
 }
 
+/// A follower accepts gaps, so it stored the last batch of a read at a corrupt base offset.
+#[test]
+fn followers_never_receive_a_last_batch_with_a_corrupt_offset() {
+    let world = Fixture::filled();
+    let reader = world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
+    let read_all = || {
+        (0..reader.log_end().0).step_by(10).flat_map(|from| {
+            [1, 700, 1 << 20].map(|max_bytes| {
+                let read = reader
+                    .read_for_follower(Offset(from), max_bytes, reader.log_end(), true)
+                    .ok()?;
+                let last = Batches::new(read.slices.last()?.bytes().unwrap()).last()?;
+                Some(last.unwrap().header().base_offset.0)
+            })
+        })
+    };
+    assert!(read_all().all(|last| last.is_some()));
+    for (path, starts) in batches_of(&world.disk) {
+        for start in starts {
+            // Every batch has ten records, so the lowest bit makes its offset odd.
+            world.disk.flip_bit(&path, start + 7, 0);
+            assert!(read_all().flatten().all(|last| last % 10 == 0), "{path} at {start}");
+            world.disk.flip_bit(&path, start + 7, 0);
+        }
+    }
+}
+
 /// A misplaced write replaces two batches by two others. Their CRCs are valid, and the offset of
 /// the second one follows the first. A reader must not treat the missing offsets before them as a
 /// gap. It would skip all batches that were overwritten.
