@@ -28,11 +28,21 @@ fn a_follower_that_lost_its_tail_fetches_it_again() {
 
 #[test]
 fn corrupt_batches_are_rejected() {
+    check_corrupt(|records| *records.last_mut().unwrap() ^= 1);
+}
+
+/// No CRC covers the leader epoch, so a follower stored a batch with an epoch that had no leader.
+#[test]
+fn batches_of_a_later_epoch_are_rejected() {
+    check_corrupt(|records| records[15] ^= 2);
+}
+
+#[track_caller]
+fn check_corrupt(corrupt: fn(&mut [u8])) {
     let mut cluster = ShardCluster::new();
     cluster.produce(1, 7, Acks::Leader, "one");
     let mut records = BytesMut::from(&cluster.node(1).bytes(Offset(0))[..]);
-    let last = records.len() - 1;
-    records[last] ^= 1;
+    corrupt(&mut records);
     let fetched = Fetched::Records {
         records: records.freeze(),
         high_watermark: Offset(0),
