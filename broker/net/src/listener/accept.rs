@@ -174,7 +174,8 @@ pub async fn serve<S: Service>(
     }
     drop(tcp);
     stop.send_replace(true);
-    if tokio::time::timeout(shutdown_max, connections.join_all()).await.is_err() {
+    let joined = tokio::time::timeout(shutdown_max, connections.join_all()).await;
+    if joined.is_err() && !shutdown_max.is_zero() {
         tracing::warn!(
             timeout_ms = shutdown_max.as_millis(),
             "shutdown timed out, closing connections with unfinished requests"
