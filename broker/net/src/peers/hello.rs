@@ -35,8 +35,9 @@ pub enum HelloError {
     OtherCluster { broker: BrokerId, theirs: String, ours: String },
     /// It has the number of this broker, or of another running one.
     #[error(
-        "two processes have the same node.id {0}; give one of them another node.id and an empty \
-         data directory"
+        "two processes have the same node.id {0}. If one of them is a new broker, give it another \
+         node.id and an empty data directory. Otherwise keep the data, and start the broker again \
+         when its previous process has ended"
     )]
     SameId(BrokerId),
     /// Its data directory is a copy of this broker's.
