@@ -187,7 +187,7 @@ impl Reader {
             "cargo test --workspace" => return,
             "cargo run -- demo" => "varve demo",
             // The binary is already in the path.
-            "cargo install --locked --path cli" => return,
+            "cargo install --locked --path cli --profile quick" => return,
             line if line.starts_with("cargo ") => panic!("no test runs {line:?}"),
             line => line,
         };
