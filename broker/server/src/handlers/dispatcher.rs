@@ -272,7 +272,7 @@ impl Dispatcher {
             // Requests of a connection are handled in order, so the time until now was spent in the
             // queue.
             context.note_queued(clock::since(began));
-            let mut response = R::handle(&broker, &context, request).await;
+            let mut response = request.handle(&broker, &context).await;
             let request = CompletedRequest { api, correlation_id, context: &context, began };
             request.encode(&broker, version, &mut response)
         }))

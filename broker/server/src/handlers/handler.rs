@@ -21,9 +21,9 @@ pub(crate) trait Handler<Response = <Self as Request>::Response>: Request {
 
     /// Handles the request. The dispatcher adds the throttle time to the response.
     fn handle(
+        self,
         broker: &Arc<Broker>,
         context: &RequestContext,
-        request: Self,
     ) -> impl Future<Output = Response> + Send;
 }
 

@@ -21,12 +21,8 @@ impl Handler for AlterPartitionReassignmentsRequest {
         Operation::Alter.on([Resource::Cluster])
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> AlterPartitionReassignmentsResponse {
-        let response = context.remotely(respond(&broker.metadata, request)).await;
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let response = context.remotely(respond(&broker.metadata, self)).await;
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         let codes = partitions.map(|partition| partition.error_code);
         context.note_codes(std::iter::once(response.error_code).chain(codes));

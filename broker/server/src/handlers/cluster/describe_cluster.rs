@@ -25,12 +25,8 @@ impl Handler for DescribeClusterRequest {
         std::iter::empty()
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> DescribeClusterResponse {
-        let response = respond(&broker.metadata, context.listener, &request);
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let response = respond(&broker.metadata, context.listener, &self);
         context.note_codes([response.error_code]);
         response
     }

@@ -24,16 +24,12 @@ impl Handler for DescribeLogDirsRequest {
         Operation::Describe.on([Resource::Cluster])
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        _context: &RequestContext,
-        request: Self,
-    ) -> DescribeLogDirsResponse {
+    async fn handle(self, broker: &Arc<Broker>, _context: &RequestContext) -> Self::Response {
         let size = |partition: &TopicIdPartition| {
             let handle = broker.partitions.get(partition)?;
             Some(handle.reader().size_bytes())
         };
-        let topics = describe_topics(&broker.metadata.load(), request.topics.as_deref(), size);
+        let topics = describe_topics(&broker.metadata.load(), self.topics.as_deref(), size);
         let directory = &broker.config.data_dir;
         let log_dir = std::path::absolute(directory).unwrap_or_else(|_| directory.clone());
         let bytes = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);

@@ -30,12 +30,8 @@ impl Handler for DescribeQuorumRequest {
         Operation::Describe.on([Resource::Cluster])
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> DescribeQuorumResponse {
-        let response = respond(&broker.metadata, clock::wall().0, &request);
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let response = respond(&broker.metadata, clock::wall().0, &self);
         let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         context.note_codes(partitions.map(|partition| partition.error_code));
         response

@@ -24,12 +24,8 @@ impl Handler for ElectLeadersRequest {
         Operation::Alter.on([Resource::Cluster])
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> ElectLeadersResponse {
-        let response = context.remotely(respond(&broker.metadata, request)).await;
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let response = context.remotely(respond(&broker.metadata, self)).await;
         let results = response.replica_election_results.iter();
         let codes = results.flat_map(|topic| &topic.partition_result).map(|one| one.error_code);
         context.note_codes(std::iter::once(response.error_code).chain(codes));

@@ -20,12 +20,8 @@ impl Handler for ListPartitionReassignmentsRequest {
         Operation::Describe.on([Resource::Cluster])
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        _context: &RequestContext,
-        request: Self,
-    ) -> ListPartitionReassignmentsResponse {
-        respond(&broker.metadata.load(), &request)
+    async fn handle(self, broker: &Arc<Broker>, _context: &RequestContext) -> Self::Response {
+        respond(&broker.metadata.load(), &self)
     }
 }
 

@@ -24,12 +24,8 @@ impl Handler for UnregisterBrokerRequest {
         Operation::Alter.on([Resource::Cluster])
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> UnregisterBrokerResponse {
-        let response = context.remotely(respond(&broker.metadata, &request)).await;
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let response = context.remotely(respond(&broker.metadata, &self)).await;
         context.note_codes([response.error_code]);
         response
     }

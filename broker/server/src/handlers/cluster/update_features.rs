@@ -17,12 +17,8 @@ impl Handler for UpdateFeaturesRequest {
         Operation::Alter.on([Resource::Cluster])
     }
 
-    async fn handle(
-        _broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> UpdateFeaturesResponse {
-        let Some(update) = request.feature_updates.first() else {
+    async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let Some(update) = self.feature_updates.first() else {
             return UpdateFeaturesResponse::default();
         };
         context.note_error(ErrorCode::InvalidUpdateVersion);

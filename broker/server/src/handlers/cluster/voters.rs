@@ -22,18 +22,14 @@ impl Handler for AddRaftVoterRequest {
         Operation::Alter.on([Resource::Cluster])
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> AddRaftVoterResponse {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let voter_change = VoterChange {
-            broker: BrokerId(request.voter_id),
-            directory: request.voter_directory_id,
+            broker: BrokerId(self.voter_id),
+            directory: self.voter_directory_id,
             votes: true,
-            allow_even: request.allow_even,
+            allow_even: self.allow_even,
         };
-        let changed = change(&broker.metadata, request.cluster_id, voter_change);
+        let changed = change(&broker.metadata, self.cluster_id, voter_change);
         let (code, error_message) = context.remotely(changed).await;
         context.note_codes(std::iter::once(code.code()));
         let error_code = code.code();
@@ -48,18 +44,14 @@ impl Handler for RemoveRaftVoterRequest {
         Operation::Alter.on([Resource::Cluster])
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> RemoveRaftVoterResponse {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let voter_change = VoterChange {
-            broker: BrokerId(request.voter_id),
-            directory: request.voter_directory_id,
+            broker: BrokerId(self.voter_id),
+            directory: self.voter_directory_id,
             votes: false,
-            allow_even: request.allow_even,
+            allow_even: self.allow_even,
         };
-        let changed = change(&broker.metadata, request.cluster_id, voter_change);
+        let changed = change(&broker.metadata, self.cluster_id, voter_change);
         let (code, error_message) = context.remotely(changed).await;
         context.note_codes(std::iter::once(code.code()));
         let error_code = code.code();

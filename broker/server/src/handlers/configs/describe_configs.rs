@@ -33,19 +33,15 @@ impl Handler for DescribeConfigsRequest {
         Operation::DescribeConfigs.on(resources)
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> DescribeConfigsResponse {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let wants_warnings = |resource: &DescribeConfigsResource| {
             let keys = resource.configuration_keys.as_deref().unwrap_or_default();
             resource.resource_type == BROKER_RESOURCE
                 && !resource.resource_name.is_empty()
                 && (keys.is_empty() || keys.iter().any(|key| key == WARNINGS))
         };
-        let wanted: Vec<bool> = request.resources.iter().map(wants_warnings).collect();
-        let mut response = respond(&broker.metadata, request);
+        let wanted: Vec<bool> = self.resources.iter().map(wants_warnings).collect();
+        let mut response = respond(&broker.metadata, self);
         for (result, is_wanted) in response.results.iter_mut().zip(wanted) {
             if is_wanted && result.error_code == 0 {
                 result.configs.extend(warnings(broker));

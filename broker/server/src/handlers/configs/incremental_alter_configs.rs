@@ -27,12 +27,8 @@ impl Handler for IncrementalAlterConfigsRequest {
         Operation::AlterConfigs.on(resources)
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> IncrementalAlterConfigsResponse {
-        let response = context.remotely(respond(&broker.metadata, request)).await;
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let response = context.remotely(respond(&broker.metadata, self)).await;
         context.note_codes(response.responses.iter().map(|resource| resource.error_code));
         response
     }

@@ -24,12 +24,8 @@ impl Handler for ListConfigResourcesRequest {
         Operation::DescribeConfigs.on([Resource::Cluster])
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> ListConfigResourcesResponse {
-        let response = respond(&broker.metadata, context.api_version, &request);
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let response = respond(&broker.metadata, context.api_version, &self);
         context.note_codes([response.error_code]);
         response
     }

@@ -18,13 +18,9 @@ impl Handler for DeleteGroupsRequest {
         Operation::Delete.on(self.groups_names.iter().map(|name| Resource::Group(name)))
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> DeleteGroupsResponse {
-        let mut results = Vec::with_capacity(request.groups_names.len());
-        for group_id in request.groups_names {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let mut results = Vec::with_capacity(self.groups_names.len());
+        for group_id in self.groups_names {
             let error = match context.remotely(broker.groups.delete_group(&group_id)).await {
                 Ok(error) => error,
                 Err(error) if super::no_group_exists(broker, error) => ErrorCode::GroupIdNotFound,

@@ -23,15 +23,11 @@ impl Handler for DescribeGroupsRequest {
         Operation::Describe.on(self.groups.iter().map(|name| Resource::Group(name)))
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> DescribeGroupsResponse {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let operations =
-            if request.include_authorized_operations { GROUP_OPERATIONS } else { i32::MIN };
-        let mut groups = Vec::with_capacity(request.groups.len());
-        for group_id in request.groups {
+            if self.include_authorized_operations { GROUP_OPERATIONS } else { i32::MIN };
+        let mut groups = Vec::with_capacity(self.groups.len());
+        for group_id in self.groups {
             let found = broker.groups.step(&group_id, |core, _| {
                 let group = core.group(&group_id)?;
                 Ok(group.filter(|group| group.state() != StateName::Dead).map(describe_group))

@@ -45,13 +45,8 @@ impl Handler for FindCoordinatorRequest {
         Operation::Describe.on(keys)
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> FindCoordinatorResponse {
-        let topic =
-            if request.key_type == TRANSACTION { TRANSACTION_STATE } else { CONSUMER_OFFSETS };
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let topic = if self.key_type == TRANSACTION { TRANSACTION_STATE } else { CONSUMER_OFFSETS };
         // A client that lost its coordinator sends this request before the cluster can have elected a
         // new one.
         let settled = crate::handlers::leader_wait::wait_for_new_leader(
@@ -64,7 +59,7 @@ impl Handler for FindCoordinatorRequest {
             },
         );
         context.remotely(settled).await;
-        let found = respond(broker, context.listener, context.api_version, request).await;
+        let found = respond(broker, context.listener, context.api_version, self).await;
         let several = found.coordinators.iter().map(|coordinator| coordinator.error_code);
         context.note_codes(std::iter::once(found.error_code).chain(several));
         found

@@ -32,11 +32,7 @@ impl Handler for ConsumerGroupHeartbeatRequest {
         Operation::Read.on([Resource::Group(&self.group_id)])
     }
 
-    async fn handle(
-        _broker: &Arc<Broker>,
-        context: &RequestContext,
-        _request: Self,
-    ) -> ConsumerGroupHeartbeatResponse {
+    async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let message = "the consumer group protocol of KIP-848 is not supported yet: set \
                        group.protocol=classic";
         ConsumerGroupHeartbeatResponse {
@@ -55,18 +51,14 @@ impl Handler for ConsumerGroupDescribeRequest {
     }
 
     /// ConsumerGroupDescribe. Clients send DescribeGroups after this response.
-    async fn handle(
-        _broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> ConsumerGroupDescribeResponse {
+    async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let rejected = |group_id| DescribedConsumerGroup {
             error_code: reject(context),
             group_id,
             ..DescribedConsumerGroup::default()
         };
         ConsumerGroupDescribeResponse {
-            groups: request.group_ids.into_iter().map(rejected).collect(),
+            groups: self.group_ids.into_iter().map(rejected).collect(),
             ..ConsumerGroupDescribeResponse::default()
         }
     }
@@ -79,11 +71,7 @@ impl Handler for ShareGroupHeartbeatRequest {
         Operation::Read.on([Resource::Group(&self.group_id)])
     }
 
-    async fn handle(
-        _broker: &Arc<Broker>,
-        context: &RequestContext,
-        _request: Self,
-    ) -> ShareGroupHeartbeatResponse {
+    async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let message = "share groups are not supported yet: use a consumer group";
         ShareGroupHeartbeatResponse {
             error_code: reject(context),

@@ -17,16 +17,12 @@ impl Handler for HeartbeatRequest {
         Operation::Read.on([Resource::Group(&self.group_id)])
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> HeartbeatResponse {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let beat = Heartbeat {
-            group_id: &request.group_id,
-            member_id: &request.member_id,
-            instance_id: request.group_instance_id.as_deref(),
-            generation: request.generation_id,
+            group_id: &self.group_id,
+            member_id: &self.member_id,
+            instance_id: self.group_instance_id.as_deref(),
+            generation: self.generation_id,
         };
         let error = if beat.group_id.is_empty() {
             ErrorCode::InvalidGroupId

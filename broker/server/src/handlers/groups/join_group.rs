@@ -29,13 +29,9 @@ impl Handler for JoinGroupRequest {
         Operation::Read.on([Resource::Group(&self.group_id)])
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> JoinGroupResponse {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let version = context.api_version;
-        let join = join(context, request);
+        let join = join(context, self);
         let member_id = join.member_id.clone();
         // A client may send this request without FindCoordinator.
         let ready = if join.group_id.is_empty() { Ok(0) } else { broker.groups.ensure().await };

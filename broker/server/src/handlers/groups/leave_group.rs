@@ -22,14 +22,10 @@ impl Handler for LeaveGroupRequest {
         Operation::Read.on([Resource::Group(&self.group_id)])
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> LeaveGroupResponse {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let is_batch = context.api_version >= BATCH_VERSION_MIN;
         let leaving: Vec<LeavingMember> = if is_batch {
-            let members = request.members.into_iter();
+            let members = self.members.into_iter();
             members
                 .map(|member| LeavingMember {
                     member_id: member.member_id,
@@ -38,9 +34,9 @@ impl Handler for LeaveGroupRequest {
                 })
                 .collect()
         } else {
-            vec![LeavingMember { member_id: request.member_id, instance_id: None, reason: None }]
+            vec![LeavingMember { member_id: self.member_id, instance_id: None, reason: None }]
         };
-        let group = request.group_id.as_str();
+        let group = self.group_id.as_str();
         let results = if group.is_empty() {
             Err(ErrorCode::InvalidGroupId)
         } else {

@@ -20,18 +20,14 @@ impl Handler for ListGroupsRequest {
         std::iter::empty()
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        _context: &RequestContext,
-        request: Self,
-    ) -> ListGroupsResponse {
-        let types = &request.types_filter;
+    async fn handle(self, broker: &Arc<Broker>, _context: &RequestContext) -> Self::Response {
+        let types = &self.types_filter;
         let wants_classic =
             types.is_empty() || types.iter().any(|kind| kind.eq_ignore_ascii_case(CLASSIC));
         if !wants_classic {
             return ListGroupsResponse::default();
         }
-        let states = &request.states_filter;
+        let states = &self.states_filter;
         let is_wanted = |state: StateName| {
             let name = state.as_str();
             state != StateName::Dead

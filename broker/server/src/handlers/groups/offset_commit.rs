@@ -27,18 +27,14 @@ impl Handler for OffsetCommitRequest {
         Operation::Read.on(group).chain(Operation::Read.on(topics))
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> OffsetCommitResponse {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let image = broker.metadata.committed();
         let metadata_bytes_max = broker.groups.offset_metadata_bytes_max();
-        let (offsets, rejections) = split_rejected(&image, metadata_bytes_max, &request);
+        let (offsets, rejections) = split_rejected(&image, metadata_bytes_max, &self);
         let error = if offsets.is_empty() {
             ErrorCode::None
         } else {
-            context.remotely(commit(broker, context.api_version, &request, offsets)).await
+            context.remotely(commit(broker, context.api_version, &self, offsets)).await
         };
         context.note_error_or_none(error);
         context.note_codes(rejections.iter().flatten().map(|error| error.code()));
@@ -48,8 +44,8 @@ impl Handler for OffsetCommitRequest {
             partition_index: partition.partition_index,
             error_code: rejections.next().flatten().unwrap_or(error).code(),
         };
-        let mut topics = Vec::with_capacity(request.topics.len());
-        for topic in request.topics {
+        let mut topics = Vec::with_capacity(self.topics.len());
+        for topic in self.topics {
             let partitions = topic.partitions.into_iter().map(&mut respond).collect();
             topics.push(OffsetCommitResponseTopic {
                 name: topic.name,

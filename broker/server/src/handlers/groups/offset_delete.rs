@@ -21,12 +21,8 @@ impl Handler for OffsetDeleteRequest {
         Operation::Delete.on(group).chain(Operation::Read.on(topics))
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> OffsetDeleteResponse {
-        let deleted = broker.with_lease(delete(broker, &request.group_id, request.topics));
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let deleted = broker.with_lease(delete(broker, &self.group_id, self.topics));
         match context.remotely(deleted).await {
             Ok(topics) => OffsetDeleteResponse { topics, ..Default::default() },
             Err(error) => OffsetDeleteResponse { error_code: error.code(), ..Default::default() },

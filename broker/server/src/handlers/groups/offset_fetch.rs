@@ -73,13 +73,9 @@ impl Handler for OffsetFetchRequest {
         Operation::Describe.on(groups.chain(topics).chain(group_topics))
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> OffsetFetchResponse {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         context.remotely(broker.until_up_to_date()).await;
-        let response = respond(broker, context.api_version, request).await;
+        let response = respond(broker, context.api_version, self).await;
         let of_groups = response.groups.iter().map(|group| group.error_code);
         let codes = of_groups.chain(response.groups.is_empty().then_some(response.error_code));
         // A partitioned coordinator does not know the offsets that its successor committed. No error

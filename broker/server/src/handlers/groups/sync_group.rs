@@ -20,12 +20,8 @@ impl Handler for SyncGroupRequest {
         Operation::Read.on([Resource::Group(&self.group_id)])
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> SyncGroupResponse {
-        let response = sync(broker, context, request).await;
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let response = sync(broker, context, self).await;
         context.note_error_or_none(response.error);
         respond(response)
     }

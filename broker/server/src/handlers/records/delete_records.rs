@@ -29,16 +29,12 @@ impl Handler for DeleteRecordsRequest {
         Operation::Delete.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> DeleteRecordsResponse {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         // Start all deletions before waiting for the first one, so that the followers process them in
         // parallel.
-        let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
-        let mut begun = Vec::with_capacity(request.topics.len());
-        for topic in request.topics {
+        let timeout = Duration::from_millis(u64::try_from(self.timeout_ms).unwrap_or(0));
+        let mut begun = Vec::with_capacity(self.topics.len());
+        for topic in self.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for partition in topic.partitions {
                 let started = begin(broker, &topic.name, &partition, timeout).await;

@@ -25,16 +25,12 @@ impl Handler for DescribeProducersRequest {
         Operation::Read.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> DescribeProducersResponse {
-        let mut topics = Vec::with_capacity(request.topics.len());
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let mut topics = Vec::with_capacity(self.topics.len());
         // Describe each partition only once, because its producers are about a thousand times larger
         // than its number.
         let mut seen = HashSet::new();
-        for topic in request.topics {
+        for topic in self.topics {
             let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
             for partition_index in topic.partition_indexes {
                 if !seen.insert((topic.name.clone(), partition_index)) {

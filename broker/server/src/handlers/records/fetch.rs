@@ -47,26 +47,22 @@ impl Handler for FetchRequest {
         Operation::Read.on(topics)
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        mut request: Self,
-    ) -> FetchResponse {
-        let is_replica = request.replica_id >= 0 || request.replica_state.replica_id >= 0;
+    async fn handle(mut self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let is_replica = self.replica_id >= 0 || self.replica_state.replica_id >= 0;
         let version = context.api_version;
-        let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
-        let bytes_min = usize::try_from(request.min_bytes).unwrap_or(0);
-        let Some(isolation) = IsolationLevel::from_wire(request.isolation_level) else {
-            return reject(context, version, request);
+        let wait = Duration::from_millis(u64::try_from(self.max_wait_ms).unwrap_or(0));
+        let bytes_min = usize::try_from(self.min_bytes).unwrap_or(0);
+        let Some(isolation) = IsolationLevel::from_wire(self.isolation_level) else {
+            return reject(context, version, self);
         };
         let limit = usize::try_from(broker.config.limits.fetch_bytes_max.0).unwrap_or(usize::MAX);
         let bounds = Bounds {
-            bytes_max: usize::try_from(request.max_bytes).unwrap_or(0).min(limit),
+            bytes_max: usize::try_from(self.max_bytes).unwrap_or(0).min(limit),
             is_read_committed: isolation == IsolationLevel::ReadCommitted
                 && !sabotage::is_on(Sabotage::IgnoreIsolationLevel),
-            allows_follower: !request.rack_id.is_empty(),
+            allows_follower: !self.rack_id.is_empty(),
         };
-        let rack = std::mem::take(&mut request.rack_id);
+        let rack = std::mem::take(&mut self.rack_id);
         let conditions = ReadConditions {
             is_read_committed: bounds.is_read_committed,
             rack: rack.clone(),
@@ -74,7 +70,7 @@ impl Handler for FetchRequest {
             // partitions again.
             metadata_index: broker.metadata.applied_index(),
         };
-        let session = session_request(version, request, conditions);
+        let session = session_request(version, self, conditions);
         let resolved = broker.fetch_sessions.resolve(session, clock::monotonic());
         let (session, partitions) = match resolved {
             Ok(resolved) => resolved,

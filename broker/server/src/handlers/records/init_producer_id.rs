@@ -26,12 +26,8 @@ impl Handler for InitProducerIdRequest {
         Operation::Write.on(id).chain(Operation::IdempotentWrite.on(cluster))
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> InitProducerIdResponse {
-        let result = context.remotely(init(broker, &request)).await;
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let result = context.remotely(init(broker, &self)).await;
         match result {
             Ok((id, epoch)) => InitProducerIdResponse {
                 producer_id: id.0,

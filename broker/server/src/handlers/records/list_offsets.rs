@@ -44,30 +44,26 @@ impl Handler for ListOffsetsRequest {
         Operation::Describe.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> ListOffsetsResponse {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         // Followers use a separate listener, so a replica ID on this listener is not trusted. As in
         // Kafka, an invalid isolation level fails all partitions.
-        let isolation = if request.replica_id >= 0 {
+        let isolation = if self.replica_id >= 0 {
             Err(ErrorCode::ClusterAuthorizationFailed)
         } else {
-            IsolationLevel::from_wire(request.isolation_level).ok_or(ErrorCode::UnknownServerError)
+            IsolationLevel::from_wire(self.isolation_level).ok_or(ErrorCode::UnknownServerError)
         };
         let mut counts: HashMap<(&str, i32), usize> = HashMap::new();
-        for topic in &request.topics {
+        for topic in &self.topics {
             for partition in &topic.partitions {
                 *counts.entry((&topic.name, partition.partition_index)).or_default() += 1;
             }
         }
-        let mut asked = request.topics.iter().flat_map(|topic| &topic.partitions);
+        let mut asked = self.topics.iter().flat_map(|topic| &topic.partitions);
         if asked.any(|partition| partition.timestamp == LATEST) {
             context.remotely(broker.until_up_to_date()).await;
         }
-        let mut topics = Vec::with_capacity(request.topics.len());
-        for topic in &request.topics {
+        let mut topics = Vec::with_capacity(self.topics.len());
+        for topic in &self.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for partition in &topic.partitions {
                 let found = match counts.get_mut(&(topic.name.as_str(), partition.partition_index))

@@ -22,15 +22,11 @@ impl Handler for OffsetForLeaderEpochRequest {
         Operation::Describe.on(self.topics.iter().map(|topic| Resource::Topic(&topic.topic)))
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> OffsetForLeaderEpochResponse {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         // Followers use a separate listener, so a replica ID on this listener is not trusted.
-        let is_replica = request.replica_id >= 0;
-        let mut topics = Vec::with_capacity(request.topics.len());
-        for topic in request.topics {
+        let is_replica = self.replica_id >= 0;
+        let mut topics = Vec::with_capacity(self.topics.len());
+        for topic in self.topics {
             let partitions = topic.partitions.iter().map(|wanted| {
                 let found = match is_replica {
                     true => Err(ErrorCode::ClusterAuthorizationFailed),

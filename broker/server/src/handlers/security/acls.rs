@@ -26,11 +26,7 @@ impl Handler for DescribeAclsRequest {
         Operation::Describe.on([Resource::Cluster])
     }
 
-    async fn handle(
-        _broker: &Arc<Broker>,
-        context: &RequestContext,
-        _request: Self,
-    ) -> DescribeAclsResponse {
+    async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         context.note_error(CODE);
         DescribeAclsResponse {
             error_code: CODE.code(),
@@ -47,18 +43,14 @@ impl Handler for CreateAclsRequest {
         Operation::Alter.on([Resource::Cluster])
     }
 
-    async fn handle(
-        _broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> CreateAclsResponse {
+    async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         context.note_error(CODE);
         let rejected = |_| AclCreationResult {
             error_code: CODE.code(),
             error_message: Some(CHANGE_MESSAGE.to_owned()),
         };
         CreateAclsResponse {
-            results: request.creations.into_iter().map(rejected).collect(),
+            results: self.creations.into_iter().map(rejected).collect(),
             ..CreateAclsResponse::default()
         }
     }
@@ -71,11 +63,7 @@ impl Handler for DeleteAclsRequest {
         Operation::Alter.on([Resource::Cluster])
     }
 
-    async fn handle(
-        _broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> DeleteAclsResponse {
+    async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         context.note_error(CODE);
         let rejected = |_| DeleteAclsFilterResult {
             error_code: CODE.code(),
@@ -83,7 +71,7 @@ impl Handler for DeleteAclsRequest {
             ..DeleteAclsFilterResult::default()
         };
         DeleteAclsResponse {
-            filter_results: request.filters.into_iter().map(rejected).collect(),
+            filter_results: self.filters.into_iter().map(rejected).collect(),
             ..DeleteAclsResponse::default()
         }
     }

@@ -51,12 +51,8 @@ impl Handler for DescribeClientQuotasRequest {
         Operation::DescribeConfigs.on([Resource::Cluster])
     }
 
-    async fn handle(
-        _broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> DescribeClientQuotasResponse {
-        match check(&request) {
+    async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        match check(&self) {
             Ok(()) => DescribeClientQuotasResponse::default(),
             Err(error) => {
                 context.note_error(error.code());
@@ -101,11 +97,7 @@ impl Handler for AlterClientQuotasRequest {
         Operation::AlterConfigs.on([Resource::Cluster])
     }
 
-    async fn handle(
-        _broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> AlterClientQuotasResponse {
+    async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let code = ErrorCode::UnsupportedVersion;
         let rejected =
             |entry: varve_protocol::messages::alter_client_quotas::EntryData| EntryResult {
@@ -113,7 +105,7 @@ impl Handler for AlterClientQuotasRequest {
                 error_message: Some("This broker has no quotas; nothing was changed.".to_owned()),
                 entity: entry.entity,
             };
-        let entries: Vec<_> = request.entries.into_iter().map(rejected).collect();
+        let entries: Vec<_> = self.entries.into_iter().map(rejected).collect();
         if !entries.is_empty() {
             context.note_error(code);
         }

@@ -22,13 +22,9 @@ impl Handler for DescribeUserScramCredentialsRequest {
         Operation::Describe.on([Resource::Cluster])
     }
 
-    async fn handle(
-        _broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> DescribeUserScramCredentialsResponse {
+    async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let mut counts: HashMap<&str, usize> = HashMap::new();
-        let users = request.users.unwrap_or_default();
+        let users = self.users.unwrap_or_default();
         for user in &users {
             *counts.entry(&user.name).or_default() += 1;
         }

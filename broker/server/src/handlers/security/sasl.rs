@@ -21,11 +21,7 @@ impl Handler for SaslHandshakeRequest {
         std::iter::empty()
     }
 
-    async fn handle(
-        _broker: &Arc<Broker>,
-        context: &RequestContext,
-        _request: Self,
-    ) -> SaslHandshakeResponse {
+    async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         context.note_error(CODE);
         SaslHandshakeResponse { error_code: CODE.code(), ..SaslHandshakeResponse::default() }
     }
@@ -38,11 +34,7 @@ impl Handler for SaslAuthenticateRequest {
         std::iter::empty()
     }
 
-    async fn handle(
-        _broker: &Arc<Broker>,
-        context: &RequestContext,
-        _request: Self,
-    ) -> SaslAuthenticateResponse {
+    async fn handle(self, _broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         context.note_error(CODE);
         let message = "SaslAuthenticate request received on a listener without SASL";
         SaslAuthenticateResponse {

@@ -21,12 +21,8 @@ impl Handler for CreatePartitionsRequest {
         Operation::Alter.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> CreatePartitionsResponse {
-        let response = context.remotely(respond(&broker.metadata, request)).await;
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let response = context.remotely(respond(&broker.metadata, self)).await;
         context.note_codes(response.results.iter().map(|topic| topic.error_code));
         response
     }

@@ -23,12 +23,8 @@ impl Handler for CreateTopicsRequest {
         Operation::Create.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> CreateTopicsResponse {
-        let response = context.remotely(respond(&broker.metadata, request)).await;
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let response = context.remotely(respond(&broker.metadata, self)).await;
         context.note_codes(response.topics.iter().map(|topic| topic.error_code));
         response
     }

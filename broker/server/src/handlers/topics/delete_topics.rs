@@ -27,17 +27,13 @@ impl Handler for DeleteTopicsRequest {
         Operation::Delete.on(topics.chain(names))
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> DeleteTopicsResponse {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let metadata = &broker.metadata;
         let is_enabled = metadata.layers(&metadata.load()).broker_boolean("delete.topic.enable");
         let response = if is_enabled {
-            context.remotely(respond(metadata, request)).await
+            context.remotely(respond(metadata, self)).await
         } else {
-            reject(context.api_version, request)
+            reject(context.api_version, self)
         };
         context.note_codes(response.responses.iter().map(|topic| topic.error_code));
         response

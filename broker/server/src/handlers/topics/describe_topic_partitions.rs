@@ -31,12 +31,8 @@ impl Handler for DescribeTopicPartitionsRequest {
         Operation::Describe.on(self.topics.iter().map(|topic| Resource::Topic(&topic.name)))
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> DescribeTopicPartitionsResponse {
-        let response = respond(&broker.metadata, request);
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let response = respond(&broker.metadata, self);
         context.note_codes(response.topics.iter().map(|topic| topic.error_code));
         response
     }

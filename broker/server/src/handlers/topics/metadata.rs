@@ -33,19 +33,15 @@ impl Handler<EncodedResponse> for MetadataRequest {
         Operation::Describe.on(topics)
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> EncodedResponse {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> EncodedResponse {
         let settled = crate::handlers::leader_wait::wait_for_new_leader(
             broker,
-            |image, recently_disconnected| is_led_by(image, &request, recently_disconnected),
+            |image, recently_disconnected| is_led_by(image, &self, recently_disconnected),
         );
         context.remotely(settled).await;
         let (cache, version) = (&broker.metadata_responses, context.api_version);
         let response =
-            respond_cached(&broker.metadata, cache, context.listener, version, request).await;
+            respond_cached(&broker.metadata, cache, context.listener, version, self).await;
         context.note_codes([response.error_code]);
         response
     }

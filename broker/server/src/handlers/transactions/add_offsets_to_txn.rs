@@ -25,12 +25,8 @@ impl Handler for AddOffsetsToTxnRequest {
         Operation::Write.on(id).chain(Operation::Read.on(group))
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> AddOffsetsToTxnResponse {
-        let added = context.remotely(add(broker, &request)).await;
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let added = context.remotely(add(broker, &self)).await;
         let error = client_error(added.err().unwrap_or(ErrorCode::None), context.api_version);
         context.note_error_or_none(error);
         AddOffsetsToTxnResponse { error_code: error.code(), ..AddOffsetsToTxnResponse::default() }

@@ -28,20 +28,16 @@ impl Handler for AddPartitionsToTxnRequest {
     }
 
     /// Handles a client's request, which has one transaction.
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> AddPartitionsToTxnResponse {
-        let empty = empty_topics(&request.v3_and_below_topics);
-        let partitions = names(request.v3_and_below_topics);
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let empty = empty_topics(&self.v3_and_below_topics);
+        let partitions = names(self.v3_and_below_topics);
         let results = match reject(&broker.metadata.image(), &partitions) {
             Some(rejected) => rejected,
             None => {
-                let id = &request.v3_and_below_transactional_id;
+                let id = &self.v3_and_below_transactional_id;
                 let producer = (
-                    ProducerId(request.v3_and_below_producer_id),
-                    ProducerEpoch(request.v3_and_below_producer_epoch),
+                    ProducerId(self.v3_and_below_producer_id),
+                    ProducerEpoch(self.v3_and_below_producer_epoch),
                 );
                 let added = broker.transactions.add_partitions(id, producer, partitions.clone());
                 let error = context.remotely(added).await.err().unwrap_or(ErrorCode::None);

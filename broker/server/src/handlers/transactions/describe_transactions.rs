@@ -22,13 +22,9 @@ impl Handler for DescribeTransactionsRequest {
         Operation::Describe.on(ids)
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> DescribeTransactionsResponse {
-        let mut transaction_states = Vec::with_capacity(request.transactional_ids.len());
-        for transactional_id in request.transactional_ids {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let mut transaction_states = Vec::with_capacity(self.transactional_ids.len());
+        for transactional_id in self.transactional_ids {
             let described = match transactional_id.as_str() {
                 "" => Err(ErrorCode::InvalidRequest),
                 id => context.remotely(broker.transactions.describe(id)).await,

@@ -21,12 +21,8 @@ impl Handler for EndTxnRequest {
         Operation::Write.on([Resource::TransactionalId(&self.transactional_id)])
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> EndTxnResponse {
-        let EndTxnRequest { transactional_id, producer_id, producer_epoch, committed } = request;
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let EndTxnRequest { transactional_id, producer_id, producer_epoch, committed } = self;
         let producer = (ProducerId(producer_id), ProducerEpoch(producer_epoch));
         let bumps_epoch = context.api_version >= EPOCH_VERSION_MIN;
         let ended = broker.transactions.end(&transactional_id, producer, committed, bumps_epoch);

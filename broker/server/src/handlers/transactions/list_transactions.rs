@@ -30,14 +30,10 @@ impl Handler for ListTransactionsRequest {
         std::iter::empty()
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> ListTransactionsResponse {
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let coordinator = broker.transactions.clone();
         // Comparing a pattern with all transactional IDs can take long.
-        let listed = spawn::blocking(move || list(&coordinator, request)).await;
+        let listed = spawn::blocking(move || list(&coordinator, self)).await;
         listed.unwrap_or_else(|error| {
             context.note_error(error);
             ListTransactionsResponse {

@@ -38,16 +38,12 @@ impl Handler for TxnOffsetCommitRequest {
         Operation::Write.on(id).chain(Operation::Read.on(group)).chain(Operation::Read.on(topics))
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        mut request: Self,
-    ) -> TxnOffsetCommitResponse {
+    async fn handle(mut self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let image = broker.metadata.committed();
         let metadata_bytes_max = broker.groups.offset_metadata_bytes_max();
         let mut offsets = Vec::new();
-        let mut topics = Vec::with_capacity(request.topics.len());
-        for topic in std::mem::take(&mut request.topics) {
+        let mut topics = Vec::with_capacity(self.topics.len());
+        for topic in std::mem::take(&mut self.topics) {
             let known = image.topic(&topic.name).map(|known| &**known);
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for partition in topic.partitions {
@@ -63,7 +59,7 @@ impl Handler for TxnOffsetCommitRequest {
         let committed = if offsets.is_empty() {
             ErrorCode::None
         } else {
-            let committed = context.remotely(commit(broker, context.api_version, request, offsets));
+            let committed = context.remotely(commit(broker, context.api_version, self, offsets));
             client_error(committed.await.err().unwrap_or(ErrorCode::None), context.api_version)
         };
         // All offsets that were accepted share the result of the commit.

@@ -29,12 +29,8 @@ impl Handler for WriteTxnMarkersRequest {
         Operation::Alter.on([Resource::Cluster])
     }
 
-    async fn handle(
-        broker: &Arc<Broker>,
-        context: &RequestContext,
-        request: Self,
-    ) -> WriteTxnMarkersResponse {
-        let response = context.remotely(write(&broker.marker_writer, request)).await;
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let response = context.remotely(write(&broker.marker_writer, self)).await;
         let topics = response.markers.iter().flat_map(|marker| &marker.topics);
         let partitions = topics.flat_map(|topic| &topic.partitions);
         context.note_codes(partitions.map(|partition| partition.error_code));
