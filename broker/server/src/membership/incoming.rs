@@ -6,9 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use varve_net::listener::{Handled, Response};
 use varve_net::peers::PeerIdentity;
-use varve_protocol::wire::{
-    ApiKey, DecodeError, EncodedFrame, Message, Reader, Request, encode_response,
-};
+use varve_protocol::wire::{EncodedFrame, Message, Reader, Request, encode_response};
 use varve_runtime::spawn;
 
 /// How long a request waits for a broker that is still starting.
@@ -22,8 +20,10 @@ pub(crate) struct IncomingRequest {
 }
 
 impl IncomingRequest {
-    pub(crate) fn decode<M: Message>(mut self) -> Result<M, DecodeError> {
+    /// Decodes the body. The error is the reason to close the connection.
+    pub(crate) fn decode<R: Request>(mut self) -> Result<R, String> {
         Message::decode(&mut self.body, self.version)
+            .map_err(|error| format!("{}: {error}", R::API.name()))
     }
 }
 
@@ -56,12 +56,10 @@ pub(crate) fn respond<R: Request>(
     }
 }
 
-/// Closes a connection whose request cannot be decoded.
-pub(crate) fn malformed(api: ApiKey, error: &DecodeError) -> Handled {
-    Handled::Close(format!("{}: {error}", api.name()))
-}
-
-/// Closes a connection that sent a request on behalf of another broker.
-pub(crate) fn close_for_wrong_sender(peer: PeerIdentity, other: i32) -> Handled {
-    Handled::Close(format!("broker {} sent a request in the name of broker {other}", peer.broker))
+/// Checks that a broker sent a request on its own behalf.
+pub(crate) fn check_sender(peer: PeerIdentity, named: i32) -> Result<(), String> {
+    if named == peer.broker.0 {
+        return Ok(());
+    }
+    Err(format!("broker {} sent a request in the name of broker {named}", peer.broker))
 }

@@ -32,9 +32,7 @@ use varve_protocol::wire::{ApiKey, Reader, RequestHeader, encode_response};
 use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::{Executor, clock};
 
-use super::incoming::{
-    IncomingRequest, close_for_wrong_sender, later, malformed, respond, started,
-};
+use super::incoming::{IncomingRequest, check_sender, later, respond, started};
 use super::{decide, transaction_requests};
 use crate::broker::Broker;
 use crate::forward;
@@ -44,6 +42,8 @@ use crate::security::Principal;
 
 /// How long a connection may be open without a hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
+
+const NO_QUORUM: &str = "this broker has no metadata quorum";
 
 /// Handles requests from other brokers.
 #[derive(Debug)]
@@ -106,17 +106,73 @@ impl InternalService {
         InternalService { metadata: Some(metadata), ..self }
     }
 
+    /// Returns the reason to close the connection as an error.
+    fn dispatch(
+        &self,
+        remote: &Peer,
+        session: &mut PeerSession,
+        frame: Bytes,
+    ) -> Result<Handled, String> {
+        let mut body = Reader::new(frame);
+        let header = match RequestHeader::decode(&mut body) {
+            Ok(header) => header,
+            Err(error) => return Err(format!("invalid request header: {error}")),
+        };
+        let RequestHeader { api_key, api_version: version, correlation_id, .. } = header;
+        let is_supported =
+            |api: &ApiKey| api.is_sent_by_brokers() && version == api.broker_version();
+        let Some(api) = ApiKey::from_code(api_key).filter(is_supported) else {
+            return Err(format!(
+                "API key {api_key} v{version} is not supported on the internal listener; clients \
+                 connect to listeners.kafka"
+            ));
+        };
+        let incoming = IncomingRequest { version, correlation_id, body };
+        let Some(peer) = session.peer else {
+            if session.is_rejected {
+                return Err("not a broker of this cluster".to_owned());
+            }
+            if api == ApiKey::PeerHello {
+                return self.on_hello(remote, session, incoming);
+            }
+            return Err(format!("{} before the broker handshake", api.name()));
+        };
+        match api {
+            ApiKey::PeerHello => Err("a second broker handshake".to_owned()),
+            _ if peer.lane == Lane::Watch => {
+                Err(format!("{} on a connection that does not accept requests", api.name()))
+            }
+            ApiKey::QuorumMessages => self.on_quorum(peer, incoming),
+            ApiKey::ReplicaFetch => self.on_fetch(peer, session, incoming),
+            ApiKey::ReplicaProgress => self.on_progress(peer, incoming),
+            ApiKey::Forward => self.on_forward(peer, remote, incoming),
+            ApiKey::AllocateProducerIds => self.on_allocate(peer, incoming),
+            ApiKey::BrokerRegistration => self.on_registration(peer, incoming),
+            ApiKey::BrokerHeartbeat => self.on_heartbeat(peer, incoming),
+            ApiKey::AlterPartition => self.on_alter_partition(peer, incoming),
+            ApiKey::AddPartitionsToTxn | ApiKey::WriteTxnMarkers
+                if self.host.image().broker(peer.broker).is_none() =>
+            {
+                Err(format!("broker {} is not registered", peer.broker))
+            }
+            ApiKey::AddPartitionsToTxn => {
+                transaction_requests::on_add_partitions(self.parts.broker.clone(), incoming)
+            }
+            ApiKey::WriteTxnMarkers => {
+                transaction_requests::on_write_markers(self.parts.broker.clone(), incoming)
+            }
+            other => Err(format!("{} is not supported", other.name())),
+        }
+    }
+
     fn on_hello(
         &self,
         remote: &Peer,
         session: &mut PeerSession,
         incoming: IncomingRequest,
-    ) -> Handled {
+    ) -> Result<Handled, String> {
         let (version, correlation_id) = (incoming.version, incoming.correlation_id);
-        let hello: PeerHelloRequest = match incoming.decode() {
-            Ok(hello) => hello,
-            Err(error) => return malformed(ApiKey::PeerHello, &error),
-        };
+        let hello: PeerHelloRequest = incoming.decode()?;
         let image = self.host.image();
         let log = self.host.log();
         let checked = self
@@ -156,10 +212,10 @@ impl InternalService {
                 }
             }
         }
-        match encode_response(ApiKey::PeerHello, version, correlation_id, &response) {
+        Ok(match encode_response(ApiKey::PeerHello, version, correlation_id, &response) {
             Ok(frame) => Handled::Ready(frame),
             Err(error) => Handled::Close(error.to_string()),
-        }
+        })
     }
 
     fn log_rejection(&self, remote: &Peer, rejected: &HelloError) {
@@ -185,16 +241,11 @@ impl InternalService {
         }
     }
 
-    fn on_quorum(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Handled {
-        let request: QuorumMessagesRequest = match incoming.decode() {
-            Ok(request) => request,
-            Err(error) => return malformed(ApiKey::QuorumMessages, &error),
-        };
-        if request.from != peer.broker.0 {
-            return close_for_wrong_sender(peer, request.from);
-        }
+    fn on_quorum(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Result<Handled, String> {
+        let request: QuorumMessagesRequest = incoming.decode()?;
+        check_sender(peer, request.from)?;
         self.host.on_quorum_messages(peer.broker, request.messages);
-        Handled::NoResponse
+        Ok(Handled::NoResponse)
     }
 
     fn on_fetch(
@@ -202,19 +253,16 @@ impl InternalService {
         peer: PeerIdentity,
         session: &PeerSession,
         incoming: IncomingRequest,
-    ) -> Handled {
+    ) -> Result<Handled, String> {
         let correlation_id = incoming.correlation_id;
-        let request: ReplicaFetchRequest = match incoming.decode() {
-            Ok(request) => request,
-            Err(error) => return malformed(ApiKey::ReplicaFetch, &error),
-        };
+        let request: ReplicaFetchRequest = incoming.decode()?;
         let fetches = Arc::clone(&session.fetches);
         fetches.on_next_request();
         let code = self.check_epoch(peer.broker, request.broker_epoch);
         let partitions = self.parts.partitions.clone();
         let (own, image) = (self.identity.broker, self.host.image());
         let limits = FetchLimits::of(&self.throttle, image, own, peer.broker);
-        Handled::Later(Box::pin(async move {
+        Ok(Handled::Later(Box::pin(async move {
             let response = match code {
                 ErrorCode::None => {
                     fetches.fetch(&started(partitions).await?, request, limits).await
@@ -225,14 +273,15 @@ impl InternalService {
                 }
             };
             respond::<ReplicaFetchRequest>(correlation_id, &response).map(Response::from)
-        }))
+        })))
     }
 
-    fn on_progress(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Handled {
-        let request: ReplicaProgressRequest = match incoming.decode() {
-            Ok(request) => request,
-            Err(error) => return malformed(ApiKey::ReplicaProgress, &error),
-        };
+    fn on_progress(
+        &self,
+        peer: PeerIdentity,
+        incoming: IncomingRequest,
+    ) -> Result<Handled, String> {
+        let request: ReplicaProgressRequest = incoming.decode()?;
         let partitions = self.parts.partitions.borrow().clone();
         // Progress of a broker that is not registered, or was registered again, does not count. Nor
         // does any before this broker leads partitions.
@@ -252,26 +301,28 @@ impl InternalService {
             });
             partitions.follower_progress(peer.broker, broker_epoch, progress.collect());
         }
-        Handled::NoResponse
+        Ok(Handled::NoResponse)
     }
 
     /// Starts at once, whatever else the connection waits for.
-    fn on_forward(&self, peer: PeerIdentity, remote: &Peer, incoming: IncomingRequest) -> Handled {
+    fn on_forward(
+        &self,
+        peer: PeerIdentity,
+        remote: &Peer,
+        incoming: IncomingRequest,
+    ) -> Result<Handled, String> {
         let correlation_id = incoming.correlation_id;
-        let request: ForwardRequest = match incoming.decode() {
-            Ok(request) => request,
-            Err(error) => return malformed(ApiKey::Forward, &error),
-        };
+        let request: ForwardRequest = incoming.decode()?;
         // A broker that is not registered has no clients.
         if self.host.image().broker(peer.broker).is_none() {
-            return Handled::Close(format!("broker {} is not registered", peer.broker));
+            return Err(format!("broker {} is not registered", peer.broker));
         }
         let broker = self.parts.broker.clone();
         // Used only in the log; the connection belongs to the forwarding broker.
         let ip = request.peer_host.parse().unwrap_or(remote.remote.ip());
         let client = Peer { remote: SocketAddr::new(ip, 0), ..*remote };
         let principal = Principal::parse(&request.principal);
-        later(async move {
+        Ok(later(async move {
             let broker = started(broker).await?;
             let is_ours = broker.metadata.is_controller() || forward::is_for_any_broker(&request);
             let response = if is_ours {
@@ -289,21 +340,20 @@ impl InternalService {
                 forward::not_controller()
             };
             respond::<ForwardRequest>(correlation_id, &response)
-        })
+        }))
     }
 
-    fn on_allocate(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Handled {
+    fn on_allocate(
+        &self,
+        peer: PeerIdentity,
+        incoming: IncomingRequest,
+    ) -> Result<Handled, String> {
         let correlation_id = incoming.correlation_id;
-        let request: AllocateProducerIdsRequest = match incoming.decode() {
-            Ok(request) => request,
-            Err(error) => return malformed(ApiKey::AllocateProducerIds, &error),
-        };
-        if request.broker_id != peer.broker.0 {
-            return close_for_wrong_sender(peer, request.broker_id);
-        }
+        let request: AllocateProducerIdsRequest = incoming.decode()?;
+        check_sender(peer, request.broker_id)?;
         let code = self.check_epoch(peer.broker, request.broker_epoch);
         let broker = self.parts.broker.clone();
-        later(async move {
+        Ok(later(async move {
             let broker = started(broker).await?;
             let mut response = AllocateProducerIdsResponse::default();
             let allocated = match code {
@@ -326,62 +376,53 @@ impl InternalService {
                 Err(code) => response.error_code = code.code(),
             }
             respond::<AllocateProducerIdsRequest>(correlation_id, &response)
-        })
+        }))
     }
 
-    fn on_registration(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Handled {
+    fn on_registration(
+        &self,
+        peer: PeerIdentity,
+        incoming: IncomingRequest,
+    ) -> Result<Handled, String> {
         let correlation_id = incoming.correlation_id;
-        let request: BrokerRegistrationRequest = match incoming.decode() {
-            Ok(request) => request,
-            Err(error) => return malformed(ApiKey::BrokerRegistration, &error),
-        };
-        if request.broker_id != peer.broker.0 {
-            return close_for_wrong_sender(peer, request.broker_id);
-        }
-        let Some(metadata) = self.metadata.clone() else {
-            return Handled::Close("this broker has no metadata quorum".to_owned());
-        };
-        later(async move {
+        let request: BrokerRegistrationRequest = incoming.decode()?;
+        check_sender(peer, request.broker_id)?;
+        let metadata = self.metadata.clone().ok_or(NO_QUORUM)?;
+        Ok(later(async move {
             let response = decide::register(&metadata, request).await;
             respond::<BrokerRegistrationRequest>(correlation_id, &response)
-        })
+        }))
     }
 
-    fn on_heartbeat(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Handled {
+    fn on_heartbeat(
+        &self,
+        peer: PeerIdentity,
+        incoming: IncomingRequest,
+    ) -> Result<Handled, String> {
         let correlation_id = incoming.correlation_id;
-        let request: BrokerHeartbeatRequest = match incoming.decode() {
-            Ok(request) => request,
-            Err(error) => return malformed(ApiKey::BrokerHeartbeat, &error),
-        };
-        if request.broker_id != peer.broker.0 {
-            return close_for_wrong_sender(peer, request.broker_id);
-        }
-        let Some(metadata) = self.metadata.clone() else {
-            return Handled::Close("this broker has no metadata quorum".to_owned());
-        };
-        later(async move {
+        let request: BrokerHeartbeatRequest = incoming.decode()?;
+        check_sender(peer, request.broker_id)?;
+        let metadata = self.metadata.clone().ok_or(NO_QUORUM)?;
+        Ok(later(async move {
             let response =
                 decide::heartbeat(&metadata, &request, varve_runtime::clock::monotonic()).await;
             respond::<BrokerHeartbeatRequest>(correlation_id, &response)
-        })
+        }))
     }
 
-    fn on_alter_partition(&self, peer: PeerIdentity, incoming: IncomingRequest) -> Handled {
+    fn on_alter_partition(
+        &self,
+        peer: PeerIdentity,
+        incoming: IncomingRequest,
+    ) -> Result<Handled, String> {
         let correlation_id = incoming.correlation_id;
-        let request: AlterPartitionRequest = match incoming.decode() {
-            Ok(request) => request,
-            Err(error) => return malformed(ApiKey::AlterPartition, &error),
-        };
-        if request.broker_id != peer.broker.0 {
-            return close_for_wrong_sender(peer, request.broker_id);
-        }
-        let Some(metadata) = self.metadata.clone() else {
-            return Handled::Close("this broker has no metadata quorum".to_owned());
-        };
-        later(async move {
+        let request: AlterPartitionRequest = incoming.decode()?;
+        check_sender(peer, request.broker_id)?;
+        let metadata = self.metadata.clone().ok_or(NO_QUORUM)?;
+        Ok(later(async move {
             let response = decide::alter_partition(&metadata, request).await;
             respond::<AlterPartitionRequest>(correlation_id, &response)
-        })
+        }))
     }
 
     /// Checks the epoch that a broker reports for its registration.
@@ -416,56 +457,6 @@ impl Service for InternalService {
     }
 
     fn call(&self, remote: &Peer, session: &mut PeerSession, frame: Bytes) -> Handled {
-        let mut body = Reader::new(frame);
-        let header = match RequestHeader::decode(&mut body) {
-            Ok(header) => header,
-            Err(error) => return Handled::Close(format!("invalid request header: {error}")),
-        };
-        let RequestHeader { api_key, api_version: version, correlation_id, .. } = header;
-        let is_supported =
-            |api: &ApiKey| api.is_sent_by_brokers() && version == api.broker_version();
-        let Some(api) = ApiKey::from_code(api_key).filter(is_supported) else {
-            return Handled::Close(format!(
-                "API key {api_key} v{version} is not supported on the internal listener; clients \
-                 connect to listeners.kafka"
-            ));
-        };
-        let incoming = IncomingRequest { version, correlation_id, body };
-        let Some(peer) = session.peer else {
-            if session.is_rejected {
-                return Handled::Close("not a broker of this cluster".to_owned());
-            }
-            if api == ApiKey::PeerHello {
-                return self.on_hello(remote, session, incoming);
-            }
-            return Handled::Close(format!("{} before the broker handshake", api.name()));
-        };
-        match api {
-            ApiKey::PeerHello => Handled::Close("a second broker handshake".to_owned()),
-            _ if peer.lane == Lane::Watch => Handled::Close(format!(
-                "{} on a connection that does not accept requests",
-                api.name()
-            )),
-            ApiKey::QuorumMessages => self.on_quorum(peer, incoming),
-            ApiKey::ReplicaFetch => self.on_fetch(peer, session, incoming),
-            ApiKey::ReplicaProgress => self.on_progress(peer, incoming),
-            ApiKey::Forward => self.on_forward(peer, remote, incoming),
-            ApiKey::AllocateProducerIds => self.on_allocate(peer, incoming),
-            ApiKey::BrokerRegistration => self.on_registration(peer, incoming),
-            ApiKey::BrokerHeartbeat => self.on_heartbeat(peer, incoming),
-            ApiKey::AlterPartition => self.on_alter_partition(peer, incoming),
-            ApiKey::AddPartitionsToTxn | ApiKey::WriteTxnMarkers
-                if self.host.image().broker(peer.broker).is_none() =>
-            {
-                Handled::Close(format!("broker {} is not registered", peer.broker))
-            }
-            ApiKey::AddPartitionsToTxn => {
-                transaction_requests::on_add_partitions(self.parts.broker.clone(), incoming)
-            }
-            ApiKey::WriteTxnMarkers => {
-                transaction_requests::on_write_markers(self.parts.broker.clone(), incoming)
-            }
-            other => Handled::Close(format!("{} is not supported", other.name())),
-        }
+        self.dispatch(remote, session, frame).unwrap_or_else(Handled::Close)
     }
 }

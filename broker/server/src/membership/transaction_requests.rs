@@ -5,9 +5,8 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use varve_net::listener::Handled;
 use varve_protocol::messages::{AddPartitionsToTxnRequest, WriteTxnMarkersRequest};
-use varve_protocol::wire::ApiKey;
 
-use super::incoming::{IncomingRequest, later, malformed, respond, started};
+use super::incoming::{IncomingRequest, later, respond, started};
 use crate::broker::Broker;
 use crate::handlers::transactions::{add_partitions_to_txn, write_txn_markers};
 
@@ -15,32 +14,26 @@ use crate::handlers::transactions::{add_partitions_to_txn, write_txn_markers};
 pub(super) fn on_add_partitions(
     broker: watch::Receiver<Option<Arc<Broker>>>,
     incoming: IncomingRequest,
-) -> Handled {
+) -> Result<Handled, String> {
     let correlation_id = incoming.correlation_id;
-    let request: AddPartitionsToTxnRequest = match incoming.decode() {
-        Ok(request) => request,
-        Err(error) => return malformed(ApiKey::AddPartitionsToTxn, &error),
-    };
-    later(async move {
+    let request: AddPartitionsToTxnRequest = incoming.decode()?;
+    Ok(later(async move {
         let broker = started(broker).await?;
         let response = add_partitions_to_txn::handle_broker(&broker, request).await;
         respond::<AddPartitionsToTxnRequest>(correlation_id, &response)
-    })
+    }))
 }
 
 /// A transaction coordinator ends transactions in partitions that this broker leads.
 pub(super) fn on_write_markers(
     broker: watch::Receiver<Option<Arc<Broker>>>,
     incoming: IncomingRequest,
-) -> Handled {
+) -> Result<Handled, String> {
     let correlation_id = incoming.correlation_id;
-    let request: WriteTxnMarkersRequest = match incoming.decode() {
-        Ok(request) => request,
-        Err(error) => return malformed(ApiKey::WriteTxnMarkers, &error),
-    };
-    later(async move {
+    let request: WriteTxnMarkersRequest = incoming.decode()?;
+    Ok(later(async move {
         let broker = started(broker).await?;
         let response = write_txn_markers::write(&broker.marker_writer, request).await;
         respond::<WriteTxnMarkersRequest>(correlation_id, &response)
-    })
+    }))
 }
