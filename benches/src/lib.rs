@@ -1,6 +1,5 @@
 //! Measurements of real brokers, and the comparisons with Apache Kafka and with other Kafka clients.
 #![forbid(unsafe_code)]
-#![allow(missing_docs, reason = "users do not import this crate")]
 
 #[cfg(feature = "compare")]
 pub mod brokers;

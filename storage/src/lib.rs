@@ -32,7 +32,6 @@
 //! | `shard` | the logs of one thread: group commit, checkpoints, retention |
 //! | `data_dir`, `tools` | locks a data directory, checks it, prints its files |
 #![deny(unsafe_code)]
-#![allow(missing_docs, reason = "only the broker uses this crate")]
 
 mod compaction;
 pub mod config;

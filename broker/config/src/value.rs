@@ -3,7 +3,6 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::time::Duration;
 
 /// A value as written in its source, before it is converted to the type of the key.
 #[derive(Clone, Debug, PartialEq)]
@@ -123,12 +122,6 @@ impl DurationMs {
     #[must_use]
     pub const fn days(count: u64) -> Self {
         Self(count * 86_400_000)
-    }
-
-    /// Converts to the type of the standard library.
-    #[must_use]
-    pub const fn as_duration(self) -> Duration {
-        Duration::from_millis(self.0)
     }
 
     /// Parses a text such as `7d`, `1.5h`, `500ms` or `604800000`.

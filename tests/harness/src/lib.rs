@@ -8,7 +8,6 @@
 //! This is a library of test code. It panics on errors, because no caller could handle them. The
 //! message says what was attempted, and contains the last lines of the broker's log.
 #![forbid(unsafe_code)]
-#![allow(missing_docs, reason = "users do not import this crate")]
 
 pub mod batches;
 pub mod bed;

@@ -68,17 +68,6 @@ impl MetadataHandle {
         let _ = self.shared.applied.subscribe().wait_for(|applied| *applied != index).await;
     }
 
-    /// Returns when the cluster has an id, and gives it.
-    pub async fn wait_cluster_id(&self) -> String {
-        let mut applied = self.shared.applied.subscribe();
-        loop {
-            let id = self.load().cluster_id().to_owned();
-            if !id.is_empty() || applied.changed().await.is_err() {
-                return id;
-            }
-        }
-    }
-
     /// Messages of another broker's member of the quorum. They are dropped when the thread has too
     /// much to do: the quorum sends again what matters.
     pub fn on_quorum_messages(&self, from: BrokerId, messages: Vec<Bytes>) {
