@@ -32,7 +32,6 @@ mod live {
         format!("{prefix}-{}-{}", std::process::id(), since.as_nanos())
     }
 
-    /// A new topic.
     pub(crate) async fn topic(
         client: &Client,
         partitions: i32,

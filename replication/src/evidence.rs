@@ -18,7 +18,6 @@ use crate::sabotage::{self, Sabotage};
 /// What a replica reports about its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogReport {
-    /// The end of the log.
     pub end: LogEnd,
     /// How far the log can be trusted.
     pub state: LogState,
@@ -43,7 +42,6 @@ pub enum LogState {
 }
 
 message! {
-    /// The end of a log.
     #[derive(Copy, Eq)]
     pub struct LogEnd, versions 0..=0, flexible NEVER {
         /// The confirmed epoch, or that of the last record if it is higher. `None` without epochs.

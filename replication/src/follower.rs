@@ -61,7 +61,6 @@ pub enum LeaderResponseError {
     EpochMismatch {
         /// The epoch of the response.
         given: LeaderEpoch,
-        /// The current epoch.
         current: LeaderEpoch,
     },
     /// The log end has changed since the fetch.

@@ -61,7 +61,6 @@ pub struct FollowerFetch {
     pub log_end: Offset,
     /// What it has on stable storage.
     pub durable_end: Offset,
-    /// The start of its log.
     pub log_start: Offset,
 }
 
@@ -99,7 +98,6 @@ pub enum FollowerFetchError {
     BelowHighWatermark {
         /// The follower's durable end.
         durable_end: Offset,
-        /// The high watermark.
         high_watermark: Offset,
     },
 }
@@ -183,7 +181,6 @@ impl LeaderReplica {
         self.options.assignment.leader_epoch
     }
 
-    /// The in-sync replicas.
     #[must_use]
     pub fn isr(&self) -> &InSyncReplicas {
         &self.isr
@@ -195,13 +192,11 @@ impl LeaderReplica {
         self.options.durability
     }
 
-    /// A follower's progress.
     #[must_use]
     pub fn progress(&self, follower: BrokerId) -> Option<&Progress> {
         self.followers.get(&follower)
     }
 
-    /// The progress of all followers.
     pub fn followers(&self) -> impl Iterator<Item = (BrokerId, &Progress)> {
         self.followers.iter().map(|(id, progress)| (*id, progress))
     }

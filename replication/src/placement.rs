@@ -8,7 +8,6 @@ use varve_protocol::vocabulary::BrokerId;
 /// A broker that can be given replicas.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Candidate {
-    /// The broker's id.
     pub id: BrokerId,
     /// Its failure domain (`broker.rack`). Brokers without one are in the same domain.
     pub rack: Option<String>,

@@ -26,25 +26,18 @@ pub struct LogConfig {
     pub retention_ms: i64,
     /// `retention.bytes`: the oldest segments beyond this size are deleted; −1 keeps all.
     pub retention_bytes: i64,
-    /// `cleanup.policy`.
     pub cleanup: CleanupPolicy,
-    /// `min.cleanable.dirty.ratio`.
     pub min_cleanable_dirty_ratio: f64,
     /// `delete.retention.ms`: how long a tombstone stays after its first compaction.
     pub delete_retention_ms: i64,
-    /// `min.compaction.lag.ms`.
     pub min_compaction_lag_ms: i64,
-    /// `max.compaction.lag.ms`.
     pub max_compaction_lag_ms: i64,
     /// `max.message.bytes`: the largest batch, in its size on disk.
     pub max_message_bytes: u32,
     /// `index.interval.bytes`: the size of the log data for each index entry, approximately.
     pub index_interval_bytes: u32,
-    /// `message.timestamp.type`.
     pub message_timestamp_type: TimestampType,
-    /// `message.timestamp.before.max.ms`.
     pub message_timestamp_before_max_ms: i64,
-    /// `message.timestamp.after.max.ms`.
     pub message_timestamp_after_max_ms: i64,
     /// `log.retention.check.interval.ms`: the interval of retention checks. Changed settings and a
     /// moved log start are applied at the next maintenance.

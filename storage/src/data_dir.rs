@@ -32,7 +32,6 @@ pub struct DataDir {
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// Another process uses it.
     #[error("{path} is in use by another process; stop that process, or choose another directory")]
     Locked {
         /// The directory.
@@ -62,7 +61,6 @@ pub enum DataDirError {
     Io {
         /// The directory.
         path: PathBuf,
-        /// The error.
         source: io::Error,
     },
 }

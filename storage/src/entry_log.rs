@@ -187,7 +187,6 @@ impl<D: Disk> EntryLog<D> {
         self.entries.get(usize::try_from(number).ok()?)
     }
 
-    /// The entries from `index` on.
     pub fn entries_from(&self, index: u64) -> impl Iterator<Item = &Entry> {
         let skip = index.saturating_sub(self.first_index());
         self.entries.iter().skip(usize::try_from(skip).unwrap_or(usize::MAX))

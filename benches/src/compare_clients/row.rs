@@ -36,7 +36,6 @@ impl fmt::Display for Row {
 }
 
 impl Row {
-    /// The rows that the arguments select.
     pub(crate) fn selected(arguments: &Arguments) -> Vec<Row> {
         let is_selected = |row: &Row| {
             let name = row.to_string();

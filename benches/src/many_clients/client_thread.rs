@@ -22,7 +22,6 @@ pub(super) struct ClientThread {
 }
 
 impl ClientThread {
-    /// Starts the clients.
     pub(super) fn start<F>(clients: Vec<F>) -> Self
     where
         F: Future<Output = ()> + Send + 'static,

@@ -181,7 +181,6 @@ impl SourcesBuilder {
         self
     }
 
-    /// Returns the sources.
     #[must_use]
     pub fn build(self) -> Sources {
         self.sources

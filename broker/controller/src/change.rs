@@ -41,7 +41,6 @@ pub enum ChangeError {
     /// The disk is full. Nothing has changed.
     #[error("failed to change the metadata: the disk is full; free some space and try again")]
     DiskFull,
-    /// Too many changes are pending. Nothing has changed.
     #[error("too many metadata changes are pending; nothing was changed, try again")]
     Busy,
     /// The disk became full while the change was made.
@@ -50,7 +49,6 @@ pub enum ChangeError {
          space, check the result, and try again"
     )]
     Uncertain,
-    /// The broker is shutting down.
     #[error("the broker is shutting down")]
     ShuttingDown,
     /// This broker is not the controller. A change that was pending when it lost that role may

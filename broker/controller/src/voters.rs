@@ -31,7 +31,6 @@ pub struct VoterChange {
 /// Why the voters stay as they are.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum VoterError {
-    /// It is not registered.
     #[error(
         "broker {0} is not registered: start it with this cluster's cluster.voters first. If it has \
          created a cluster of its own, its log says so, and it needs an empty data directory"
@@ -40,13 +39,11 @@ pub enum VoterError {
     /// Its data directory is another one.
     #[error("broker {0} does not have the given directory id")]
     OtherDirectory(BrokerId),
-    /// It votes already.
     #[error("broker {0} is already a voter")]
     Votes(BrokerId),
     /// It does not vote.
     #[error("broker {0} is not a voter")]
     VotesNot(BrokerId),
-    /// It is fenced.
     #[error("broker {0} is fenced; start it before you make it a voter")]
     Fenced(BrokerId),
     /// It has not got the log yet.
@@ -62,7 +59,6 @@ pub enum VoterError {
     /// There would be no voter.
     #[error("broker {0} is the only voter")]
     Last(BrokerId),
-    /// An even number of voters.
     #[error(
         "there would be {0} voters, and an even number tolerates no more failures than one voter \
          less; allow it with --allow-even on the way to another odd number"

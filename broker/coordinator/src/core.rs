@@ -161,7 +161,6 @@ impl<M: StateMachine, R> CoordinatorCore<M, R> {
         None
     }
 
-    /// Whether appends are queued.
     pub fn has_queued_appends(&self) -> bool {
         !self.queue.is_empty()
     }

@@ -28,7 +28,6 @@ use super::marker::TransactionMarker;
 /// returns its response. A request that must first be durable receives a [`Token`], and its
 /// response is an [`Effect::Response`].
 pub trait StateMachine: fmt::Debug + Send + 'static {
-    /// A record of the log.
     type Record: LogRecord;
     /// The state that the records of the log leave.
     type Replay: LogReplay<Record = Self::Record>;
@@ -195,7 +194,6 @@ pub trait LogRecord: Sized {
 
 /// The state that the records of a log leave, from the first to the last.
 pub trait LogReplay: Default + Send + 'static {
-    /// A record of the log.
     type Record: LogRecord;
 
     /// Applies the next record.

@@ -33,7 +33,6 @@ impl FencedSince {
         self.since = fenced;
     }
 
-    /// Whether the broker is listed.
     #[must_use]
     pub fn is_listed(&self, broker: &BrokerImage, now: MonotonicMs) -> bool {
         let since = self.since.get(&broker.id);

@@ -121,7 +121,6 @@ impl MetadataImage {
         self.topics.values()
     }
 
-    /// All topics, by name.
     #[must_use]
     pub fn topics_by_name(&self) -> Vec<&Arc<TopicImage>> {
         let mut topics: Vec<_> = self.topics.values().collect();
@@ -136,7 +135,6 @@ impl MetadataImage {
         self.topics.get(id)
     }
 
-    /// The number of topics.
     #[must_use]
     pub fn topic_count(&self) -> usize {
         self.topics.len()

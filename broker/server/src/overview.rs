@@ -61,7 +61,6 @@ impl BrokerOverview {
 pub struct PartitionOverview {
     /// The name of the topic.
     pub topic: String,
-    /// The partition number.
     pub partition: i32,
     /// The leader, if there is one.
     pub leader: Option<i32>,
@@ -196,7 +195,6 @@ impl ClusterHealth {
 /// Whether a broker can be stopped safely.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SafeToStopResult {
-    /// The broker ID.
     pub broker: i32,
     /// One sentence for each consequence of stopping the broker. Empty if there is none.
     pub reasons: Vec<String>,
@@ -265,7 +263,6 @@ impl ClusterOverview {
         Self { controller, brokers, voters, partitions }
     }
 
-    /// Returns the partitions in this state.
     pub fn in_state(&self, state: PartitionState) -> impl Iterator<Item = &PartitionOverview> {
         self.partitions.iter().filter(move |partition| partition.is(state))
     }

@@ -33,7 +33,6 @@ pub enum Payload {
 /// A membership change. There is one at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembershipChange {
-    /// Adds a voter.
     AddVoter(BrokerId),
     /// Adds a member that receives the log and does not vote.
     AddLearner(BrokerId),
@@ -216,7 +215,6 @@ impl QuorumSnapshot {
 }
 
 impl Membership {
-    /// Applies a membership change.
     pub(super) fn apply(&mut self, change: MembershipChange) {
         let (MembershipChange::AddVoter(broker)
         | MembershipChange::AddLearner(broker)

@@ -13,7 +13,6 @@ const VERSION: u8 = 1;
 const HAS_SNAPSHOT: u8 = 1;
 const IS_REJECTED: u8 = 2;
 
-/// Encodes a message.
 pub(super) fn encode(message: &Message) -> Bytes {
     let mut out = BytesMut::with_capacity(128);
     out.put_u8(VERSION);
@@ -54,7 +53,6 @@ pub(super) fn encode(message: &Message) -> Bytes {
     out.freeze()
 }
 
-/// Decodes a message.
 pub(super) fn decode(mut bytes: Bytes) -> Result<Message, MalformedBytes> {
     if bytes.try_get_u8() != Ok(VERSION) {
         return Err(MalformedBytes("unsupported message version"));

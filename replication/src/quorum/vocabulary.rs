@@ -54,7 +54,6 @@ pub struct Persist {
     pub snapshot: Option<QuorumSnapshot>,
     /// New entries. They replace existing entries from the first new index on.
     pub entries: Vec<LogEntry>,
-    /// The hard state.
     pub hard_state: Option<HardState>,
     /// Whether the hard state needs a sync of its own: a newly committed entry has changed the
     /// members, who decide elections, the doubt has changed, or no entries have followed a commit.
@@ -123,7 +122,6 @@ pub enum ProposeError {
     /// There are too many uncommitted proposals, or a leadership transfer is in progress.
     #[error("the quorum leader is busy, try again")]
     Busy,
-    /// Another membership change is pending.
     #[error("another quorum membership change is in progress")]
     MembershipPending,
 }
@@ -134,7 +132,6 @@ pub enum MessageError {
     /// It does not decode.
     #[error("malformed quorum message: {0}")]
     Malformed(#[from] MalformedBytes),
-    /// It is for another broker.
     #[error("the message is addressed to another broker")]
     Misdirected,
     /// The sender is not the one in the message.

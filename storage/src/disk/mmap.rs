@@ -76,7 +76,6 @@ impl RealDisk {
         Ok(Self { root: Arc::new(root), latch, space_guard, descriptor_waits, is_tmpfs })
     }
 
-    /// The path of the root.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root

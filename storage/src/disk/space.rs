@@ -37,7 +37,6 @@ pub struct DiskSpace {
     pub total_bytes: u64,
 }
 
-/// The origin of an append.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AppendOrigin {
     /// The partition's leader appends a client's batch. It assigns offsets and checks everything.

@@ -71,7 +71,6 @@ impl EpochCache {
         }
     }
 
-    /// The epoch of an offset.
     pub(crate) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let after = self.starts.partition_point(|start| start.start_offset <= offset);
         after.checked_sub(1).map(|index| self.starts[index].epoch)

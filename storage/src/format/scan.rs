@@ -105,7 +105,6 @@ impl<'a, F: DiskFile> HeaderScan<'a, F> {
     }
 }
 
-/// The source of a scan.
 pub(crate) trait ScanSource {
     /// Fills the buffer from `position` on.
     fn fill(&self, position: u64, buffer: &mut [u8]) -> io::Result<()>;

@@ -16,13 +16,11 @@ use crate::sabotage::{self, Sabotage};
 
 /// The size of the header page. The first batch follows it.
 pub(crate) const HEADER_PAGE_BYTES: u32 = 4096;
-/// The position of the seal.
 pub(crate) const SEAL_POSITION: u64 = 512;
 
 /// The position of the first batch.
 pub(crate) const FIRST_POSITION: u64 = HEADER_PAGE_BYTES as u64;
 
-/// The position of the [`Jumps`].
 pub(crate) const JUMP_POSITION: u64 = 1024;
 
 const JUMP_MAGIC: [u8; 8] = *b"VRVJUMP\0";

@@ -39,7 +39,6 @@ pub(crate) enum RecordedProducers {
     Snapshot,
 }
 
-/// The record of one log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LogRecord {
     pub(crate) tp: TopicIdPartition,

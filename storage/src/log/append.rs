@@ -74,7 +74,6 @@ pub enum AppendError {
     /// [`TransactionCheck`](crate::TransactionCheck). The caller can verify the partition again.
     #[error("the batch does not belong to a verified transaction")]
     TransactionNotVerified,
-    /// The producer has an open transaction, but the batch is not transactional.
     #[error("the producer has an open transaction, but the batch is not transactional")]
     TransactionMismatch,
     /// The batch is larger than `max.message.bytes` or a segment allows.

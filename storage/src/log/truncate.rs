@@ -24,7 +24,6 @@ use crate::segment::{Segment, SegmentStart};
 /// Why a truncation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TruncateError {
-    /// The offset is outside the log.
     #[error("offset {offset} is outside the log, {log_start} to {log_end}")]
     OutOfRange { offset: Offset, log_start: Offset, log_end: Offset },
     /// The disk has no space for the new segment. Nothing has changed.

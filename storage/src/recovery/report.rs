@@ -71,6 +71,5 @@ pub struct RecoveryReport {
     pub rebuilt: Vec<String>,
     /// The damage to the shard's own files: each file, and what is wrong with it.
     pub damage: Vec<String>,
-    /// Logs that are in doubt.
     pub logs_in_doubt: usize,
 }

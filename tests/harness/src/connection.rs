@@ -37,7 +37,6 @@ const RESPONSE_LIMIT: Duration = Duration::from_secs(20);
 pub struct PartitionState {
     /// The leader, or −1 if there is none.
     pub leader: i32,
-    /// The leader epoch.
     pub leader_epoch: i32,
     /// The in-sync replicas.
     pub isr: Vec<i32>,

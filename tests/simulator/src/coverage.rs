@@ -51,11 +51,9 @@ PowerCut => "power cut",
     Isolation => "machine isolated",
     /// Connections were reset.
     Reset => "connections reset",
-    /// A wall clock jumped.
     ClockJump => "wall clock jumped",
     /// A disk was slow for a while.
     SlowDisk => "disk slow",
-    /// A sync or a write failed.
     FailedDisk => "sync or write failed",
     /// A disk was replaced by an empty one.
     EmptyDisk => "damage: empty disk",
@@ -125,9 +123,7 @@ PowerCut => "power cut",
     FullAtStart => "broker exited on a full disk",
     /// The machines were split into two partitions.
     Split => "machines split",
-    /// A new leader failed right after its election.
     BackToBack => "leader failed right after an election",
-    /// The quorum elected a leader.
     QuorumElection => "quorum leader elected",
     /// A voter granted its vote.
     VoteGiven => "vote granted",

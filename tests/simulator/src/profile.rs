@@ -146,7 +146,6 @@ pub enum Fault {
     SlowDisk,
     /// A sync fails once, and loses the data that it should have made durable.
     FailSync,
-    /// A write fails.
     FailWrite,
     /// A disk has no room for a while.
     FullDisk,

@@ -21,7 +21,6 @@ pub struct Summary {
     pub failed: Vec<(u64, Outcome)>,
     /// The coverage of all runs.
     pub coverage: Coverage,
-    /// The number of events.
     pub events: u64,
     /// The simulated time of all runs.
     pub simulated_us: u64,
@@ -39,7 +38,6 @@ pub struct SeedsOptions {
     pub length: Length,
     /// If set, only seeds with this number of brokers are run.
     pub brokers: Option<i32>,
-    /// The number of threads.
     pub threads: usize,
     /// After this many failures, the remaining seeds are skipped.
     pub failures_max: usize,

@@ -53,7 +53,6 @@ pub struct Outcome {
     pub lines: Vec<String>,
     /// The faults and code paths that occurred.
     pub coverage: Coverage,
-    /// The number of events.
     pub events: u64,
     /// The simulated time.
     pub simulated_us: u64,
@@ -136,7 +135,6 @@ pub(super) struct Convergence {
     pub(super) until_us: u64,
 }
 
-/// The options of a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RunOptions {
     /// Whether the result contains a readable trace.

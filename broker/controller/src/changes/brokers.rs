@@ -44,7 +44,6 @@ fn with_new_epoch(mut records: Vec<MetadataRecord>, last_index: u64) -> Vec<Meta
 pub struct RegisterMember(pub BrokerRegistration);
 
 impl Change for RegisterMember {
-    /// The epoch of the registration.
     type Outcome = Result<BrokerEpoch, RegistrationError>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {

@@ -61,7 +61,6 @@ impl Change for AlterPartitions {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ElectLeaders {
     pub election: Election,
-    /// Of which partitions.
     pub partitions: Vec<TopicIdPartition>,
 }
 

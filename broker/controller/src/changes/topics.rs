@@ -88,7 +88,6 @@ pub struct CreatePartitions {
 }
 
 impl Change for CreatePartitions {
-    /// The ids of the topics.
     type Outcome = Vec<Result<TopicId, TopicError>>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {

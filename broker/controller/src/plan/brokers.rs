@@ -17,7 +17,6 @@ use super::partition_changes::{BrokerState, PartitionChangePlanner, change, for_
 /// What a broker reports when it registers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerRegistration {
-    /// The broker id.
     pub id: BrokerId,
     /// A unique id of this run of the broker's process.
     pub incarnation: IncarnationId,
@@ -121,7 +120,6 @@ fn register_record(
 /// Why a registration is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RegistrationError {
-    /// Another process with the same broker id is alive.
     #[error(
         "broker {0} is already registered and alive: another process has the same node.id, or the \
          previous process is still shutting down"
@@ -195,22 +193,15 @@ pub fn plan_remove_broker(
 /// Why the removal of a broker is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RemovalError {
-    /// The broker is not registered.
     #[error("Broker ID {0} is not currently registered")]
     Unknown(BrokerId),
-    /// The broker is alive.
     #[error("broker {0} is alive; stop it first")]
     Alive(BrokerId),
     /// The broker still has replicas.
     #[error(
         "{replicas} partitions have a replica on broker {broker}; move them to other brokers first"
     )]
-    HoldsReplicas {
-        broker: BrokerId,
-        /// The number of its replicas.
-        replicas: usize,
-    },
-    /// The broker is a voter of the metadata quorum.
+    HoldsReplicas { broker: BrokerId, replicas: usize },
     #[error(
         "broker {0} is a voter of the metadata quorum; remove it from the voters first: varve \
          cluster quorum remove-voter {0}. To keep the number of voters, add another one before \

@@ -42,7 +42,6 @@ pub enum ElectionError {
     /// The first replica is dead, in maintenance or not in sync.
     #[error("The preferred leader, broker {0}, is not in sync or not alive.")]
     PreferredNotAvailable(BrokerId),
-    /// No replica is alive.
     #[error("No replica of the partition is alive.")]
     NoReplicaAlive,
 }

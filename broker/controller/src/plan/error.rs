@@ -13,7 +13,6 @@ pub enum TopicError {
     /// Another topic has the same name in metrics, where `.` is `_`.
     #[error("Topic '{name}' collides with existing topic: {existing}")]
     Collision {
-        /// The new name.
         name: String,
         /// The other topic's.
         existing: String,

@@ -30,7 +30,6 @@ pub struct IsrChange {
 pub struct AlteredPartition {
     /// `None` if no replica can lead.
     pub leader: Option<BrokerId>,
-    /// The epoch of the leader.
     pub leader_epoch: LeaderEpoch,
     /// The in-sync replicas.
     pub isr: Vec<BrokerId>,

@@ -65,7 +65,6 @@ pub struct PlanSettings {
 pub struct MetadataLimits {
     /// New partitions in one request, as in Kafka.
     pub new_partitions_max: usize,
-    /// Partitions of one topic.
     pub topic_partitions_max: usize,
     /// Partitions of all topics.
     pub partitions_max: usize,

@@ -36,7 +36,6 @@ pub enum ReassignmentError {
     /// There is no such partition.
     #[error("Unable to find partition {topic}:{partition}.")]
     UnknownPartition { topic: String, partition: i32 },
-    /// The list is empty.
     #[error("The manual partition assignment includes an empty replica list.")]
     Empty,
     /// A broker that is not registered.

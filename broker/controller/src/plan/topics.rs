@@ -46,7 +46,6 @@ impl NewTopic {
 /// Replicas of one partition, chosen by the client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaAssignment {
-    /// The partition's number.
     pub partition: i32,
     /// Its replicas, preferred leader first.
     pub brokers: Vec<i32>,
@@ -57,7 +56,6 @@ pub struct ReplicaAssignment {
 pub struct PlannedTopic {
     /// What creates it.
     pub records: Vec<MetadataRecord>,
-    /// The topic's id.
     pub id: TopicId,
     /// How many partitions it has.
     pub partition_count: i32,

@@ -13,11 +13,9 @@ use super::subscription;
 /// long.
 #[derive(Clone, Debug)]
 pub struct Commit {
-    /// The group's id.
     pub group_id: String,
     /// The member's id, or empty.
     pub member_id: String,
-    /// Its instance id.
     pub instance_id: Option<String>,
     /// Its generation, or −1 for a commit without membership.
     pub generation: i32,
@@ -45,7 +43,6 @@ pub struct TransactionalCommit {
 pub struct CommitOffset {
     /// The topic's name.
     pub topic: String,
-    /// The topic's id.
     pub topic_id: TopicId,
     pub partition: i32,
     /// The next offset to read.

@@ -58,7 +58,6 @@ pub(super) enum State {
     Dead,
 }
 
-/// The join phase.
 #[derive(Debug)]
 pub(super) struct JoinPhase {
     /// When the phase ends, or when the initial delay is checked again.
@@ -154,7 +153,6 @@ pub struct Group {
 }
 
 impl Group {
-    /// A new group.
     pub(super) fn new(id: GroupId, now: Now) -> Self {
         Self {
             id,
@@ -178,7 +176,6 @@ impl Group {
         }
     }
 
-    /// Its state's name.
     #[must_use]
     pub fn state(&self) -> StateName {
         match self.state {

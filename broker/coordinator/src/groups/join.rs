@@ -19,7 +19,6 @@ use crate::state_machine::Token;
 /// A JoinGroup request.
 #[derive(Clone, Debug)]
 pub struct Join {
-    /// The group's id.
     pub group_id: String,
     /// The member's id, or empty.
     pub member_id: String,

@@ -50,7 +50,6 @@ impl Member {
         self.protocols == protocols
     }
 
-    /// Its metadata for a protocol.
     pub(super) fn metadata(&self, protocol: &str) -> Bytes {
         self.protocols
             .iter()

@@ -13,11 +13,8 @@ use super::timer::Timer;
 /// A Heartbeat request.
 #[derive(Clone, Debug)]
 pub struct Heartbeat<'a> {
-    /// The group's id.
     pub group_id: &'a str,
-    /// The member's id.
     pub member_id: &'a str,
-    /// Its instance id.
     pub instance_id: Option<&'a str>,
     pub generation: i32,
 }
@@ -27,7 +24,6 @@ pub struct Heartbeat<'a> {
 pub struct LeavingMember {
     /// Its id; empty when an administrator removes a static member.
     pub member_id: String,
-    /// Its instance id.
     pub instance_id: Option<String>,
     /// Why, for the log.
     pub reason: Option<String>,

@@ -16,11 +16,8 @@ use crate::state_machine::Token;
 /// A SyncGroup request.
 #[derive(Clone, Debug)]
 pub struct Sync {
-    /// The group's id.
     pub group_id: String,
-    /// The member's id.
     pub member_id: String,
-    /// Its instance id.
     pub instance_id: Option<String>,
     /// The generation that JoinGroup gave it.
     pub generation: i32,

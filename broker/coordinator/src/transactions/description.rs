@@ -14,9 +14,7 @@ pub type PartitionCodes = Vec<((String, i32), ErrorCode)>;
 /// A transactional ID with its last transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransactionDescription {
-    /// The transactional ID.
     pub transactional_id: Arc<str>,
-    /// The state of the transaction.
     pub state: TransactionState,
     /// The producer, with its epoch in the transaction.
     pub producer: ProducerIdentity,
@@ -31,9 +29,7 @@ pub struct TransactionDescription {
 /// An entry in the list of transactions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransactionListing {
-    /// The transactional ID.
     pub transactional_id: Arc<str>,
-    /// The state of the transaction.
     pub state: TransactionState,
     pub producer_id: ProducerId,
     /// When the transaction started; `None` before the first one.

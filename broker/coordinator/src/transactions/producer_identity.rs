@@ -2,5 +2,4 @@
 
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 
-/// The ID and the epoch of a producer.
 pub type ProducerIdentity = (ProducerId, ProducerEpoch);

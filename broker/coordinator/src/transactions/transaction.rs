@@ -25,7 +25,6 @@ use super::state::TransactionState;
 /// Indexes of partitions by topic.
 pub(super) type TopicPartitions = BTreeMap<String, BTreeSet<i32>>;
 
-/// The first epoch of a producer ID.
 const FIRST_EPOCH: ProducerEpoch = ProducerEpoch(0);
 /// The last epoch that a client receives. The one above it remains for the markers of the last
 /// transaction, and to fence the producer.

@@ -70,7 +70,6 @@ message! {
         id: BrokerId = BrokerId(-1), 0..;
         /// The epoch of its current registration.
         epoch: BrokerEpoch = BrokerEpoch(0), 0..;
-        /// Whether it is fenced.
         is_fenced: Option<bool> = None, 0..;
         /// Whether it is shutting down.
         in_controlled_shutdown: Option<bool> = None, 0..;

@@ -11,7 +11,6 @@ use crate::image::{ApplyError, MetadataImage, ProducerIdsImage};
 use crate::topic_config::ConfigMap;
 
 message! {
-    /// The cluster's id.
     #[derive(Eq)]
     pub struct ClusterIdRecord, versions 0..=0, flexible NEVER {
         id: String = String::new(), 0..;

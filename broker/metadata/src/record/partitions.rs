@@ -12,7 +12,6 @@ use crate::image::{ApplyError, MetadataImage};
 use crate::topic_image::PartitionImage;
 
 message! {
-    /// A new partition.
     #[derive(Eq)]
     pub struct PartitionRecord, versions 0..=0, flexible NEVER {
         topic_id: TopicId = TopicId::ZERO, 0..;
@@ -24,7 +23,6 @@ message! {
         isr: Vec<BrokerId> = Vec::new(), 0..;
         /// The leader; none while no eligible replica is alive.
         leader: Option<BrokerId> = None, 0..;
-        /// The leader's epoch.
         leader_epoch: LeaderEpoch = LeaderEpoch(0), 0..;
         /// Grows with every change of this partition.
         partition_epoch: i32 = 0, 0..;
@@ -76,7 +74,6 @@ message! {
         leader: Option<Option<BrokerId>> = None, 0..;
         /// The new in-sync replicas.
         isr: Option<Vec<BrokerId>> = None, 0..;
-        /// The new replicas.
         replicas: Option<Vec<BrokerId>> = None, 0..;
         /// The new eligible leader replicas.
         elr: Option<Vec<BrokerId>> = None, 0..;

@@ -30,14 +30,12 @@ pub(super) enum Ended {
     /// The request is malformed, or has no possible error response.
     #[error("{0}")]
     Rejected(String),
-    /// Failed to write a response.
     #[error("failed to write a response: {0}")]
     Write(io::Error),
     /// A response was not ready within `ServerLimits::transfer`, or the client read no byte of it
     /// for that long.
     #[error("the client read nothing of a response for {0} s")]
     Stalled(u64),
-    /// The client reads a response too slowly while other requests wait for memory.
     #[error(
         "the client read a response too slowly while other requests waited for memory; see the \
          `memory` configuration"

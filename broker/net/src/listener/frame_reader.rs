@@ -139,7 +139,6 @@ impl<'a, R: Incoming> FrameReader<'a, R> {
         self.arrival.is_some()
     }
 
-    /// Returns the next frame.
     pub async fn next(&mut self) -> Result<Frame, FrameError> {
         self.next_of(false).await
     }

@@ -160,7 +160,6 @@ pub struct ServerLimits {
 /// The memory budgets that all connections of a listener share.
 #[derive(Clone, Debug)]
 pub struct ServerMemory {
-    /// The memory of requests.
     pub requests: MemoryBudget,
     /// The memory of responses. While it is full, no further request is handled.
     pub responses: MemoryBudget,

@@ -80,7 +80,6 @@ pub(crate) fn widen(socket: &UdpSocket) {
     let _ = rustix::net::sockopt::set_socket_send_buffer_size(socket, SOCKET_BUFFER_BYTES);
 }
 
-/// A QUIC port.
 #[derive(Debug)]
 pub(super) struct QuicPort {
     endpoint: Endpoint,

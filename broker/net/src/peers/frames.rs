@@ -6,7 +6,6 @@ use varve_protocol::wire::{
     ResponseHeader, encode_request,
 };
 
-/// A request's frame.
 pub fn encode<R: Request>(correlation_id: i32, request: &R) -> Result<EncodedFrame, EncodeError> {
     let header = RequestHeader {
         api_key: R::API.code(),

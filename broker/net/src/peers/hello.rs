@@ -40,7 +40,6 @@ pub enum HelloError {
          when its previous process has ended"
     )]
     SameId(BrokerId),
-    /// Its data directory is a copy of this broker's.
     #[error(
         "broker {0} uses a copy of broker {1}'s data directory; give the new broker an empty data \
          directory"

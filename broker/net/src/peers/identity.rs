@@ -37,7 +37,6 @@ impl Lane {
         }
     }
 
-    /// The lane with this number.
     #[must_use]
     pub fn from_code(code: i8) -> Option<Lane> {
         let lanes = [

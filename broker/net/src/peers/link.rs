@@ -39,7 +39,6 @@ const WRITTEN_MAX: usize = 32;
 /// A repeated rejection is logged again after this many attempts.
 const REJECTIONS_LOGGED_EVERY: u32 = 120;
 
-/// The state of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum LinkState {
     /// There is no connection, and there was none recently.

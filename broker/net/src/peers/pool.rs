@@ -189,7 +189,6 @@ impl Peers {
         broken.map(|((peer, _), _)| *peer).collect()
     }
 
-    /// The brokers that are connected.
     #[must_use]
     pub fn connected(&self) -> Vec<BrokerId> {
         let links = self.links.open.read();

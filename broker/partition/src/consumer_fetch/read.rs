@@ -49,7 +49,6 @@ pub struct Pass {
     pub has_error: bool,
 }
 
-/// Reads all targets.
 pub async fn read(targets: Vec<Target>, bounds: Bounds) -> Pass {
     if targets.iter().all(|target| is_hot(target, bounds)) {
         return read_all(targets, bounds);

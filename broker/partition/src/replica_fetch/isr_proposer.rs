@@ -63,7 +63,6 @@ pub trait IsrController: Send + Sync + 'static {
         request: AlterPartitionRequest,
     ) -> Pin<Box<dyn Future<Output = Option<AlterPartitionResponse>> + Send + '_>>;
 
-    /// This broker's id, and the broker epoch of its registration.
     fn registration(&self) -> (BrokerId, Option<BrokerEpoch>);
 
     /// Whether the metadata on this broker shows that the partition has changed since the proposal.

@@ -79,7 +79,6 @@ pub(crate) enum ReadOutcome {
     /// There are no records, but the follower gets the leader's positions. The partition keeps
     /// waiting.
     Positions(ReplicaFetchedPartition, LeaderPositions),
-    /// The response for the partition.
     Response(ReplicaFetchedPartition),
 }
 

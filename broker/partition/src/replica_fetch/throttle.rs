@@ -53,7 +53,6 @@ impl Bucket {
     }
 }
 
-/// The limits of one fetch.
 #[derive(Debug)]
 pub struct FetchLimits {
     throttle: Arc<ReplicationThrottle>,

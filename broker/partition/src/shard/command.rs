@@ -29,7 +29,6 @@ pub struct AppendItem {
     pub transaction: Option<TransactionCheck>,
 }
 
-/// A log to create.
 #[derive(Clone, Debug)]
 pub struct NewLog {
     pub partition: TopicIdPartition,
@@ -133,7 +132,6 @@ pub struct AppendResponse {
     pub base_offset: Offset,
     /// The timestamp of all records, if the topic uses `LogAppendTime`.
     pub log_append_time: Option<TimestampMs>,
-    /// The log start offset.
     pub log_start: Offset,
 }
 
@@ -174,7 +172,6 @@ pub enum ProduceError {
     /// The partition was deleted while the batch waited.
     #[error("the partition was deleted")]
     Deleted,
-    /// The broker is shutting down.
     #[error("the broker is shutting down")]
     ShuttingDown,
 }
@@ -185,7 +182,6 @@ pub enum DeleteRecordsError {
     /// The shard has no log of this partition.
     #[error("the partition has no log on this broker")]
     UnknownPartition,
-    /// The offset is above the high watermark.
     #[error("offset {offset} is above the high watermark {high_watermark}")]
     OutOfRange {
         /// The requested offset.
@@ -203,7 +199,6 @@ pub enum DeleteRecordsError {
     /// request's timeout.
     #[error("not every in-sync replica deleted the records in time")]
     TimedOut,
-    /// The broker is shutting down.
     #[error("the broker is shutting down")]
     ShuttingDown,
 }

@@ -118,7 +118,6 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.effects.drain(..)
     }
 
-    /// Returns a reader of a partition's log.
     pub fn reader(&self, partition: &TopicIdPartition) -> Option<LogReader<D>> {
         Some(self.logs.log(partition)?.reader())
     }
@@ -143,7 +142,6 @@ impl<D: Disk, A> ShardCore<D, A> {
         Some(self.partitions.get(partition)?.view())
     }
 
-    /// Returns the high watermark of a partition.
     pub fn high_watermark(&self, partition: &TopicIdPartition) -> Option<Offset> {
         Some(self.partitions.get(partition)?.high_watermark())
     }

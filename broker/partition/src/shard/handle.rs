@@ -104,7 +104,6 @@ impl PartitionHandle {
         self.shared.role.load().leader
     }
 
-    /// The leader's epoch.
     #[must_use]
     pub fn leader_epoch(&self) -> LeaderEpoch {
         self.shared.role.load().leader_epoch
@@ -398,7 +397,6 @@ impl Partitions {
         &self.inner.shard_executors[shard]
     }
 
-    /// The number of shards.
     #[must_use]
     pub fn shard_count(&self) -> usize {
         self.inner.queues.len()

@@ -57,7 +57,6 @@ pub trait PartitionHost: Send + Sync + 'static {
 /// A log that this broker is to hold.
 #[derive(Debug, Clone, PartialEq)]
 pub struct HostedLog {
-    /// Of which partition.
     pub partition: TopicIdPartition,
     pub config: LogConfig,
 }

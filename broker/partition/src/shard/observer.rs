@@ -21,7 +21,6 @@ pub trait ShardObserver: Debug + Send + Sync {
     fn on_roles(&self, shard: usize, replicas: Replicas<'_>, partitions: &[TopicIdPartition]);
 }
 
-/// The replicas of one shard.
 #[derive(Clone, Copy, Debug)]
 pub struct Replicas<'a>(pub(super) &'a ShardCore<AnyDisk, Responder>);
 

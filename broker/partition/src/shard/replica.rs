@@ -95,7 +95,6 @@ pub struct RoleView {
     pub name: ReplicaRole,
     /// The current leader.
     pub leader: Option<BrokerId>,
-    /// The leader's epoch.
     pub leader_epoch: LeaderEpoch,
     /// The partition epoch of the last change.
     pub partition_epoch: i32,
@@ -161,7 +160,6 @@ pub enum Fetched {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaAppend {
     pub partition: TopicIdPartition,
-    /// The leader's epoch.
     pub leader_epoch: LeaderEpoch,
     /// The requested fetch offset. If the log ends at another offset by now, the shard drops the
     /// response.
@@ -199,7 +197,6 @@ pub enum ReplicaAppendError {
     /// A write or sync failed. The log directory accepts no more appends.
     #[error(transparent)]
     DirectoryFailed(#[from] DirectoryFailed),
-    /// The broker is shutting down.
     #[error("the broker is shutting down")]
     ShuttingDown,
 }

@@ -53,7 +53,6 @@ pub struct ShardSettings {
     pub observer: Option<Arc<dyn ShardObserver>>,
 }
 
-/// The queue of a shard.
 type ShardQueue = mpsc::Sender<Message>;
 
 #[derive(Debug)]

@@ -59,7 +59,6 @@ impl Exposition {
         self.text.push_str(&other.text);
     }
 
-    /// Returns the text.
     #[must_use]
     pub fn into_text(self) -> String {
         self.text

@@ -18,7 +18,6 @@ impl Gauge {
         });
     }
 
-    /// Sets the value.
     pub fn set(&self, value: u64) {
         self.0.store(value, Ordering::Relaxed);
     }

@@ -85,7 +85,6 @@ pub struct TransportMetrics {
 }
 
 impl ConnectionMetrics {
-    /// Returns the metrics of a transport.
     #[must_use]
     pub fn of(&self, transport: TransportKind) -> &TransportMetrics {
         &self.transports[transport as usize]
@@ -126,7 +125,6 @@ pub struct StorageMetrics {
     pub disk_total_bytes: Gauge,
     /// 0 if there is enough space, 1 if it is low, 2 while records are rejected.
     pub disk_space_alert: Gauge,
-    /// The number of items that are set aside.
     pub set_aside_items: Gauge,
     /// The total length of their files, in bytes.
     pub set_aside_bytes: Gauge,
@@ -190,7 +188,6 @@ impl RecoveryProgress {
 pub struct GroupMetrics {
     /// Members removed because their session timed out.
     pub members_expired: Counter,
-    /// Committed offsets.
     pub offsets_committed: Counter,
     /// Committed offsets that have expired.
     pub offsets_expired: Counter,

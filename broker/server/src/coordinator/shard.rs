@@ -87,7 +87,6 @@ impl<M: StateMachine> Inner<M> {
     }
 }
 
-/// A running append.
 struct RunningAppend {
     ids: Vec<AppendId>,
     results: Pin<Box<dyn Future<Output = BatchResults> + Send>>,

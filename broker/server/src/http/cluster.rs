@@ -58,7 +58,6 @@ pub(super) async fn safe_to_stop(State(observed): BrokerState, Path(id): Path<i3
     .await
 }
 
-/// Returns all brokers with their states.
 pub(super) async fn brokers(State(observed): BrokerState) -> Response {
     with_overview(observed, |overview| {
         let broker = |broker: &BrokerOverview| {

@@ -15,7 +15,6 @@ use crate::overview::{ClusterOverview, PartitionState};
 pub struct PartitionGauges {
     /// The topic's name.
     pub topic: String,
-    /// The partition number.
     pub partition: i32,
     /// The log start offset: the first offset that clients can read.
     pub log_start: Offset,
@@ -25,11 +24,8 @@ pub struct PartitionGauges {
     pub log_end: Offset,
     /// The size of all segments, in bytes.
     pub size_bytes: u64,
-    /// The number of segments.
     pub segments: u64,
-    /// The leader epoch.
     pub leader_epoch: i32,
-    /// The number of replicas.
     pub replicas: u64,
     /// The number of in-sync replicas.
     pub in_sync: u64,
@@ -42,7 +38,6 @@ pub struct PartitionGauges {
 /// A follower of a partition that this broker leads.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FollowerGauge {
-    /// The broker ID.
     pub broker: i32,
     /// The number of records that the follower has not replicated yet.
     pub lag: u64,
@@ -51,11 +46,9 @@ pub struct FollowerGauge {
 /// The state of one consumer group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupGauges {
-    /// The group ID.
     pub group: String,
     /// The state, as named by Kafka.
     pub state: String,
-    /// The number of members.
     pub members: u64,
     /// The number of rebalances by cause.
     pub rebalances: Vec<(&'static str, u64)>,
@@ -68,7 +61,6 @@ pub struct GroupGauges {
 pub struct CommittedGauge {
     /// The topic's name.
     pub topic: String,
-    /// The partition number.
     pub partition: i32,
     /// The committed offset.
     pub offset: Offset,

@@ -5,7 +5,6 @@ use axum::response::{IntoResponse, Response};
 use serde_json::Value;
 use varve_runtime::metrics::Exposition;
 
-/// Creates a response with a JSON body.
 pub(super) fn json_response(status: StatusCode, body: &Value) -> Response {
     (status, [(header::CONTENT_TYPE, "application/json")], format!("{body}\n")).into_response()
 }

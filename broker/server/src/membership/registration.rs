@@ -38,7 +38,6 @@ pub(super) async fn ask_registration(
     None
 }
 
-/// The registration request.
 pub(crate) fn registration_request(
     registration: &BrokerRegistration,
     cluster_id: &str,

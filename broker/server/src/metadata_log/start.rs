@@ -67,7 +67,6 @@ pub struct StartedMetadata {
 /// The settings of the metadata.
 #[derive(Debug, Clone)]
 pub struct MetadataOptions {
-    /// The registration of this broker.
     pub registration: BrokerRegistration,
     /// What the controller needs to plan changes.
     pub settings: PlanSettings,

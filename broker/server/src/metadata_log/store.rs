@@ -288,7 +288,6 @@ impl<D: Disk> MetadataStore<D> {
         Ok((Self { disk, log, options, owner, hard_state, snapshot_due_bytes }, recovered))
     }
 
-    /// The owner of the log.
     #[must_use]
     pub fn owner(&self) -> &LogOwner {
         &self.owner

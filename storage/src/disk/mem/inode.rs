@@ -13,16 +13,12 @@ pub(super) const SECTOR: usize = SECTOR_BYTES as usize;
 pub enum DiskFault {
     /// One bit of a sector is flipped. Sectors are numbered within the file.
     FlippedBit {
-        /// The sector.
         sector: u64,
         /// The bit in the sector, modulo 4096.
         bit: u64,
     },
     /// A write to a sector was lost, and the sector contains zeros.
-    LostWrite {
-        /// The sector.
-        sector: u64,
-    },
+    LostWrite { sector: u64 },
     /// A write to one sector has overwritten another one.
     MisplacedWrite {
         /// The sector that should have been written.
@@ -31,10 +27,7 @@ pub enum DiskFault {
         to: u64,
     },
     /// Reads of a sector fail with EIO until it is written again.
-    Unreadable {
-        /// The sector.
-        sector: u64,
-    },
+    Unreadable { sector: u64 },
 }
 
 /// Like [`Vec::resize`] with zeros, which is slow without optimisations.

@@ -14,7 +14,6 @@ pub struct SimCounts {
     pub syncs: u64,
     /// Calls of `write_at`.
     pub writes: u64,
-    /// Bytes written.
     pub bytes_written: u64,
     /// Bytes whose write-back was started before they were synced.
     pub bytes_written_back: u64,

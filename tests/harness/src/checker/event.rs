@@ -17,7 +17,6 @@ pub struct PartitionName {
 }
 
 impl PartitionName {
-    /// This partition of this topic.
     pub fn new(topic: impl Into<String>, partition: i32) -> Self {
         Self { topic: topic.into(), partition }
     }

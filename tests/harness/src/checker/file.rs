@@ -62,7 +62,6 @@ pub enum ReadError {
         line: usize,
         /// The number that was found.
         found: u64,
-        /// The expected number.
         expected: u64,
     },
     /// The trailer is missing.

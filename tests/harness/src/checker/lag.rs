@@ -16,7 +16,6 @@ use crate::checker::ledger::Ledger;
 /// The worst lag of any poll.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Lag {
-    /// The duration of the lag.
     pub lag: Duration,
     pub at: PartitionName,
     /// The process that polled.

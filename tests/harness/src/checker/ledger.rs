@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use crate::checker::event::{Event, Line, PartitionName, TransactionOutcome};
 use crate::checker::transaction::Transaction;
 
-/// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteOutcome {
     /// Unknown: the value may or may not be written.

@@ -15,7 +15,6 @@ const PRINTED_MAX: usize = 10;
 /// The size of a history. A report over few events means little.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Counts {
-    /// The number of processes.
     pub processes: usize,
     /// Values that were sent.
     pub sent: usize,

@@ -16,34 +16,19 @@ pub enum InvalidHistory {
     /// A process has events before it was opened or after its end, or was opened twice.
     #[error("line {line}: process {process} {what}")]
     Process {
-        /// The number of the line.
         line: u64,
         process: u32,
         /// What is wrong.
         what: &'static str,
     },
-    /// The clock of a process went back.
     #[error("line {line}: the clock of process {process} went back")]
-    Clock {
-        /// The number of the line.
-        line: u64,
-        process: u32,
-    },
+    Clock { line: u64, process: u32 },
     /// A value was sent twice, so it is not clear which one was read.
     #[error("line {line}: {} is sent a second time", format_value(*value))]
-    SentTwice {
-        /// The number of the line.
-        line: u64,
-        value: u64,
-    },
+    SentTwice { line: u64, value: u64 },
     /// A result for a value that this process did not send, or that already has a result.
     #[error("line {line}: a response for {}, which process {process} does not wait for", format_value(*value))]
-    Response {
-        /// The number of the line.
-        line: u64,
-        process: u32,
-        value: u64,
-    },
+    Response { line: u64, process: u32, value: u64 },
     /// Nothing was acknowledged, so nothing can be lost.
     #[error("nothing was acknowledged: there is nothing to check")]
     NothingAcknowledged,

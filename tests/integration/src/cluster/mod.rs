@@ -74,7 +74,6 @@ fn values(bytes: Bytes) -> Vec<String> {
     found
 }
 
-/// A connection to one broker.
 #[track_caller]
 fn connect_to(cluster: &Cluster, broker: i32) -> Connection {
     cluster.brokers()[usize::try_from(broker - 1).unwrap()].connect()

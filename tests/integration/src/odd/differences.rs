@@ -3,7 +3,6 @@
 use super::corpus::Row;
 #[derive(Debug)]
 pub(super) struct Difference {
-    /// The number of the case.
     case: u64,
     #[expect(dead_code, reason = "it is for readers, and for the message of a failure")]
     reason: &'static str,

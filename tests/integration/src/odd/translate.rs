@@ -169,7 +169,6 @@ impl Translation {
     }
 }
 
-/// The response in `frame` to a request with this header.
 fn response<M: Message>(header: &RequestHeader, frame: &Bytes) -> Option<M> {
     let api = ApiKey::from_code(header.api_key)?;
     let mut reader = Reader::new(frame.clone());

@@ -37,7 +37,6 @@ pub(super) struct Trial<'a> {
     pub(super) broker: &'a BrokerProcess,
     /// The name for a topic or group that only this observation uses.
     pub(super) name: String,
-    /// Settings of that topic.
     pub(super) topic: Settings,
     pub(super) port: u16,
     pub(super) certificates: &'a Certificates,

@@ -29,7 +29,6 @@ pub struct Demand<'a> {
 pub struct Sent {
     pub tp: TopicIdPartition,
     pub crc: u32,
-    /// The id of the producer.
     pub producer: i64,
     /// The first sequence.
     pub sequence: i32,

@@ -19,7 +19,6 @@ use crate::coverage::{Branch, Coverage};
 
 const NAME: &str = "only an active deletion rule removes records";
 
-/// A replica of a partition.
 type Replica = (TopicIdPartition, BrokerId);
 
 /// The deletions that were allowed so far.

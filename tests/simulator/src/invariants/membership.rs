@@ -33,7 +33,6 @@ impl Newest {
         self.image.broker(id).is_some_and(|broker| broker.is_fenced)
     }
 
-    /// Whether a broker is the leader of a partition.
     #[must_use]
     pub fn is_leader(&self, tp: TopicIdPartition, id: BrokerId) -> bool {
         self.image.partition(&tp).and_then(|partition| partition.leader) == Some(id)

@@ -22,9 +22,7 @@ pub struct BatchMark {
     /// The epoch of the leader that wrote the batch.
     pub epoch: i32,
     pub crc: u32,
-    /// The id of the producer.
     pub producer: i64,
-    /// The epoch of the producer.
     pub producer_epoch: i16,
     /// The first sequence.
     pub sequence: i32,
@@ -38,7 +36,6 @@ pub struct BatchMark {
     pub bytes: usize,
 }
 
-/// The log of one replica.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaLog {
     /// The run of the process in which the log was last seen.

@@ -11,7 +11,6 @@ use crate::process::{MetadataView, ReplicaView};
 /// The state of one broker after a step.
 #[derive(Debug)]
 pub struct Seen {
-    /// The id of the broker.
     pub id: BrokerId,
     /// The number of the run of its process.
     pub run: u64,

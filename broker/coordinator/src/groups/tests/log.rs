@@ -4,7 +4,6 @@ use crate::groups::records::CoordinatorRecord;
 use crate::groups::{AppendId, Effect, Replay};
 use crate::state_machine::{LogRecord, LogReplay};
 
-/// The ID of an effect that is an append.
 pub(super) fn append_id(effect: &Effect) -> Option<AppendId> {
     match effect {
         Effect::Append { id, .. }

@@ -24,7 +24,6 @@ const EXPIRY_MS: i64 = 150_000;
 /// The rejected batches of one partition, which their producers will send again.
 #[derive(Debug, Default)]
 pub(crate) struct Rejections {
-    /// By producer ID.
     producers: BTreeMap<i64, Rejection>,
 }
 

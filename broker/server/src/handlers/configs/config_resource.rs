@@ -31,7 +31,6 @@ pub(crate) enum ResourceError {
     /// The request is for another broker. Only that broker knows its own configuration.
     #[error("Unexpected broker id, expected {expected} or empty string, but received {found}")]
     OtherBroker {
-        /// The ID of this broker.
         expected: BrokerId,
         /// The requested broker ID.
         found: i32,

@@ -13,13 +13,10 @@ const DESCRIBE_CONFIGS: i32 = 1 << 10;
 const ALTER_CONFIGS: i32 = 1 << 11;
 const IDEMPOTENT_WRITE: i32 = 1 << 12;
 
-/// The operations on a topic.
 pub(crate) const TOPIC_OPERATIONS: i32 =
     READ | WRITE | CREATE | DELETE | ALTER | DESCRIBE | DESCRIBE_CONFIGS | ALTER_CONFIGS;
-/// The operations on a group.
 pub(crate) const GROUP_OPERATIONS: i32 =
     READ | DELETE | DESCRIBE | DESCRIBE_CONFIGS | ALTER_CONFIGS;
-/// The operations on the cluster.
 pub(crate) const CLUSTER_OPERATIONS: i32 = CREATE
     | ALTER
     | DESCRIBE

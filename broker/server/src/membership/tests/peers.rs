@@ -51,7 +51,6 @@ impl Host {
         Arc::new(Host { image, log: Mutex::default(), seen: watch::Sender::default() })
     }
 
-    /// Creates a cluster with this ID.
     fn found(&self, cluster_id: &str) {
         let mut image = MetadataImage::default();
         image.apply_all(&[ClusterIdRecord { id: cluster_id.to_owned() }.into()]).unwrap();

@@ -17,7 +17,6 @@ const SETTINGS: [(&str, &[&str], &str); 4] = [
 /// acknowledged records.
 const CACHING: &str = "write.caching";
 
-/// The settings of one topic.
 #[derive(Debug)]
 pub(super) struct TopicSettings {
     topic: ConfigResource,

@@ -17,7 +17,6 @@ use crate::world::workloads::transactions::TransactionEvent;
 
 pub(crate) const PRODUCERS: usize = 1;
 
-/// An event of a client.
 #[derive(Debug)]
 pub(crate) enum ClientEvent {
     /// A producer creates a batch.
@@ -25,10 +24,15 @@ pub(crate) enum ClientEvent {
     /// A producer resends unacknowledged batches.
     Retry(usize, usize),
     /// A request arrives at a machine.
-    Arrive { machine: usize, number: u64 },
+    Arrive {
+        machine: usize,
+        number: u64,
+    },
     /// The response arrives, or `None` if there is none.
-    Response { number: u64, result: Option<Result<Offset, ErrorCode>> },
-    /// An event of the applications.
+    Response {
+        number: u64,
+        result: Option<Result<Offset, ErrorCode>>,
+    },
     Application(ApplicationEvent),
     /// A reader reads.
     Read,
@@ -43,12 +47,18 @@ pub(crate) enum ClientEvent {
     /// A member of a group acts.
     Act(usize),
     /// A request of a member arrives at a machine.
-    GroupRequest { machine: usize, number: u64 },
+    GroupRequest {
+        machine: usize,
+        number: u64,
+    },
 
     /// An event of the transactional producers.
     Transaction(TransactionEvent),
     /// The response arrives, or `None` if there is none.
-    GroupResponse { number: u64, response: Option<GroupResponse> },
+    GroupResponse {
+        number: u64,
+        response: Option<GroupResponse>,
+    },
 }
 
 /// A batch that is not acknowledged yet, or that follows such a batch.
@@ -161,7 +171,6 @@ impl Clients {
         self.tps.len() + usize::from(self.keyed.is_some())
     }
 
-    /// The partition with this index.
     fn target(&self, index: usize) -> TopicIdPartition {
         self.tps.get(index).copied().or(self.keyed).expect("the index is below the count")
     }

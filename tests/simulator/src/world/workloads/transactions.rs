@@ -76,7 +76,6 @@ struct Request {
 struct TransactionRequest {
     step: Step,
     identity: ProducerIdentity,
-    /// The number of the transaction.
     transaction: u64,
     batch: Option<(TopicIdPartition, ValidatedBatch)>,
 }
