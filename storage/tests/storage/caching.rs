@@ -47,13 +47,10 @@ fn without_write_caching_acknowledged_records_are_durable() {
     let mut after = Fixture::open(SimDisk::new(0), tiny_options()).unwrap();
     for seed in 0..80 {
         let mut random = Random(seed);
-        let mut fixture = Fixture::open(SimDisk::new(seed), tiny_options()).unwrap();
-        fixture.create(0).unwrap();
+        let mut fixture = Fixture::with_log(seed);
         for _ in 0..8 {
             let write_caching = random.below(2) == 0;
-            fixture.config = LogConfig { write_caching, ..tiny_config() };
-            let config = fixture.config.clone();
-            fixture.shard().log_mut(&partition(0)).unwrap().set_config(config);
+            fixture.configure(LogConfig { write_caching, ..tiny_config() });
             for _ in 0..1 + random.below(8) {
                 // Some appends close a segment, some are too large for the journal, and some were
                 // fetched by a follower.

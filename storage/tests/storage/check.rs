@@ -1,10 +1,9 @@
 //! Tests of the data directory check. It finds corruption in every kind of file, reports the
 //! remedy, and changes nothing.
 
-use varve_storage::{
-    Disk, DiskFile, Entry, EntryLog, OpenMode, Remedy, Severity, SimDisk, check, dump,
-};
+use varve_storage::{Disk, Entry, EntryLog, OpenMode, Remedy, Severity, SimDisk, check, dump};
 
+use crate::fixture::files::content;
 use crate::fixture::{Fixture, tiny_options};
 
 const SHARDS: u32 = 1;
@@ -16,16 +15,14 @@ fn filled() -> SimDisk {
     assert_eq!(fixture.options.shard_count, SHARDS);
     fixture.create(0).unwrap();
     for round in 0..40 {
-        fixture.append(0, 10, 60, Some(7)).unwrap();
-        fixture.flush().unwrap();
+        fixture.write(0, 10, 60, Some(7));
         fixture.maintain(100).unwrap();
         if round == 20 {
             fixture.advance_start(0, 15).unwrap();
         }
     }
     fixture.maintain(10_000).unwrap();
-    fixture.append(0, 3, 20, Some(7)).unwrap();
-    fixture.flush().unwrap();
+    fixture.write(0, 3, 20, Some(7));
     let disk = fixture.disk.after_kill();
     let (mut entries, _) = EntryLog::open(disk.clone(), "metadata").unwrap();
     let entry = |index| Entry { index, term: 1, data: format!("entry {index}").into() };
@@ -34,35 +31,15 @@ fn filled() -> SimDisk {
     disk.after_kill()
 }
 
-fn files(disk: &SimDisk, dir: &str) -> Vec<String> {
-    let mut found = Vec::new();
-    for entry in disk.list(dir).unwrap() {
-        let path = if dir.is_empty() { entry.name } else { format!("{dir}/{}", entry.name) };
-        if entry.is_dir {
-            found.extend(files(disk, &path));
-        } else {
-            found.push(path);
-        }
-    }
-    found
-}
-
-fn content(disk: &SimDisk, path: &str) -> Vec<u8> {
-    let file = disk.open(path, OpenMode::Read).unwrap();
-    let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
-    file.read_at(0, &mut bytes).unwrap();
-    bytes
-}
-
 fn find(disk: &SimDisk, end: &str) -> String {
-    let found = files(disk, "").into_iter().find(|path| path.ends_with(end));
-    found.unwrap_or_else(|| panic!("no {end} in {:#?}", files(disk, "")))
+    let found = disk.files().into_iter().find(|path| path.ends_with(end));
+    found.unwrap_or_else(|| panic!("no {end} in {:#?}", disk.files()))
 }
 
 #[test]
 fn an_intact_directory_has_no_problems() {
     let disk = filled();
-    let before: Vec<_> = files(&disk, "").iter().map(|path| content(&disk, path)).collect();
+    let before: Vec<_> = disk.files().iter().map(|path| content(&disk, path)).collect();
     let mut last = None;
     let report = check(&disk, SHARDS, |progress| last = Some(progress)).unwrap();
     assert_eq!(report.problems, []);
@@ -71,7 +48,7 @@ fn an_intact_directory_has_no_problems() {
     assert!(report.segments >= 3 && report.records > 300, "{report:?}");
     let last = last.unwrap();
     assert_eq!((last.segments_done, last.segments), (report.segments, report.segments));
-    let after: Vec<_> = files(&disk, "").iter().map(|path| content(&disk, path)).collect();
+    let after: Vec<_> = disk.files().iter().map(|path| content(&disk, path)).collect();
     assert!(before == after, "a check changes nothing");
 }
 
@@ -79,7 +56,7 @@ fn an_intact_directory_has_no_problems() {
 #[test]
 fn every_relevant_flipped_bit_is_reported() {
     let disk = filled();
-    for path in files(&disk, "") {
+    for path in disk.files() {
         let bytes = content(&disk, &path);
         // After their last data byte, these files contain only allocated space. A journal also
         // contains obsolete entries after the end of its chain.
@@ -162,7 +139,7 @@ fn unknown_files_are_reported_and_harmless() {
 #[test]
 fn every_file_can_be_dumped() {
     let disk = filled();
-    for path in files(&disk, "") {
+    for path in disk.files() {
         let mut lines = 0;
         dump(&disk, &path, |_| lines += 1).unwrap_or_else(|error| panic!("{path}: {error}"));
         // The unused journal file has no entries.

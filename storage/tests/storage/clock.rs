@@ -19,8 +19,7 @@ fn replayed(fixture: &Fixture) -> usize {
 fn written() -> Fixture {
     let mut fixture = Fixture::filled();
     assert_eq!(replayed(&fixture), 0);
-    fixture.append(0, 10, 60, Some(7)).unwrap();
-    fixture.flush().unwrap();
+    fixture.write(0, 10, 60, Some(7));
     assert!(replayed(&fixture) > 0);
     fixture
 }
@@ -47,8 +46,7 @@ fn a_postponed_checkpoint_comes_when_the_clock_is_set_back() {
     assert!(replayed(&fixture) > 0, "there was room");
     fixture.disk.set_capacity(None);
     fixture.maintain(-HOUR_MS).unwrap();
-    fixture.append(0, 10, 60, Some(7)).unwrap();
-    fixture.flush().unwrap();
+    fixture.write(0, 10, 60, Some(7));
     fixture.maintain(fixture.options.checkpoint_interval_ms).unwrap();
     assert_eq!(replayed(&fixture), 0);
     fixture.check("afterwards");

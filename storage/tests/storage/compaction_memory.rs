@@ -10,6 +10,7 @@ use varve_storage::config::{CleanupPolicy, CompactionMemory, LogConfig, ShardId,
 use varve_storage::{AppendOrigin, LogShard, RealDisk};
 
 use crate::fixture::partition;
+use crate::fixture::shard::{flush, run_prompt_jobs};
 
 /// The memory that a process needs besides compaction: buffers, indexes, and the allocator's
 /// overhead.
@@ -86,8 +87,7 @@ fn measured_process() {
         let batch = validate_batch(builder.build().unwrap(), &limits).unwrap();
         let (epoch, origin) = (LeaderEpoch(0), AppendOrigin::Coordinator);
         let _ = shard.append(&tp, &batch, epoch, origin, None, TimestampMs(now)).unwrap();
-        let done = shard.take_flush().unwrap().run();
-        let _ = shard.finish_flush(done).unwrap();
+        flush(shard);
     };
     for first in (0..records).step_by(usize::try_from(RECORDS_A_BATCH).unwrap()) {
         append(&mut shard, first);
@@ -106,9 +106,7 @@ fn measured_process() {
             has_compacted |= done.tally().compaction_runs > 0;
             shard.finish_maintenance(done).unwrap();
         }
-        while let Some(job) = shard.take_prompt_job() {
-            shard.finish_maintenance(job.run()).unwrap();
-        }
+        run_prompt_jobs(&mut shard);
         quiet = if has_compacted { 0 } else { quiet + 1 };
     }
     println!("\nbytes taken: {}", status("VmHWM:") - before);

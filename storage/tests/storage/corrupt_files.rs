@@ -8,18 +8,14 @@ use varve_storage::{
     Severity, SimDisk, check,
 };
 
+use crate::fixture::files::{content, first_dir, segments};
+use crate::fixture::shard::append_batch;
 use crate::fixture::{Fixture, batch, partition, read_all, tiny_config, tiny_options};
 use crate::repair::repair;
 
 fn open(disk: &SimDisk) -> (LogShard<SimDisk>, RecoveryReport) {
     let now = TimestampMs(20_000);
     LogShard::open(disk.clone(), ShardId(0), tiny_options(), now).unwrap()
-}
-
-fn fixture() -> Fixture {
-    let mut fixture = Fixture::open(SimDisk::new(5), tiny_options()).unwrap();
-    fixture.create(0).unwrap();
-    fixture
 }
 
 /// The disk after a power failure that the last marks have survived. They are not synced.
@@ -31,17 +27,11 @@ fn with_marks(fixture: &Fixture) -> SimDisk {
     disk.after_power_cut(2)
 }
 
-fn segment_paths(disk: &SimDisk) -> Vec<String> {
-    let dir = format!("p/{}", disk.list("p").unwrap()[0].name);
-    let names = disk.list(&dir).unwrap().into_iter().map(|entry| entry.name);
-    names.filter(|name| name.ends_with(".log")).map(|name| format!("{dir}/{name}")).collect()
-}
-
 #[test]
 fn a_flipped_bit_in_the_open_segment_is_reported_and_kept() {
     let fixture = Fixture::filled();
     let disk = fixture.disk.after_power_cut(1);
-    let last = segment_paths(&disk).pop().unwrap();
+    let last = segments(&disk).pop().unwrap();
     // The checkpoint covers this data, so a restart does not read it. Reads detect the wrong CRC,
     // and so does the check.
     disk.flip_bit(&last, 4096 + 200, 3);
@@ -53,15 +43,14 @@ fn a_flipped_bit_in_the_open_segment_is_reported_and_kept() {
 /// The last flushes are in the journal, after the checkpoint.
 #[test]
 fn corruption_after_the_checkpoint_is_set_aside() {
-    let mut fixture = fixture();
+    let mut fixture = Fixture::with_log(5);
     fixture.options.journal_append_bytes_max = 0;
     fixture.reopen().unwrap();
     for _ in 0..6 {
-        fixture.append(0, 10, 100, None).unwrap();
-        fixture.flush().unwrap();
+        fixture.write(0, 10, 100, None);
     }
     let disk = with_marks(&fixture);
-    let path = segment_paths(&disk).pop().unwrap();
+    let path = segments(&disk).pop().unwrap();
     disk.flip_bit(&path, 4096 + 2_500, 5);
     let (_, report) = open(&disk.after_kill());
     assert_eq!((report.corrupt.len(), report.corrupt[0].corrupt_from), (1, Offset(20)));
@@ -92,18 +81,17 @@ fn corruption_after_the_checkpoint_is_set_aside() {
 /// segment that cuts the log, and failed.
 #[test]
 fn a_start_cuts_a_log_whose_truncation_is_lost() {
-    let mut fixture = fixture();
+    let mut fixture = Fixture::with_log(5);
     fixture.options.journal_append_bytes_max = 0;
     fixture.options.checkpoint_interval_ms = 60_000;
     fixture.reopen().unwrap();
     fixture.append(0, 10, 100, None).unwrap();
     fixture.truncate(0, 0).unwrap();
     for _ in 0..3 {
-        fixture.append(0, 10, 100, None).unwrap();
-        fixture.flush().unwrap();
+        fixture.write(0, 10, 100, None);
     }
     let disk = with_marks(&fixture);
-    disk.flip_bit(&segment_paths(&disk)[0], 35, 0);
+    disk.flip_bit(&segments(&disk)[0], 35, 0);
     let (shard, report) = open(&disk);
     assert_eq!((shard.log(&partition(0)).unwrap().log_end(), report.corrupt.len()), (Offset(0), 1));
 }
@@ -111,16 +99,15 @@ fn a_start_cuts_a_log_whose_truncation_is_lost() {
 /// The last flush gets its mark without another append or a checkpoint.
 #[test]
 fn corruption_of_the_last_flush_is_not_taken_for_a_torn_write() {
-    let mut fixture = fixture();
+    let mut fixture = Fixture::with_log(5);
     fixture.options.journal_append_bytes_max = 0;
     fixture.options.checkpoint_interval_ms = 60_000;
     fixture.reopen().unwrap();
-    fixture.append(0, 10, 100, None).unwrap();
-    fixture.flush().unwrap();
+    fixture.write(0, 10, 100, None);
     fixture.maintain(1_000).unwrap();
     fixture.flush().unwrap();
     let disk = with_marks(&fixture);
-    disk.flip_bit(&segment_paths(&disk)[0], 4096 + 500, 5);
+    disk.flip_bit(&segments(&disk)[0], 4096 + 500, 5);
     let (_, report) = open(&disk);
     assert_eq!((report.corrupt.len(), report.torn_tails), (1, 0), "{report:?}");
 }
@@ -128,9 +115,9 @@ fn corruption_of_the_last_flush_is_not_taken_for_a_torn_write() {
 #[test]
 fn missing_and_swapped_segments_are_corruption() {
     let fixture = Fixture::filled();
-    let paths = segment_paths(&fixture.disk);
+    let paths = segments(&fixture.disk);
     assert!(paths.len() >= 3, "{paths:?}");
-    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let whole = read_all(&fixture.reader(0));
     for lost in [0..1, 1..2, 0..2, 1..paths.len(), 0..paths.len()] {
         let disk = fixture.disk.after_kill();
         paths[lost.clone()].iter().for_each(|path| disk.remove(path).unwrap());
@@ -151,8 +138,7 @@ fn missing_and_swapped_segments_are_corruption() {
         assert!(check(&disk, 1, |_| {}).unwrap().is_intact(), "{lost:?}");
     }
     let swapped = fixture.disk.after_kill();
-    let bytes = swapped.open(&paths[0], OpenMode::Read).unwrap();
-    let bytes = bytes.map(0, usize::try_from(bytes.len().unwrap()).unwrap()).unwrap();
+    let bytes = content(&swapped, &paths[0]);
     swapped.open(&paths[1], OpenMode::Replace).unwrap().write_at(0, &[&bytes]).unwrap();
     let (_, report) = open(&swapped);
     assert_eq!(report.corrupt.len(), 1, "{report:?}");
@@ -162,10 +148,10 @@ fn missing_and_swapped_segments_are_corruption() {
 #[test]
 fn a_truncation_within_a_missing_segment_keeps_the_range_before_it() {
     let fixture = Fixture::filled();
-    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let whole = read_all(&fixture.reader(0));
     for end in [0, 30] {
         let disk = fixture.disk.after_kill();
-        disk.remove(&segment_paths(&disk)[0]).unwrap();
+        disk.remove(&segments(&disk)[0]).unwrap();
         let (mut shard, _) = open(&disk);
         let log = shard.log_mut(&partition(0)).unwrap();
         assert_eq!(log.truncate_to(Offset(end), TimestampMs(30_000)), Ok(Offset(end)));
@@ -183,8 +169,7 @@ fn bring_back(dir: &str, from: &SimDisk, to: &SimDisk) {
     for entry in from.list(dir).unwrap() {
         let path = format!("{dir}/{}", entry.name);
         if to.open(&path, OpenMode::Read).is_err() {
-            let file = from.open(&path, OpenMode::Read).unwrap();
-            let bytes = file.map(0, usize::try_from(file.len().unwrap()).unwrap()).unwrap();
+            let bytes = content(from, &path);
             to.open(&path, OpenMode::CreateNew).unwrap().write_at(0, &[&bytes]).unwrap();
         }
     }
@@ -195,7 +180,7 @@ fn bring_back(dir: &str, from: &SimDisk, to: &SimDisk) {
 fn a_missing_directory_is_an_unreadable_range_until_its_files_are_back_or_given_up() {
     let fixture = Fixture::filled();
     let disk = fixture.disk.after_kill();
-    let dir = format!("p/{}", disk.list("p").unwrap()[0].name);
+    let dir = first_dir(&disk);
     disk.remove(&dir).unwrap();
     for start in 0..3 {
         assert!(!check(&disk, 1, |_| {}).unwrap().is_intact(), "start {start}");
@@ -221,19 +206,18 @@ fn a_missing_directory_is_an_unreadable_range_until_its_files_are_back_or_given_
 /// there, and its replica joined the in-sync set without the earlier records.
 #[test]
 fn a_segment_from_the_journal_does_not_move_the_log_start() {
-    let mut fixture = fixture();
+    let mut fixture = Fixture::with_log(5);
     for number in 0..40 {
-        fixture.append(0, 10, 60, None).unwrap();
-        fixture.flush().unwrap();
+        fixture.write(0, 10, 60, None);
         let disk = fixture.disk.after_kill();
-        disk.remove(&format!("p/{}", disk.list("p").unwrap()[0].name)).unwrap();
+        disk.remove(&first_dir(&disk)).unwrap();
         let (shard, _) = open(&disk);
         assert_eq!(shard.log(&partition(0)).unwrap().log_start(), Offset(0), "batch {number}");
         if number % 3 == 0 {
             fixture.maintain(10_000).unwrap();
         }
     }
-    assert!(segment_paths(&fixture.disk).len() > 1);
+    assert!(segments(&fixture.disk).len() > 1);
 }
 
 /// Without the epochs, no copy could be verified.
@@ -243,7 +227,7 @@ fn a_log_that_has_lost_its_first_segments_and_their_epochs_is_emptied() {
     fixture.advance_start(0, 15).unwrap();
     fixture.maintain(10_000).unwrap();
     let disk = fixture.disk.after_kill();
-    disk.remove(&format!("p/{}", disk.list("p").unwrap()[0].name)).unwrap();
+    disk.remove(&first_dir(&disk)).unwrap();
     let (mut shard, report) = open(&disk);
     let log = shard.log_mut(&partition(0)).unwrap();
     assert_eq!((log.log_start(), log.log_end(), report.corrupt.len()), (Offset(15), Offset(15), 1));
@@ -258,14 +242,12 @@ fn a_log_that_has_lost_its_first_segments_and_their_epochs_is_emptied() {
 fn an_empty_log_goes_on_without_its_directory() {
     let mut fixture = Fixture::filled();
     fixture.advance_start(0, 400).unwrap();
-    fixture.config.retention_ms = 0;
-    let config = fixture.config.clone();
-    fixture.shard().log_mut(&partition(0)).unwrap().set_config(config);
+    fixture.configure(LogConfig { retention_ms: 0, ..fixture.config.clone() });
     for _ in 0..4 {
         fixture.maintain(10_000).unwrap();
     }
     let disk = fixture.disk.after_kill();
-    let dir = format!("p/{}", disk.list("p").unwrap()[0].name);
+    let dir = first_dir(&disk);
     disk.remove(&dir).unwrap();
     let (shard, report) = open(&disk);
     assert_eq!(report.corrupt, []);
@@ -277,10 +259,9 @@ fn an_empty_log_goes_on_without_its_directory() {
 /// corruption, and does not count on from this sequence.
 #[test]
 fn a_journal_without_a_valid_end_is_corrupt() {
-    let mut fixture = fixture();
+    let mut fixture = Fixture::with_log(5);
     for _ in 0..4 {
-        fixture.append(0, 2, 50, None).unwrap();
-        fixture.flush().unwrap();
+        fixture.write(0, 2, 50, None);
     }
     let disk = fixture.disk.after_power_cut(4);
     let files = (0..2).map(|number| format!("shard-0/journal-{number}"));
@@ -303,7 +284,7 @@ fn a_corrupt_or_missing_index_is_built_again() {
     let fixture = Fixture::filled();
     for removes in [false, true] {
         let disk = fixture.disk.after_kill();
-        for path in segment_paths(&disk) {
+        for path in segments(&disk) {
             let index = path.replace(".log", ".index");
             if disk.open(&index, OpenMode::Read).is_err() {
                 continue;
@@ -326,30 +307,27 @@ fn a_corrupt_or_missing_index_is_built_again() {
 
 #[test]
 fn a_full_disk_rejects_appends_and_the_log_goes_on_when_there_is_room() {
-    let mut fixture = fixture();
-    fixture.append(0, 2, 100, None).unwrap();
-    fixture.flush().unwrap();
+    let mut fixture = Fixture::with_log(5);
+    fixture.write(0, 2, 100, None);
     fixture.disk.set_capacity(Some(fixture.disk.bytes_used()));
-    let (tp, epoch, origin) = (partition(0), LeaderEpoch(0), AppendOrigin::Leader);
+
     let large = batch(5, 4, 2_000, None);
     let now = TimestampMs(fixture.now);
     for _ in 0..3 {
-        let rejected = fixture.shard().append(&tp, &large, epoch, origin, None, now);
+        let rejected = append_batch(fixture.shard(), 0, &large, now);
         assert_eq!(rejected, Err(AppendError::DiskFull));
     }
     fixture.check("full");
     fixture.maintain(20_000).unwrap_or_else(|_| panic!("a full disk fails nothing"));
     fixture.disk.set_capacity(None);
-    fixture.append(0, 4, 2_000, None).unwrap();
-    fixture.flush().unwrap();
-    fixture.disk = fixture.disk.after_power_cut(1);
-    fixture.reopen().unwrap();
+    fixture.write(0, 4, 2_000, None);
+    fixture.restart_after_power_cut(1);
     fixture.check("after");
 }
 
 #[test]
 fn a_failed_sync_acknowledges_nothing_ever_again() {
-    let mut fixture = fixture();
+    let mut fixture = Fixture::with_log(5);
     fixture.append(0, 2, 100, None).unwrap();
     fixture.take_flush();
     fixture.disk.fail_sync_at(0);
@@ -364,9 +342,8 @@ fn a_failed_sync_acknowledges_nothing_ever_again() {
 /// If a deletion could not be written, a repeated request must not report success.
 #[test]
 fn a_failed_deletion_does_not_succeed_later() {
-    let mut fixture = fixture();
-    fixture.append(0, 4, 100, None).unwrap();
-    fixture.flush().unwrap();
+    let mut fixture = Fixture::with_log(5);
+    fixture.write(0, 4, 100, None);
     fixture.disk.fail_sync_at(0);
     for _ in 0..2 {
         let log = fixture.shard().log_mut(&partition(0)).unwrap();
@@ -376,7 +353,7 @@ fn a_failed_deletion_does_not_succeed_later() {
 
 #[test]
 fn timestamps_find_the_first_record_at_or_after() {
-    let mut fixture = fixture();
+    let mut fixture = Fixture::with_log(5);
     fixture.config = LogConfig { segment_bytes: 6 << 10, ..tiny_config() };
     fixture.reopen().unwrap();
     for number in 0..60_i64 {
@@ -384,7 +361,7 @@ fn timestamps_find_the_first_record_at_or_after() {
         fixture.append(0, 3, 80, None).unwrap();
     }
     fixture.flush().unwrap();
-    let reader = fixture.shard().log(&partition(0)).unwrap().reader();
+    let reader = fixture.reader(0);
     let find = |timestamp| {
         let found = reader.offset_for_timestamp(TimestampMs(timestamp), Offset(180)).unwrap();
         found.map(|found| (found.offset.0, found.timestamp.0))
@@ -405,9 +382,7 @@ fn timestamps_find_the_first_record_at_or_after() {
 fn retention_by_size_and_time_frees_the_disk() {
     let mut fixture = Fixture::filled();
     let before = fixture.disk.bytes_used();
-    fixture.config.retention_bytes = 8 << 10;
-    let config = fixture.config.clone();
-    fixture.shard().log_mut(&partition(0)).unwrap().set_config(config);
+    fixture.configure(LogConfig { retention_bytes: 8 << 10, ..fixture.config.clone() });
     for _ in 0..3 {
         fixture.maintain(10_000).unwrap();
     }
@@ -416,17 +391,14 @@ fn retention_by_size_and_time_frees_the_disk() {
     assert!(fixture.disk.bytes_used() < before - (12 << 10));
     fixture.check("by size");
     fixture.check_duplicates("by size");
-    fixture.config.retention_ms = 1_000;
-    let config = fixture.config.clone();
-    fixture.shard().log_mut(&partition(0)).unwrap().set_config(config);
+    fixture.configure(LogConfig { retention_ms: 1_000, ..fixture.config.clone() });
     for _ in 0..4 {
         fixture.maintain(10_000).unwrap();
     }
     let log = fixture.shard().log(&partition(0)).unwrap();
     assert_eq!((log.log_start(), log.log_end()), (Offset(400), Offset(400)));
     fixture.check_duplicates("by time");
-    fixture.disk = fixture.disk.after_power_cut(1);
-    fixture.reopen().unwrap();
+    fixture.restart_after_power_cut(1);
     fixture.check("after a restart");
     fixture.check_duplicates("after a restart");
 }

@@ -11,6 +11,7 @@ use varve_storage::{
     Corruption, Disk, DiskFile, LogReader, LogShard, OpenMode, ReadError, SimDisk,
 };
 
+use crate::fixture::files::{content, segments};
 use crate::fixture::{Fixture, partition, read_all, tiny_options};
 use crate::repair::repair;
 
@@ -23,11 +24,8 @@ fn open(disk: &SimDisk) -> LogShard<SimDisk> {
 
 /// The files of all segments, and the positions of their batches.
 pub(crate) fn batches_of(disk: &SimDisk) -> Vec<(String, Vec<u64>)> {
-    let dir = format!("p/{}", disk.list("p").unwrap()[0].name);
-    let names = disk.list(&dir).unwrap().into_iter().map(|entry| entry.name);
     let mut found = Vec::new();
-    for name in names.filter(|name| name.ends_with(".log")) {
-        let path = format!("{dir}/{name}");
+    for path in segments(disk) {
         let file = disk.open(&path, OpenMode::Read).unwrap();
         let len = usize::try_from(file.len().unwrap() - RECORDS_AT).unwrap();
         let mut position = RECORDS_AT;
@@ -75,7 +73,7 @@ fn read_around(reader: &LogReader<SimDisk>) -> (BTreeMap<i64, Bytes>, Vec<Corrup
 #[test]
 fn every_flipped_bit_of_a_batch_is_detected() {
     let fixture = Fixture::filled();
-    let reader = fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
+    let reader = fixture.reader(0);
     let (whole, rejected) = read_around(&reader);
     assert_eq!(rejected, []);
     let segments = batches_of(&fixture.disk);
@@ -111,7 +109,7 @@ fn every_flipped_bit_of_a_batch_is_detected() {
 fn corruption_is_detected_after_a_restart() {
     let fixture = Fixture::filled();
     let segments = batches_of(&fixture.disk);
-    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let whole = read_all(&fixture.reader(0));
     for (path, starts) in &segments {
         for byte in [3, 7, 10, 14, 18, 25, 60, 200] {
             let disk = fixture.disk.after_kill();
@@ -140,7 +138,7 @@ pub(crate) fn scrub(reader: &LogReader<SimDisk>) -> Result<Offset, ReadError> {
 #[test]
 fn a_scrub_finds_corruption_in_unread_records() {
     let fixture = Fixture::filled();
-    let reader = fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
+    let reader = fixture.reader(0);
     assert_eq!(scrub(&reader).unwrap(), reader.log_end());
     for (path, starts) in batches_of(&fixture.disk) {
         fixture.disk.flip_bit(&path, starts[0] + 90, 2);
@@ -169,7 +167,7 @@ fn check_repair(
     shard: &mut LogShard<SimDisk>,
     path: &str,
 ) -> usize {
-    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let whole = read_all(&fixture.reader(0));
     let fetches = repair(shard, &whole).unwrap();
     assert!(read_all(&shard.log(&partition(0)).unwrap().reader()) == whole, "{path}");
     let shard = open(&disk.after_power_cut(1));
@@ -181,8 +179,7 @@ fn check_repair(
 #[track_caller]
 fn repairs_after_start(fixture: &Fixture, path: &str, change: impl Fn(&mut Vec<u8>)) -> usize {
     let disk = fixture.disk.after_kill();
-    let file = disk.open(path, OpenMode::Read).unwrap();
-    let mut bytes = file.map(0, usize::try_from(file.len().unwrap()).unwrap()).unwrap().to_vec();
+    let mut bytes = content(&disk, path);
     change(&mut bytes);
     disk.remove(path).unwrap();
     disk.open(path, OpenMode::CreateNew).unwrap().write_at(0, &[&bytes]).unwrap();
@@ -209,13 +206,11 @@ fn a_start_keeps_the_log_if_a_segment_has_lost_its_header_or_its_end() {
 fn a_start_does_not_rebuild_an_obsolete_segment() {
     let mut fixture = Fixture::filled();
     let (path, _) = &batches_of(&fixture.disk)[2];
-    let file = fixture.disk.open(path, OpenMode::Read).unwrap();
-    let mut bytes = file.map(0, usize::try_from(file.len().unwrap()).unwrap()).unwrap().to_vec();
+    let mut bytes = content(&fixture.disk, path);
     bytes[40] ^= 1;
     fixture.truncate(0, 30).unwrap();
     for _ in 0..40 {
-        fixture.append(0, 7, 100, None).unwrap();
-        fixture.flush().unwrap();
+        fixture.write(0, 7, 100, None);
     }
     fixture.maintain(10_000).unwrap();
     let disk = fixture.disk.after_kill();
@@ -285,7 +280,7 @@ fn reads_end_before_corruption() {
 #[test]
 fn followers_receive_unchecked_only_batches_of_this_process() {
     let fixture = Fixture::filled();
-    let reader = fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
+    let reader = fixture.reader(0);
     let end = reader.log_end();
     let mut from = reader.log_start();
     let mut ranges = 0;
@@ -346,7 +341,7 @@ fn followers_never_receive_a_last_batch_with_a_corrupt_offset() {
 #[test]
 fn misplaced_batches_do_not_count_as_a_gap() {
     let fixture = Fixture::filled();
-    let reader = fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
+    let reader = fixture.reader(0);
     let whole = read_all(&reader);
     let mut corrupted = 0;
     for (path, starts) in batches_of(&fixture.disk) {
@@ -384,7 +379,7 @@ fn misplaced_batches_do_not_count_as_a_gap() {
 #[test]
 fn a_batch_overwritten_behind_its_header_is_detected() {
     let fixture = Fixture::filled();
-    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let whole = read_all(&fixture.reader(0));
     let mut corrupted = 0;
     for (path, starts) in batches_of(&fixture.disk) {
         let pairs = starts.windows(3).map(|three| (three[0], three[1], three[2]));

@@ -1,9 +1,10 @@
 //! Deletes logs while jobs for them are in progress.
 
-use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
+use varve_protocol::vocabulary::TimestampMs;
 use varve_storage::config::{CleanupPolicy, LogConfig, ShardId};
-use varve_storage::{AppendOrigin, Disk, LogShard, RealDisk, SimDisk};
+use varve_storage::{Disk, LogShard, RealDisk, SimDisk};
 
+use crate::fixture::shard::{append_batch, maintain};
 use crate::fixture::{Fixture, Random, batch, partition, tiny_config, tiny_options};
 
 const LOGS: i32 = 8;
@@ -30,8 +31,7 @@ fn deletes_beside_jobs<D: Disk>(disk: D, seed: u64) {
         for _ in 0..random.below(6) {
             let bytes = usize::try_from(random.below(4_000)).unwrap();
             let batch = batch(random.next(), 2, bytes, None);
-            let (epoch, origin) = (LeaderEpoch(0), AppendOrigin::Leader);
-            let _ = shard.append(&tp, &batch, epoch, origin, None, now).unwrap();
+            let _ = append_batch(&mut shard, number, &batch, now).unwrap();
         }
         now.0 += i64::try_from(random.below(3_000)).unwrap();
         let flush = if turn % 3 == 0 { None } else { shard.take_flush() };
@@ -78,14 +78,10 @@ fn logs_can_be_deleted_while_jobs_run() {
 fn jobs_for_a_deleted_log_do_not_reach_the_next_one() {
     for seed in 0..60 {
         let mut random = Random(seed);
-        let mut fixture = Fixture::open(SimDisk::new(seed), tiny_options()).unwrap();
-        fixture.create(0).unwrap();
+        let mut fixture = Fixture::with_log(seed);
         let mut fill = |fixture: &mut Fixture, batches| {
             for _ in 0..batches {
-                fixture
-                    .append(0, 4, 100 + usize::try_from(random.below(300)).unwrap(), Some(7))
-                    .unwrap();
-                fixture.flush().unwrap();
+                fixture.write(0, 4, 100 + usize::try_from(random.below(300)).unwrap(), Some(7));
             }
         };
         fill(&mut fixture, 60 + seed);
@@ -99,19 +95,15 @@ fn jobs_for_a_deleted_log_do_not_reach_the_next_one() {
         fixture.delete(0).unwrap();
         fixture.create(0).unwrap();
         fill(&mut fixture, 30 + seed);
-        let now = TimestampMs(fixture.now);
-        let jobs = fixture.shard().maintain(now);
-        for job in jobs {
-            fixture.shard().finish_maintenance(job.run()).unwrap();
-        }
+        let now_ms = fixture.now;
+        maintain(fixture.shard(), now_ms);
         fixture.advance_start(0, 20).unwrap();
         fixture.run_maintenance().unwrap();
         fill(&mut fixture, 40);
         fixture.check("after the late jobs");
         fixture.truncate(0, fixture.logs[&0].end - 30).unwrap();
         fill(&mut fixture, 10);
-        fixture.disk = fixture.disk.after_power_cut(seed);
-        fixture.reopen().unwrap();
+        fixture.restart_after_power_cut(seed);
         fixture.check(&format!("seed {seed}, after a power cut"));
         let start = fixture.shard().log(&partition(0)).unwrap().log_start();
         assert_eq!(start.0, 20, "seed {seed}");

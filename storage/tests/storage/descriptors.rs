@@ -1,9 +1,10 @@
 //! A log may have more segments than the process may open files.
 
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
+use varve_protocol::vocabulary::{Offset, TimestampMs};
 use varve_storage::config::{CleanupPolicy, LogConfig, ShardId, ShardOptions};
-use varve_storage::{AppendOrigin, Disk, LogShard, SimDisk, check};
+use varve_storage::{Disk, LogShard, SimDisk, check};
 
+use crate::fixture::shard::{append_batch, maintain};
 use crate::fixture::{batch, partition, read_all, tiny_config, tiny_options};
 
 const SEGMENTS: usize = 600;
@@ -24,21 +25,13 @@ fn open(disk: &SimDisk) -> LogShard<SimDisk> {
     shard
 }
 
-fn maintain(shard: &mut LogShard<SimDisk>, now_ms: i64) {
-    for job in shard.maintain(TimestampMs(now_ms)) {
-        shard.finish_maintenance(job.run()).unwrap();
-    }
-}
-
 /// A disk with a log of many segments, with one batch each.
 fn filled() -> SimDisk {
     let disk = SimDisk::new(1);
     let mut shard = open(&disk);
     let _ = shard.create_log(partition(0), config()).unwrap();
     for number in 0..SEGMENTS as u64 {
-        let batch = batch(number, 1, 250, None);
-        let (epoch, origin) = (LeaderEpoch(0), AppendOrigin::Leader);
-        let _ = shard.append(&partition(0), &batch, epoch, origin, None, NOW).unwrap();
+        let _ = append_batch(&mut shard, 0, &batch(number, 1, 250, None), NOW).unwrap();
         let _ = shard.take_flush().map(|job| shard.finish_flush(job.run()).unwrap());
         if number % 10 == 0 {
             maintain(&mut shard, NOW.0);

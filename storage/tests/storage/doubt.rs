@@ -2,12 +2,14 @@
 //! are in doubt wherever a confirmed record may be missing.
 
 use varve_protocol::vocabulary::{BrokerEpoch, LeaderEpoch, Offset, TimestampMs};
-use varve_storage::config::{ShardId, ShardOptions};
+use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{
     AppendOrigin, Disk, DiskFault, DiskFile, Doubt, LogShard, OpenMode, SimDisk, check,
     dump_records, list_set_aside, mark_restored,
 };
 
+use crate::fixture::files::{content, first_dir, segments};
+use crate::fixture::shard::maintain;
 use crate::fixture::{Fixture, Random, batch, partition, read_all, run, tiny_config, tiny_options};
 
 const NOW: TimestampMs = TimestampMs(90_000);
@@ -28,14 +30,7 @@ fn clear(shard: &mut LogShard<SimDisk>) {
     let tps: Vec<_> = shard.logs().map(|log| log.partition()).collect();
     tps.iter().for_each(|tp| shard.clear_doubt(tp));
     shard.clear_shard_doubt();
-    for job in shard.maintain(NOW) {
-        shard.finish_maintenance(job.run()).unwrap();
-    }
-}
-
-fn content(disk: &SimDisk, path: &str) -> Vec<u8> {
-    let file = disk.open(path, OpenMode::Read).unwrap();
-    file.map(0, usize::try_from(file.len().unwrap()).unwrap()).unwrap().to_vec()
+    maintain(shard, NOW.0);
 }
 
 fn replace(disk: &SimDisk, path: &str, content: &[u8]) {
@@ -44,21 +39,15 @@ fn replace(disk: &SimDisk, path: &str, content: &[u8]) {
     file.sync().unwrap();
 }
 
-fn first_dir(disk: &SimDisk) -> String {
-    format!("p/{}", disk.list("p").unwrap()[0].name)
-}
-
 /// A disk after a power failure. Log 0 has one batch and log 1 has three, all only in the journal.
 /// Also returns the journal file, and the end of its last batch.
 fn journalled() -> (SimDisk, &'static str, u64) {
-    let mut fixture = Fixture::open(SimDisk::new(3), tiny_options()).unwrap();
-    fixture.create(0).unwrap();
+    let mut fixture = Fixture::with_log(3);
     fixture.create(1).unwrap();
     fixture.shard().close().unwrap();
     let before = fixture.disk.after_kill();
     for number in [0, 1, 1, 1] {
-        fixture.append(number, 2, 150, None).unwrap();
-        fixture.flush().unwrap();
+        fixture.write(number, 2, 150, None);
     }
     let path = "shard-0/journal-1";
     let journal = content(&fixture.disk, path);
@@ -159,8 +148,7 @@ fn one_copy_of_the_checkpoint_is_enough_and_restores_the_other() {
     let mut fixture = Fixture::filled();
     let old = content(&fixture.disk, CHECKPOINTS[0]);
     for _ in 0..40 {
-        fixture.append(0, 10, 60, Some(7)).unwrap();
-        fixture.flush().unwrap();
+        fixture.write(0, 10, 60, Some(7));
         fixture.maintain(1_000).unwrap();
     }
     for fault in ["flipped", "missing", "old"] {
@@ -296,14 +284,12 @@ fn an_old_or_restored_copy_is_in_doubt() {
 
 #[test]
 fn a_lost_state_file_is_replaced_by_the_epochs_of_the_batches() {
-    let mut fixture = Fixture::open(SimDisk::new(5), tiny_options()).unwrap();
-    fixture.create(0).unwrap();
+    let mut fixture = Fixture::with_log(5);
     let path = format!("{}/partition.state", first_dir(&fixture.disk));
     let mut old = Vec::new();
     for round in 0..40 {
         fixture.logs.get_mut(&0).unwrap().epoch = round / 4;
-        fixture.append(0, 10, 60, None).unwrap();
-        fixture.flush().unwrap();
+        fixture.write(0, 10, 60, None);
         if round % 10 == 9 {
             fixture.advance_start(0, i64::from(round / 10) + 1).unwrap();
         }
@@ -344,8 +330,7 @@ fn a_log_without_its_directory_is_in_doubt() {
 /// Log 0 after a power failure: large batches of the epochs 1, 1, 3, 3 and 3 after the checkpoint,
 /// without a copy or a mark in the journal. Also returns the segment and the positions of the batches.
 fn synced_directly() -> (SimDisk, String, Vec<u64>) {
-    let mut fixture = Fixture::open(SimDisk::new(3), tiny_options()).unwrap();
-    fixture.create(0).unwrap();
+    let mut fixture = Fixture::with_log(3);
     fixture.shard().close().unwrap();
     for epoch in [1, 1, 3, 3, 3] {
         fixture.logs.get_mut(&0).unwrap().epoch = epoch;
@@ -395,13 +380,8 @@ fn a_flipped_epoch_before_the_last_jump_is_found() {
 fn a_flipped_offset_or_epoch_is_found_although_a_power_failure_removed_later_jumps() {
     // In the second case, the jump sector has no room for the early jumps.
     for last_epoch in [7, 40] {
-        let mut fixture = Fixture::open(SimDisk::new(3), tiny_options()).unwrap();
-        fixture.create(0).unwrap();
-        let log = fixture.shard().log_mut(&partition(0)).unwrap();
-        log.set_config(varve_storage::config::LogConfig {
-            segment_bytes: 1 << 20,
-            ..tiny_config()
-        });
+        let mut fixture = Fixture::with_log(3);
+        fixture.configure(LogConfig { segment_bytes: 1 << 20, ..tiny_config() });
         fixture.shard().close().unwrap();
         let mut positions = Vec::new();
         for epoch in [1, 1, 3, 3].into_iter().chain(7..=last_epoch) {
@@ -470,14 +450,12 @@ fn a_lowered_offset_behind_a_truncation_does_not_shorten_the_segment() {
 #[test]
 fn a_torn_offset_costs_no_earlier_batch() {
     let with_two_batches = |value_bytes| {
-        let mut fixture = Fixture::open(SimDisk::new(3), tiny_options()).unwrap();
-        fixture.create(0).unwrap();
+        let mut fixture = Fixture::with_log(3);
         fixture.shard().close().unwrap();
         fixture.logs.get_mut(&0).unwrap().epoch = 3;
         fixture.append(0, 1, value_bytes, None).unwrap();
         let second = 4096 + fixture.shard().log(&partition(0)).unwrap().size_bytes();
-        fixture.append(0, 2, 800, None).unwrap();
-        fixture.flush().unwrap();
+        fixture.write(0, 2, 800, None);
         (second % 512 == 504).then(|| (fixture.disk.after_kill(), second))
     };
     let (disk, second) = (1_600..).find_map(with_two_batches).unwrap();
@@ -532,18 +510,15 @@ fn a_log_that_has_lost_the_segment_of_a_truncation_is_damaged() {
 /// Copies are verified by their epochs, so such a range could never be repaired.
 #[test]
 fn a_log_ends_before_a_range_whose_epochs_are_lost() {
-    let mut fixture = Fixture::open(SimDisk::new(3), tiny_options()).unwrap();
-    fixture.create(0).unwrap();
+    let mut fixture = Fixture::with_log(3);
     for epoch in 1..=40 {
         fixture.logs.get_mut(&0).unwrap().epoch = epoch;
-        fixture.append(0, 2, 800, None).unwrap();
-        fixture.flush().unwrap();
+        fixture.write(0, 2, 800, None);
         fixture.maintain(1_000).unwrap();
     }
     fixture.shard().close().unwrap();
     let disk = fixture.disk.after_kill();
-    let mut segments: Vec<_> = disk.files().into_iter().filter(|it| it.ends_with(".log")).collect();
-    segments.sort();
+    let segments = segments(&disk);
     disk.remove(&segments[1]).unwrap();
     disk.remove(&format!("{}/partition.state", first_dir(&disk))).unwrap();
     let shard = open(&disk);
@@ -555,17 +530,16 @@ fn a_log_ends_before_a_range_whose_epochs_are_lost() {
 /// The search for an offset within the batch found nothing, and the read skipped to the next segment.
 #[test]
 fn a_lowered_last_offset_at_the_end_of_a_segment_skips_no_record() {
-    let mut fixture = Fixture::filled();
+    let fixture = Fixture::filled();
     let disk = fixture.disk.clone();
-    let mut segments: Vec<_> = disk.files().into_iter().filter(|it| it.ends_with(".log")).collect();
-    segments.sort();
+    let segments = segments(&disk);
     let next: i64 = segments[1].rsplit('/').next().unwrap()[..20].parse().unwrap();
     let base = (next - 10).to_be_bytes();
     let bytes = content(&disk, &segments[0]);
     let last = bytes.windows(10).rposition(|it| it[..8] == base && it[8..] == [0, 0]).unwrap();
     // The last offset delta is 9.
     disk.flip_bit(&segments[0], last as u64 + 26, 3);
-    let reader = fixture.shard().log(&partition(0)).unwrap().reader();
+    let reader = fixture.reader(0);
     assert!(reader.read(Offset(next - 3), 1 << 20, reader.log_end(), true).is_err());
 }
 
@@ -576,8 +550,7 @@ fn the_state_and_the_snapshots_of_another_log_count_as_corrupt() {
     let mut fixture = Fixture::filled();
     fixture.create(1).unwrap();
     for _ in 0..40 {
-        fixture.append(1, 10, 60, Some(8)).unwrap();
-        fixture.flush().unwrap();
+        fixture.write(1, 10, 60, Some(8));
     }
     fixture.advance_start(1, 15).unwrap();
     fixture.maintain(10_000).unwrap();
@@ -600,17 +573,14 @@ fn the_state_and_the_snapshots_of_another_log_count_as_corrupt() {
 /// The replay of the journal replaced the header, and the log served the other log's large batch.
 #[test]
 fn the_open_segment_of_another_log_is_not_adopted() {
-    let mut fixture = Fixture::open(SimDisk::new(3), tiny_options()).unwrap();
-    fixture.create(0).unwrap();
+    let mut fixture = Fixture::with_log(3);
     fixture.create(1).unwrap();
     fixture.shard().close().unwrap();
     for (number, value_bytes) in [(0, 50), (1, 50), (0, 800), (1, 800)] {
-        fixture.append(number, 2, value_bytes, None).unwrap();
-        fixture.flush().unwrap();
+        fixture.write(number, 2, value_bytes, None);
     }
     let disk = fixture.disk.after_kill();
-    let mut segments: Vec<_> = disk.files().into_iter().filter(|it| it.ends_with(".log")).collect();
-    segments.sort();
+    let segments = segments(&disk);
     replace(&disk, &segments[0], &content(&disk, &segments[1]));
     let shard = open(&disk);
     assert_eq!((state(&shard, 0), state(&shard, 1)), ((1, DAMAGED), (2, None)));

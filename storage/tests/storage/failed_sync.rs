@@ -1,10 +1,11 @@
 //! A sync fails, and only the process is restarted. The page cache still contains data that the
 //! disk never received.
 
-use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
+use varve_protocol::vocabulary::TimestampMs;
 use varve_storage::config::ShardId;
-use varve_storage::{AppendOrigin, Disk, LogShard, SimDisk};
+use varve_storage::{Disk, LogShard, SimDisk};
 
+use crate::fixture::shard::append_batch;
 use crate::fixture::{Random, batch, partition, tiny_config, tiny_options};
 
 const NOW: TimestampMs = TimestampMs(1_000_000);
@@ -31,8 +32,7 @@ fn run_until_failure(disk: &SimDisk, seed: u64, failing: u64) -> Vec<Option<i64>
         }
         let bytes = usize::try_from(random.below(2_500)).unwrap();
         let batch = batch(random.next(), 2, bytes, None);
-        let origin = AppendOrigin::Leader;
-        if shard.append(&tp, &batch, LeaderEpoch(0), origin, None, now).is_err() {
+        if append_batch(&mut shard, number, &batch, now).is_err() {
             break;
         }
         if random.below(3) == 0

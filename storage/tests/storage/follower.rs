@@ -4,17 +4,11 @@
 use bytes::Bytes;
 use varve_protocol::records::{BatchError, BatchHeader};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
-use varve_storage::{AppendBatchesError, AppendOrigin, SimDisk};
+use varve_storage::{AppendBatchesError, AppendOrigin};
 
 use crate::fixture::{Fixture, batch, partition, read_all, tiny_options};
 
 const NOW: TimestampMs = TimestampMs(10_000);
-
-fn fixture() -> Fixture {
-    let mut fixture = Fixture::open(SimDisk::new(9), tiny_options()).unwrap();
-    fixture.create(0).unwrap();
-    fixture
-}
 
 /// A batch at `base_offset`, as a leader of `epoch` has stored it.
 fn fetched(base_offset: i64, count: i32, epoch: i32, producer: Option<(i64, i16, i32)>) -> Bytes {
@@ -44,7 +38,7 @@ fn flush(fixture: &mut Fixture) -> Vec<i64> {
 
 #[test]
 fn batches_stay_as_they_are_across_segments_and_gaps() {
-    let mut fixture = fixture();
+    let mut fixture = Fixture::with_log(9);
     let mut batches = Vec::new();
     let mut base_offset = 0;
     for number in 0..200 {
@@ -67,8 +61,7 @@ fn batches_stay_as_they_are_across_segments_and_gaps() {
         assert_eq!((producers.len(), producers[0].last_sequence), (1, 999));
     };
     check(&mut fixture);
-    fixture.disk = fixture.disk.after_power_cut(3);
-    fixture.reopen().unwrap();
+    fixture.restart_after_power_cut(3);
     check(&mut fixture);
     // The follower has the producer's state, which it needs if it becomes the leader.
     let next = batch(1, 1, 10, Some((7, 0, 1000)));
@@ -80,7 +73,7 @@ fn batches_stay_as_they_are_across_segments_and_gaps() {
 
 #[test]
 fn invalid_fetched_batches_are_rejected_together() {
-    let mut fixture = fixture();
+    let mut fixture = Fixture::with_log(9);
     append(&mut fixture, &[fetched(0, 5, 3, None)]).unwrap();
     let good = fetched(5, 5, 3, None);
     let gap = |expected, found| {
@@ -115,7 +108,7 @@ fn invalid_fetched_batches_are_rejected_together() {
 
 #[test]
 fn a_full_disk_keeps_what_lies_in_earlier_segments() {
-    let mut fixture = fixture();
+    let mut fixture = Fixture::with_log(9);
     let batches: Vec<Bytes> = (0..400).map(|number| fetched(number * 5, 5, 0, None)).collect();
     fixture.disk.set_capacity(Some(fixture.disk.bytes_used() + (30 << 10)));
     assert_eq!(append(&mut fixture, &batches), Err(AppendBatchesError::DiskFull));
@@ -125,9 +118,8 @@ fn a_full_disk_keeps_what_lies_in_earlier_segments() {
     fixture.disk.set_capacity(None);
     assert_eq!(append(&mut fixture, &batches[usize::try_from(end / 5).unwrap()..]), Ok(2000));
     flush(&mut fixture);
-    fixture.disk = fixture.disk.after_power_cut(1);
-    fixture.reopen().unwrap();
-    let reader = fixture.shard().log(&partition(0)).unwrap().reader();
+    fixture.restart_after_power_cut(1);
+    let reader = fixture.reader(0);
     assert_eq!(read_all(&reader), batches);
 }
 
@@ -137,7 +129,7 @@ fn a_full_disk_keeps_what_lies_in_earlier_segments() {
 fn a_flush_in_flight_never_reports_past_a_truncation() {
     for is_reset in [false, true] {
         for runs_before in [false, true] {
-            let mut fixture = fixture();
+            let mut fixture = Fixture::with_log(9);
             append(&mut fixture, &[fetched(0, 5, 0, None), fetched(5, 5, 0, None)]).unwrap();
             assert_eq!(flush(&mut fixture), [10]);
             append(&mut fixture, &[fetched(10, 5, 0, None), fetched(15, 5, 0, None)]).unwrap();
@@ -174,11 +166,11 @@ fn a_flush_in_flight_never_reports_past_a_truncation() {
 
 #[test]
 fn ends_of_epochs_follow_kip_279() {
-    let mut fixture = fixture();
+    let mut fixture = Fixture::with_log(9);
     for (base_offset, epoch) in [(10, 2), (20, 2), (30, 5)] {
         append(&mut fixture, &[fetched(base_offset, 5, epoch, None)]).unwrap();
     }
-    let reader = fixture.shard().log(&partition(0)).unwrap().reader();
+    let reader = fixture.reader(0);
     let end = |epoch| {
         let found = reader.end_offset_for_epoch(LeaderEpoch(epoch));
         found.map(|(epoch, offset)| (epoch.0, offset.0))
@@ -199,7 +191,7 @@ fn ends_of_epochs_follow_kip_279() {
 
 #[test]
 fn the_high_watermark_is_kept_lazily() {
-    let mut fixture = fixture();
+    let mut fixture = Fixture::with_log(9);
     append(&mut fixture, &[fetched(0, 5, 0, None), fetched(5, 5, 0, None)]).unwrap();
     flush(&mut fixture);
     let log = fixture.shard().log_mut(&partition(0)).unwrap();
@@ -229,7 +221,7 @@ fn the_high_watermark_is_kept_lazily() {
 #[test]
 fn epochs_without_records_are_cut_at_the_end() {
     for (count, is_empty) in [(5, false), (5, true)] {
-        let mut fixture = fixture();
+        let mut fixture = Fixture::with_log(9);
         if !is_empty {
             append(&mut fixture, &[fetched(0, count, 0, None)]).unwrap();
         }

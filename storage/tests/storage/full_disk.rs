@@ -3,13 +3,13 @@
 
 use std::io::ErrorKind;
 
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
+use varve_protocol::vocabulary::{Offset, TimestampMs};
 use varve_storage::{
-    AppendError, AppendOrigin, Disk, LogConfig, LogSetError, OpenMode, SimDisk, SpaceLimits,
-    TruncateError,
+    AppendError, AppendOrigin, Disk, LogConfig, LogSetError, OpenMode, SpaceLimits, TruncateError,
 };
 
-use crate::fixture::{Fixture, batch, partition, tiny_options};
+use crate::fixture::shard::append_batch;
+use crate::fixture::{Fixture, batch, partition};
 
 /// Journal entries that were found at a start are neither overwritten nor followed by new ones
 /// before a checkpoint covers them. So a power failure loses no acknowledged records, and leaves
@@ -17,13 +17,11 @@ use crate::fixture::{Fixture, batch, partition, tiny_options};
 #[test]
 fn the_journal_is_kept_until_a_checkpoint_covers_it() {
     for seed in 0..12 {
-        let mut fixture = Fixture::open(SimDisk::new(seed), tiny_options()).unwrap();
-        fixture.create(0).unwrap();
+        let mut fixture = Fixture::with_log(seed);
         for round in 0..12 + seed {
             // Large appends go directly to the segment, and leave marks in the journal.
             let size = if round % 4 == 3 { 1_100 } else { 90 };
-            fixture.append(0, 2, size, Some(7)).unwrap();
-            fixture.flush().unwrap();
+            fixture.write(0, 2, size, Some(7));
         }
         fixture.disk = fixture.disk.after_kill();
         fixture.disk.set_capacity(Some(fixture.disk.bytes_used()));
@@ -49,8 +47,7 @@ fn the_journal_is_kept_until_a_checkpoint_covers_it() {
         // After a checkpoint, the journal is used again.
         fixture.adopt();
         fixture.maintain(10_000).unwrap();
-        fixture.append(0, 1, 60, Some(7)).unwrap();
-        fixture.flush().unwrap();
+        fixture.write(0, 1, 60, Some(7));
         fixture.check("after the checkpoint");
     }
 }
@@ -61,11 +58,9 @@ fn the_journal_is_kept_until_a_checkpoint_covers_it() {
 fn the_journal_is_replayed_on_a_full_disk() {
     let limits = SpaceLimits { free_bytes_min: 16 << 10, reserve_bytes: 64 << 10 };
     for seed in 0..40 {
-        let mut fixture = Fixture::open(SimDisk::new(seed), tiny_options()).unwrap();
-        fixture.create(0).unwrap();
+        let mut fixture = Fixture::with_log(seed);
         for _ in 0..8 {
-            fixture.append(0, 1, 90, Some(7)).unwrap();
-            fixture.flush().unwrap();
+            fixture.write(0, 1, 90, Some(7));
         }
         fixture.disk = fixture.disk.after_power_cut(seed);
         let guard = fixture.disk.space_guard().clone();
@@ -112,8 +107,7 @@ fn a_deleted_log_gives_its_space_back_without_a_checkpoint() {
 #[test]
 fn a_postponed_checkpoint_is_made_up_for() {
     let mut fixture = Fixture::filled();
-    fixture.append(0, 1, 60, Some(7)).unwrap();
-    fixture.flush().unwrap();
+    fixture.write(0, 1, 60, Some(7));
     fixture.disk.set_capacity(Some(fixture.disk.bytes_used()));
     fixture.maintain(10_000).unwrap();
     fixture.disk.set_capacity(None);
@@ -180,11 +174,8 @@ fn space_can_be_freed_on_a_full_disk() {
         fixture.disk.set_capacity(Some(full));
         let _ = guard.measure(&fixture.disk).unwrap();
         let (config, now) = (fixture.config.clone(), TimestampMs(fixture.now));
-        let append = |fixture: &mut Fixture| {
-            let batch = batch(1, 1, 60, None);
-            let (tp, epoch) = (partition(1), LeaderEpoch(0));
-            fixture.shard().append(&tp, &batch, epoch, AppendOrigin::Leader, None, now)
-        };
+        let append =
+            |fixture: &mut Fixture| append_batch(fixture.shard(), 1, &batch(1, 1, 60, None), now);
         assert_eq!(append(&mut fixture), Err(AppendError::SpaceLow));
         match way {
             "delete the log" => fixture.delete(0).unwrap(),

@@ -3,10 +3,11 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
+use varve_protocol::vocabulary::TimestampMs;
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
-use varve_storage::{AppendOrigin, LogShard, RealDisk};
+use varve_storage::{LogShard, RealDisk};
 
+use crate::fixture::shard::{append_batch, maintain};
 use crate::fixture::{batch, partition};
 
 const LOGS: i32 = 1_000;
@@ -30,9 +31,7 @@ fn settle(shard: &mut LogShard<RealDisk>, now: TimestampMs) {
     if let Some(job) = shard.take_flush() {
         let _ = shard.finish_flush(job.run()).unwrap();
     }
-    for job in shard.maintain(now) {
-        shard.finish_maintenance(job.run()).unwrap();
-    }
+    maintain(shard, now.0);
 }
 
 #[test]
@@ -48,9 +47,8 @@ fn an_idle_partition_takes_at_most_16_kib_of_disk() {
     for number in 0..LOGS {
         let _ = shard.create_log(partition(number), LogConfig::default()).unwrap();
         if number % 2 == 0 {
-            let (epoch, origin) = (LeaderEpoch(0), AppendOrigin::Leader);
             let small = batch(1, 1, 500, Some((7, 0, 0)));
-            let _ = shard.append(&partition(number), &small, epoch, origin, None, NOW).unwrap();
+            let _ = append_batch(&mut shard, number, &small, NOW).unwrap();
         }
     }
     for turn in 1..4 {

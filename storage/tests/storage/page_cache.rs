@@ -2,13 +2,14 @@
 
 use std::cell::Cell;
 
-use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
+use varve_protocol::vocabulary::{Offset, TimestampMs};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{
-    AppendOrigin, Disk, DiskFault, DiskFile, LogReader, LogShard, OpenMode, ReadError, RealDisk,
-    SimDisk,
+    Disk, DiskFault, DiskFile, LogReader, LogShard, OpenMode, ReadError, RealDisk, SimDisk,
 };
 
+use crate::fixture::files::{content, segments};
+use crate::fixture::shard::{append_batch, flush, maintain, run_prompt_jobs};
 use crate::fixture::{batch, partition};
 
 const NOW: TimestampMs = TimestampMs(1_000_000);
@@ -24,11 +25,8 @@ fn open(disk: &SimDisk, options: ShardOptions) -> LogShard<SimDisk> {
 }
 
 fn append(shard: &mut LogShard<impl Disk>, number: i32, bytes: usize) {
-    let (epoch, origin) = (LeaderEpoch(0), AppendOrigin::Leader);
-    let batch = batch(1, 1, bytes, None);
-    let _ = shard.append(&partition(number), &batch, epoch, origin, None, NOW).unwrap();
-    let done = shard.take_flush().unwrap().run();
-    let _ = shard.finish_flush(done).unwrap();
+    let _ = append_batch(shard, number, &batch(1, 1, bytes, None), NOW).unwrap();
+    flush(shard);
 }
 
 #[test]
@@ -118,19 +116,6 @@ fn a_fast_log_on_tmpfs_allocates_little_ahead() {
     assert!(allocated < 8_000_000, "{allocated} bytes");
 }
 
-/// The paths of all segments.
-fn segments(disk: &impl Disk) -> Vec<String> {
-    let mut paths = Vec::new();
-    for dir in disk.list("p").unwrap() {
-        for file in disk.list(&format!("p/{}", dir.name)).unwrap() {
-            if file.name.ends_with(".log") {
-                paths.push(format!("p/{}/{}", dir.name, file.name));
-            }
-        }
-    }
-    paths
-}
-
 /// Loses all synced data of the segments on the disk. Reads return it as long as it is in the page
 /// cache.
 fn lose_synced_data(disk: &SimDisk) {
@@ -145,25 +130,11 @@ fn lose_synced_data(disk: &SimDisk) {
 fn cached_bytes(disk: &SimDisk) -> usize {
     let mut sectors = 0;
     for path in segments(disk) {
-        let file = disk.open(&path, OpenMode::Read).unwrap();
-        let mut content = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
-        file.read_at(0, &mut content).unwrap();
+        let content = content(disk, &path);
         sectors +=
             content.chunks(512).filter(|sector| sector.iter().any(|byte| *byte != 0)).count();
     }
     sectors * 512
-}
-
-fn run_prompt_jobs(shard: &mut LogShard<SimDisk>) {
-    while let Some(job) = shard.take_prompt_job() {
-        shard.finish_maintenance(job.run()).unwrap();
-    }
-}
-
-fn maintain(shard: &mut LogShard<impl Disk>, now_ms: i64) {
-    for job in shard.maintain(TimestampMs(now_ms)) {
-        shard.finish_maintenance(job.run()).unwrap();
-    }
 }
 
 /// Appends 384 KiB to four logs, with segments of this size. The flushes sync the segments.

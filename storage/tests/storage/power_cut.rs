@@ -4,7 +4,7 @@
 
 use varve_storage::{SimDisk, check};
 
-use crate::fixture::{Fixture, Random, partition, run, tiny_options};
+use crate::fixture::{Fixture, Random, run, tiny_options};
 
 fn workload(disk: &SimDisk, seed: u64, steps: u64) -> (Option<Fixture>, bool) {
     let mut options = tiny_options();
@@ -49,8 +49,7 @@ fn survive(seed: u64, steps: u64) -> u64 {
         let second = random.below(12);
         fixture.disk.power_cut_at_sync(second);
         let _ = run(&mut fixture, &mut random, 25);
-        fixture.disk = fixture.disk.after_power_cut(random.next());
-        fixture.reopen().unwrap();
+        fixture.restart_after_power_cut(random.next());
         fixture.check(&format!("{context}, second cut at {second}"));
         cuts += 2;
     }
@@ -78,10 +77,9 @@ fn at_every_sync_of_many_workloads() {
 #[test]
 fn producers_outlive_their_batches() {
     for seed in 0..20 {
-        let mut fixture = Fixture::open(SimDisk::new(seed), tiny_options()).unwrap();
-        fixture.create(0).unwrap();
+        let mut fixture = Fixture::with_log(seed);
         for segments in 2..4 {
-            while fixture.shard().log(&partition(0)).unwrap().reader().segment_count() < segments {
+            while fixture.reader(0).segment_count() < segments {
                 fixture.append(0, 2, 1_000, Some(7)).unwrap();
             }
             // The appends are too large for the journal, so the names of the segments are synced
@@ -92,8 +90,7 @@ fn producers_outlive_their_batches() {
                 fixture.advance_start(0, 1).unwrap();
             }
         }
-        fixture.disk = fixture.disk.after_power_cut(seed);
-        fixture.reopen().unwrap();
+        fixture.restart_after_power_cut(seed);
         fixture.adopt();
         let last_segment = fixture.logs[&0].end - 2;
         fixture.advance_start(0, last_segment).unwrap();

@@ -9,9 +9,10 @@ use varve_storage::{AppendOrigin, DirectoryFailed, Disk, Log, LogShard, ReadErro
 use crate::corruption::{batches_of, scrub};
 use crate::fixture::{Fixture, partition, read_all, tiny_config, tiny_options};
 
+const NOW: TimestampMs = TimestampMs(20_000);
+
 fn open(disk: &SimDisk) -> LogShard<SimDisk> {
-    let now = TimestampMs(20_000);
-    let (mut shard, _) = LogShard::open(disk.clone(), ShardId(0), tiny_options(), now).unwrap();
+    let (mut shard, _) = LogShard::open(disk.clone(), ShardId(0), tiny_options(), NOW).unwrap();
     log(&mut shard).set_config(tiny_config());
     shard
 }
@@ -103,7 +104,7 @@ fn a_compacted_replica_repairs_the_range() {
 #[test]
 fn the_seal_of_another_segment_hides_no_records() {
     let fixture = Fixture::filled();
-    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let whole = read_all(&fixture.reader(0));
     let segments = batches_of(&fixture.disk);
     for (from, to) in [(0, 1), (1, 0)] {
         let disk = fixture.disk.after_power_cut(1);
@@ -116,7 +117,7 @@ fn the_seal_of_another_segment_hides_no_records() {
 #[test]
 fn an_unreadable_sector_is_repaired_like_a_corrupt_one() {
     let fixture = Fixture::filled();
-    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let whole = read_all(&fixture.reader(0));
     for (path, starts) in batches_of(&fixture.disk) {
         // The header, the seal, and the first and the last batch.
         for sector in [0, 1, 8, starts[starts.len() - 1] / 512 + 1] {
@@ -139,7 +140,7 @@ fn an_unreadable_sector_is_repaired_like_a_corrupt_one() {
 #[test]
 fn files_that_vanish_from_an_open_log_do_not_fail_the_directory() {
     let fixture = Fixture::filled();
-    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let whole = read_all(&fixture.reader(0));
     let disk = fixture.disk.after_power_cut(1);
     let mut shard = open(&disk);
     batches_of(&disk).iter().for_each(|(path, _)| disk.remove(path).unwrap());
@@ -151,7 +152,7 @@ fn files_that_vanish_from_an_open_log_do_not_fail_the_directory() {
 #[test]
 fn one_response_repairs_several_missing_segments() {
     let fixture = Fixture::filled();
-    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let whole = read_all(&fixture.reader(0));
     let disk = fixture.disk.after_power_cut(1);
     batches_of(&disk)[..2].iter().for_each(|(path, _)| disk.remove(path).unwrap());
     let mut shard = open(&disk);
@@ -175,7 +176,7 @@ fn a_repair_does_not_write_to_the_file_that_readers_have() {
 #[test]
 fn a_power_failure_during_a_repair_loses_nothing() {
     let fixture = Fixture::filled();
-    let whole = read_all(&fixture.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader());
+    let whole = read_all(&fixture.reader(0));
     for (path, starts) in batches_of(&fixture.disk) {
         for nth in 0.. {
             let disk = fixture.disk.after_power_cut(1);
@@ -198,16 +199,14 @@ fn a_power_failure_during_a_repair_loses_nothing() {
 /// and the producer's next commit made its records visible.
 #[test]
 fn transactions_are_unknown_until_their_marker_is_repaired() {
-    let mut fixture = Fixture::open(SimDisk::new(5), tiny_options()).unwrap();
-    fixture.create(0).unwrap();
+    let mut fixture = Fixture::with_log(5);
     // With so many producers, the checkpoint refers to a snapshot.
     for producer in 100..120 {
         fixture.append(0, 1, 10, Some(producer)).unwrap();
     }
     fixture.append_in_transaction(0, 7).unwrap();
     fixture.end_transaction(0, 7, false).unwrap();
-    fixture.append(0, 1, 10, None).unwrap();
-    fixture.flush().unwrap();
+    fixture.write(0, 1, 10, None);
     fixture.shard().close().unwrap();
     let reader = log(fixture.shard()).reader();
     let (whole, aborted) = (read_all(&reader), reader.aborted_transactions(Offset(0), Offset(23)));
@@ -244,10 +243,8 @@ fn transactions_are_unknown_until_their_marker_is_repaired() {
 #[test]
 fn corruption_below_the_log_start_hides_no_new_records() {
     for is_deleted_first in [true, false] {
-        let mut fixture = Fixture::open(SimDisk::new(5), tiny_options()).unwrap();
-        fixture.create(0).unwrap();
-        fixture.append(0, 3, 10, None).unwrap();
-        fixture.flush().unwrap();
+        let mut fixture = Fixture::with_log(5);
+        fixture.write(0, 3, 10, None);
         fixture.shard().close().unwrap();
         let batch = read_all(&log(fixture.shard()).reader()).remove(0);
         let disk = fixture.disk.after_power_cut(1);
@@ -260,14 +257,7 @@ fn corruption_below_the_log_start_hides_no_new_records() {
         log(&mut shard).advance_log_start(Offset(3)).unwrap();
         let batch = validate_batch(batch, &ValidationLimits::default()).unwrap();
         shard
-            .append(
-                &partition(0),
-                &batch,
-                LeaderEpoch(9),
-                AppendOrigin::Leader,
-                None,
-                TimestampMs(20_000),
-            )
+            .append(&partition(0), &batch, LeaderEpoch(9), AppendOrigin::Leader, None, NOW)
             .unwrap();
         shard.close().unwrap();
         assert_eq!(read_all(&log(&mut open(&disk.after_power_cut(1))).reader()).len(), 1);
@@ -277,8 +267,7 @@ fn corruption_below_the_log_start_hides_no_new_records() {
 /// Regression: a power failure lost the index, and the corrupt header prevented a new one.
 #[test]
 fn corruption_below_the_log_start_hides_no_records_of_a_closed_segment() {
-    let mut fixture = Fixture::open(SimDisk::new(5), tiny_options()).unwrap();
-    fixture.create(0).unwrap();
+    let mut fixture = Fixture::with_log(5);
     // The last batch has an index entry of its own.
     for value_bytes in [4_200, 4_200, 10] {
         fixture.append(0, 1, value_bytes, None).unwrap();

@@ -5,6 +5,7 @@ use varve_protocol::vocabulary::{BrokerEpoch, TimestampMs};
 use varve_storage::config::{ShardId, ShardOptions};
 use varve_storage::{LogShard, SimDisk};
 
+use crate::fixture::files::first_dir;
 use crate::fixture::{Fixture, Random, partition, run, tiny_options};
 
 /// All options that may change between two starts.
@@ -68,15 +69,13 @@ fn changed_settings_lose_nothing_when_the_start_is_interrupted() {
 #[test]
 fn a_checkpoint_replaces_the_snapshot_of_the_previous_one() {
     use varve_storage::Disk;
-    let mut fixture = Fixture::open(SimDisk::new(1), tiny_options()).unwrap();
-    fixture.create(0).unwrap();
+    let mut fixture = Fixture::with_log(1);
     for producer in 0..40 {
-        fixture.append(0, 1, 10, Some(producer)).unwrap();
-        fixture.flush().unwrap();
+        fixture.write(0, 1, 10, Some(producer));
         fixture.maintain(5_000).unwrap();
     }
-    assert_eq!(fixture.shard().log(&partition(0)).unwrap().reader().segment_count(), 1);
-    let dir = format!("p/{}", fixture.disk.list("p").unwrap()[0].name);
+    assert_eq!(fixture.reader(0).segment_count(), 1);
+    let dir = first_dir(&fixture.disk);
     let files = fixture.disk.list(&dir).unwrap();
     let snapshots = files.iter().filter(|file| file.name.ends_with(".snapshot"));
     assert_eq!(snapshots.count(), 1);

@@ -2,8 +2,10 @@
 
 use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
 use varve_storage::config::{CleanupPolicy, LogConfig, ShardId};
-use varve_storage::{AppendBatchesError, AppendError, AppendOrigin, Disk, LogShard, SimDisk};
+use varve_storage::{AppendBatchesError, AppendError, AppendOrigin, LogShard, SimDisk};
 
+use crate::fixture::files::segments;
+use crate::fixture::shard::{append_batch, maintain};
 use crate::fixture::{batch_at, partition, read_all, tiny_config, tiny_options};
 
 const DAY_MS: i64 = 24 * 60 * 60 * 1000;
@@ -22,21 +24,23 @@ fn open_at(disk: &SimDisk, now_ms: i64) -> LogShard<SimDisk> {
 
 fn append(shard: &mut LogShard<SimDisk>, timestamp: i64, now_ms: i64) {
     let batch = batch_at(1, 2, 2_000, None, timestamp);
-    let (epoch, origin, now) = (LeaderEpoch(0), AppendOrigin::Leader, TimestampMs(now_ms));
-    let _ = shard.append(&partition(0), &batch, epoch, origin, None, now).unwrap();
+    let _ = append_batch(shard, 0, &batch, TimestampMs(now_ms)).unwrap();
     let _ = shard.take_flush().map(|job| shard.finish_flush(job.run()).unwrap());
 }
 
-fn maintain(shard: &mut LogShard<SimDisk>, now_ms: i64) {
-    for job in shard.maintain(TimestampMs(now_ms)) {
-        shard.finish_maintenance(job.run()).unwrap();
+/// A log with `count` batches that have this timestamp.
+fn filled(config: LogConfig, count: usize, timestamp: i64) -> (SimDisk, LogShard<SimDisk>) {
+    let disk = SimDisk::new(1);
+    let mut shard = open(&disk);
+    let _ = shard.create_log(partition(0), config).unwrap();
+    for _ in 0..count {
+        append(&mut shard, timestamp, NOW_MS);
     }
+    (disk, shard)
 }
 
-fn segment_files(disk: &SimDisk) -> usize {
-    let logs = disk.list("p").unwrap();
-    let files = logs.iter().flat_map(|log| disk.list(&format!("p/{}", log.name)).unwrap());
-    files.filter(|file| file.name.ends_with(".log")).count()
+fn size(shard: &LogShard<SimDisk>) -> u64 {
+    shard.log(&partition(0)).unwrap().size_bytes()
 }
 
 fn log_start(shard: &LogShard<SimDisk>) -> i64 {
@@ -47,13 +51,8 @@ fn log_start(shard: &LogShard<SimDisk>) -> i64 {
 /// default retention of seven days. It deleted old records of topics without a retention limit.
 #[test]
 fn a_log_without_settings_keeps_everything() {
-    let disk = SimDisk::new(1);
-    let mut shard = open(&disk);
     let keeps = LogConfig { retention_ms: -1, ..tiny_config() };
-    let _ = shard.create_log(partition(0), keeps.clone()).unwrap();
-    for _ in 0..12 {
-        append(&mut shard, NOW_MS - 30 * DAY_MS, NOW_MS);
-    }
+    let (disk, mut shard) = filled(keeps.clone(), 12, NOW_MS - 30 * DAY_MS);
     shard.close().unwrap();
 
     let mut shard = open(&disk);
@@ -81,14 +80,8 @@ fn a_log_without_settings_keeps_everything() {
 /// Regression: a running round of compaction continued after the topic's policy had changed.
 #[test]
 fn compaction_ends_with_its_policy() {
-    let disk = SimDisk::new(1);
-    let mut shard = open(&disk);
     let compacts = LogConfig { cleanup: CleanupPolicy::COMPACT, ..tiny_config() };
-    let _ = shard.create_log(partition(0), compacts.clone()).unwrap();
-    for _ in 0..40 {
-        append(&mut shard, NOW_MS, NOW_MS);
-    }
-    let size = |shard: &LogShard<SimDisk>| shard.log(&partition(0)).unwrap().size_bytes();
+    let (_, mut shard) = filled(compacts.clone(), 40, NOW_MS);
     let before = size(&shard);
     maintain(&mut shard, NOW_MS + 10_000);
     let jobs = shard.maintain(TimestampMs(NOW_MS + 11_000));
@@ -110,13 +103,8 @@ fn compaction_ends_with_its_policy() {
 /// restart.
 #[test]
 fn records_without_a_timestamp_are_as_old_as_their_append() {
-    let disk = SimDisk::new(1);
-    let mut shard = open(&disk);
     let config = LogConfig { retention_ms: 7 * DAY_MS, ..tiny_config() };
-    let _ = shard.create_log(partition(0), config.clone()).unwrap();
-    for _ in 0..12 {
-        append(&mut shard, -1, NOW_MS);
-    }
+    let (disk, mut shard) = filled(config.clone(), 12, -1);
     for day in 0..=6 {
         maintain(&mut shard, NOW_MS + day * DAY_MS);
         maintain(&mut shard, NOW_MS + day * DAY_MS + 1);
@@ -136,11 +124,8 @@ fn records_without_a_timestamp_are_as_old_as_their_append() {
 #[test]
 fn segments_with_and_without_timestamps() {
     const YEAR_1971: i64 = 400 * DAY_MS;
-    let disk = SimDisk::new(1);
-    let mut shard = open(&disk);
     let config = LogConfig { retention_ms: 7 * DAY_MS, ..tiny_config() };
-    let _ = shard.create_log(partition(0), config).unwrap();
-    append(&mut shard, YEAR_1971, NOW_MS);
+    let (_, mut shard) = filled(config, 1, YEAR_1971);
     append(&mut shard, -1, NOW_MS);
     append(&mut shard, YEAR_1971, NOW_MS);
     for second in [0, 20, 40] {
@@ -161,19 +146,13 @@ fn segments_with_and_without_timestamps() {
 
 #[test]
 fn the_compaction_lag_holds_for_records_without_a_timestamp() {
-    let disk = SimDisk::new(1);
-    let mut shard = open(&disk);
     let config = LogConfig {
         cleanup: CleanupPolicy::COMPACT,
         min_compaction_lag_ms: DAY_MS,
         min_cleanable_dirty_ratio: 0.0,
         ..tiny_config()
     };
-    let _ = shard.create_log(partition(0), config).unwrap();
-    for _ in 0..12 {
-        append(&mut shard, -1, NOW_MS);
-    }
-    let size = |shard: &LogShard<SimDisk>| shard.log(&partition(0)).unwrap().size_bytes();
+    let (_, mut shard) = filled(config, 12, -1);
     let before = size(&shard);
     for hour in 1..20 {
         maintain(&mut shard, NOW_MS + hour * 60 * 60 * 1000);
@@ -187,11 +166,8 @@ fn the_compaction_lag_holds_for_records_without_a_timestamp() {
 
 #[test]
 fn retention_bytes_of_zero_empties_a_log() {
-    let disk = SimDisk::new(1);
-    let mut shard = open(&disk);
     let config = LogConfig { retention_bytes: 0, ..tiny_config() };
-    let _ = shard.create_log(partition(0), config).unwrap();
-    append(&mut shard, NOW_MS, NOW_MS);
+    let (_, mut shard) = filled(config, 1, NOW_MS);
     for second in 1..30 {
         maintain(&mut shard, NOW_MS + second * 1_000);
     }
@@ -205,14 +181,9 @@ fn retention_bytes_of_zero_empties_a_log() {
 /// `partition.state` with the new log start. The next start reported the log as corrupt.
 #[test]
 fn a_full_disk_keeps_segments_until_the_log_start_is_durable() {
-    let disk = SimDisk::new(1);
-    let mut shard = open(&disk);
-    let _ = shard.create_log(partition(0), tiny_config()).unwrap();
-    for _ in 0..20 {
-        append(&mut shard, NOW_MS, NOW_MS);
-    }
+    let (disk, mut shard) = filled(tiny_config(), 20, NOW_MS);
     maintain(&mut shard, NOW_MS + 10_000);
-    let before = segment_files(&disk);
+    let before = segments(&disk).len();
     disk.set_capacity(Some(0));
     let by_size = LogConfig { retention_bytes: 10_000, ..tiny_config() };
     shard.log_mut(&partition(0)).unwrap().set_config(by_size.clone());
@@ -233,7 +204,7 @@ fn a_full_disk_keeps_segments_until_the_log_start_is_durable() {
         }
         assert!(log_start(shard) > 0);
     }
-    assert!(segment_files(&disk) < before / 2 && segment_files(&killed) < before / 2);
+    assert!(segments(&disk).len() < before / 2 && segments(&killed).len() < before / 2);
     assert!(log_start(&open(&disk.after_kill())) > 0);
 }
 
@@ -241,12 +212,7 @@ fn a_full_disk_keeps_segments_until_the_log_start_is_durable() {
 /// request up to that offset succeeded at once, and a power failure restored the records.
 #[test]
 fn deleted_records_stay_deleted_beside_retention() {
-    let disk = SimDisk::new(1);
-    let mut shard = open(&disk);
-    let _ = shard.create_log(partition(0), tiny_config()).unwrap();
-    for _ in 0..20 {
-        append(&mut shard, NOW_MS, NOW_MS);
-    }
+    let (disk, mut shard) = filled(tiny_config(), 20, NOW_MS);
     maintain(&mut shard, NOW_MS + 10_000);
     let by_size = LogConfig { retention_bytes: 10_000, ..tiny_config() };
     shard.log_mut(&partition(0)).unwrap().set_config(by_size);

@@ -39,8 +39,7 @@ fn check(from: i64, remove: impl Fn(&mut LogShard<SimDisk>) -> bool) {
     for nth in 0.. {
         let mut fixture = Fixture::filled();
         // This batch is durable only in the journal.
-        fixture.append(0, 10, 60, Some(7)).unwrap();
-        fixture.flush().unwrap();
+        fixture.write(0, 10, 60, Some(7));
         fixture.disk.power_cut_at_sync(nth);
         let is_done = remove(fixture.shard());
         for seed in 0..6 {

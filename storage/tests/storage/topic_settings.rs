@@ -5,6 +5,7 @@ use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
 use varve_storage::{AppendOrigin, LogShard, SimDisk};
 
+use crate::fixture::shard::{append_batch, maintain};
 use crate::fixture::{Fixture, Random, batch, partition, run, tiny_config, tiny_options};
 
 /// Returns the usual value or one of the limits.
@@ -77,9 +78,7 @@ fn logs_that_close_many_segments_at_once_fit_into_the_journal() {
                 let (epoch, origin) = (LeaderEpoch(0), AppendOrigin::Coordinator);
                 let _ = shard.append(&tp, &batch, epoch, origin, None, now).unwrap();
                 if random.below(10) == 0 {
-                    for job in shard.maintain(now) {
-                        shard.finish_maintenance(job.run()).unwrap();
-                    }
+                    maintain(&mut shard, now.0);
                 }
             }
             now.0 += i64::try_from(random.below(5_000)).unwrap();
@@ -116,8 +115,7 @@ fn logs_stay_correct_with_any_settings() {
             run(&mut fixture, &mut random, 60).unwrap();
             fixture.check(&format!("seed {seed}"));
         }
-        fixture.disk = fixture.disk.after_power_cut(seed);
-        fixture.reopen().unwrap();
+        fixture.restart_after_power_cut(seed);
         fixture.check(&format!("seed {seed}, after a power cut"));
     }
 }
@@ -126,20 +124,11 @@ fn logs_stay_correct_with_any_settings() {
 /// records a second time.
 #[test]
 fn a_retry_is_recognised_after_the_size_limit_was_lowered() {
-    let mut fixture = Fixture::open(SimDisk::new(1), tiny_options()).unwrap();
-    fixture.create(0).unwrap();
+    let mut fixture = Fixture::with_log(1);
     let (shard, tp) = (fixture.shard(), partition(0));
     let append = |shard: &mut LogShard<SimDisk>, sequence| {
         let batch = batch(1, 10, 60, Some((7, 0, sequence)));
-        let appended = shard.append(
-            &tp,
-            &batch,
-            LeaderEpoch(0),
-            AppendOrigin::Leader,
-            None,
-            TimestampMs(1_000),
-        );
-        appended.ok().map(|appended| appended.duplicate)
+        append_batch(shard, 0, &batch, TimestampMs(1_000)).ok().map(|appended| appended.duplicate)
     };
     assert_eq!(append(shard, 0), Some(false));
     shard.log_mut(&tp).unwrap().set_config(LogConfig { max_message_bytes: 100, ..tiny_config() });

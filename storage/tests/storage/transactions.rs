@@ -4,31 +4,19 @@ use bytes::Bytes;
 use varve_protocol::records::EndTransactionMarker;
 use varve_protocol::records::ValidatedBatch;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
-use varve_storage::{
-    AbortedTransaction, AppendError, AppendOrigin, Appended, SimDisk, TransactionCheck,
-};
+use varve_storage::{AbortedTransaction, AppendError, AppendOrigin, Appended};
 
-use crate::fixture::{Fixture, marker, partition, read_all, tiny_options, transactional_batch};
+use crate::fixture::{Fixture, marker, partition, read_all, transactional_batch, verified_from};
 
 const NOW: TimestampMs = TimestampMs(10_000);
 const PRODUCER: i64 = 4;
 
-fn fixture() -> Fixture {
-    let mut fixture = Fixture::open(SimDisk::new(9), tiny_options()).unwrap();
-    fixture.create(0).unwrap();
-    fixture
-}
-
 fn append(
     fixture: &mut Fixture,
     batch: &ValidatedBatch,
-    verified_from: Option<i64>,
+    verified_at: Option<i64>,
 ) -> Result<Appended, AppendError> {
-    let check = verified_from.map(|offset| TransactionCheck {
-        verified_from: Offset(offset),
-        coordinator_epoch: i32::MAX,
-        starts_at_zero: false,
-    });
+    let check = verified_at.map(Offset).map(verified_from);
     let is_marker = batch.header.attributes.is_control();
     let origin = if is_marker { AppendOrigin::Coordinator } else { AppendOrigin::Leader };
     fixture.shard().append(&partition(0), batch, LeaderEpoch(0), origin, check, NOW)
@@ -51,7 +39,7 @@ fn check_first_unstable(fixture: &mut Fixture, high_watermark: i64, expected: Op
 
 #[test]
 fn a_late_batch_does_not_open_a_transaction() {
-    let mut fixture = fixture();
+    let mut fixture = Fixture::with_log(9);
     let rejected = append(&mut fixture, &records(0, 0), None);
     assert_eq!(rejected, Err(AppendError::TransactionNotVerified));
     let _ = append(&mut fixture, &records(0, 0), Some(0)).unwrap();
@@ -77,7 +65,7 @@ fn a_late_batch_does_not_open_a_transaction() {
 /// watermark was far behind, consumers read records of earlier ones before their markers.
 #[test]
 fn a_restart_forgets_no_uncommitted_marker() {
-    let mut fixture = fixture();
+    let mut fixture = Fixture::with_log(9);
     // The model does not know the markers.
     fixture.logs.remove(&0);
     // Each transaction has a record and a marker.
@@ -105,7 +93,7 @@ fn a_restart_forgets_no_uncommitted_marker() {
 /// A follower has only the batches, and must return the same as the leader if it is elected.
 #[test]
 fn a_follower_knows_the_same_transactions() {
-    let mut fixture = fixture();
+    let mut fixture = Fixture::with_log(9);
     fixture.create(1).unwrap();
     // The model does not know what the follower appends.
     fixture.logs.remove(&1);
@@ -121,7 +109,7 @@ fn a_follower_knows_the_same_transactions() {
             fixture.maintain(5_000).unwrap();
         }
     }
-    let batches = read_all(&fixture.shard().log(&partition(0)).unwrap().reader());
+    let batches = read_all(&fixture.reader(0));
     for some in batches.chunks(50) {
         let fetched = Bytes::from(some.concat());
         let _ = fixture.shard().append_batches(&partition(1), &fetched, NOW).unwrap();
@@ -137,8 +125,7 @@ fn a_follower_knows_the_same_transactions() {
     let of_leader = known(&mut fixture, 0);
     assert!(of_leader.0.len() > 20);
     assert_eq!(known(&mut fixture, 1), of_leader);
-    fixture.disk = fixture.disk.after_power_cut(3);
-    fixture.reopen().unwrap();
+    fixture.restart_after_power_cut(3);
     assert_eq!(known(&mut fixture, 0), of_leader);
     assert_eq!(known(&mut fixture, 1), of_leader);
 }

@@ -1,9 +1,10 @@
 //! The write-back of appended data starts before a checkpoint syncs it.
 
-use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
+use varve_protocol::vocabulary::TimestampMs;
 use varve_storage::config::{LogConfig, ShardId, ShardOptions};
-use varve_storage::{AppendOrigin, LogShard, SimDisk};
+use varve_storage::{LogShard, SimDisk};
 
+use crate::fixture::shard::{append_batch, flush, maintain, run_prompt_jobs};
 use crate::fixture::{batch, partition};
 
 const NOW: TimestampMs = TimestampMs(1_000_000);
@@ -11,14 +12,7 @@ const NOW: TimestampMs = TimestampMs(1_000_000);
 const APPEND_BYTES: usize = 8 << 10;
 
 fn append_without_flush(shard: &mut LogShard<SimDisk>, number: i32, bytes: usize) {
-    let (epoch, origin) = (LeaderEpoch(0), AppendOrigin::Leader);
-    let batch = batch(1, 1, bytes, None);
-    let _ = shard.append(&partition(number), &batch, epoch, origin, None, NOW).unwrap();
-}
-
-fn flush(shard: &mut LogShard<SimDisk>) {
-    let done = shard.take_flush().unwrap().run();
-    let _ = shard.finish_flush(done).unwrap();
+    let _ = append_batch(shard, number, &batch(1, 1, bytes, None), NOW).unwrap();
 }
 
 fn append(shard: &mut LogShard<SimDisk>, number: i32) {
@@ -43,9 +37,7 @@ fn a_busy_log_leaves_little_to_the_checkpoint() {
     let mut shard = shard_with(&disk, 1);
     for _ in 0..400 {
         append(&mut shard, 0);
-        while let Some(job) = shard.take_prompt_job() {
-            shard.finish_maintenance(job.run()).unwrap();
-        }
+        run_prompt_jobs(&mut shard);
     }
     let appended = 400 * APPEND_BYTES as u64;
     let started = disk.counts().bytes_written_back;
@@ -62,9 +54,7 @@ fn logs_with_few_bytes_take_turns() {
     assert!(shard.take_prompt_job().is_none());
     let mut before = 0;
     for turn in 1..=5 {
-        for job in shard.maintain(NOW) {
-            shard.finish_maintenance(job.run()).unwrap();
-        }
+        maintain(&mut shard, NOW.0);
         let started = disk.counts().bytes_written_back;
         let least = 10 * APPEND_BYTES as u64;
         assert!((least..2 * least).contains(&(started - before)), "turn {turn}: {started} bytes");

@@ -7,6 +7,7 @@ use varve_protocol::vocabulary::{Offset, TimestampMs};
 use varve_storage::{AppendError, Disk, DiskFile, OpenMode, SimDisk};
 
 use super::model::{DELETE_RETENTION_MS, Run, keyed};
+use crate::fixture::files::first_dir;
 
 #[test]
 fn keeps_the_newest_of_each_key_and_frees_the_rest() {
@@ -78,7 +79,7 @@ fn misplaced_batches_are_not_compacted() {
         run.append(vec![record(number)], false).unwrap();
     }
     run.flush().unwrap();
-    let dir = format!("p/{}", run.disk.list("p").unwrap()[0].name);
+    let dir = first_dir(&run.disk);
     let entries = run.disk.list(&dir).unwrap();
     let names = entries.iter().filter_map(|entry| entry.name.strip_suffix(".log"));
     let mut bases: Vec<u64> = names.map(|name| name.parse().unwrap()).collect();

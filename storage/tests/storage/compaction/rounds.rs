@@ -7,6 +7,7 @@ use varve_storage::{
 };
 
 use super::model::{Run, config, few_keys, tp};
+use crate::fixture::files::{content, first_dir};
 use crate::fixture::{Random, tiny_options};
 
 /// Runs maintenance until a round of compaction is due. The returned jobs include that round.
@@ -174,10 +175,8 @@ fn a_batch_that_is_larger_than_the_memory_is_compacted() {
 fn a_segment_from_before_a_compaction_is_set_aside() {
     let mut run = Run::new(SimDisk::new(2)).unwrap();
     run.overwrite("key", 60);
-    let path = format!("p/{}/{:020}.log", run.disk.list("p").unwrap()[0].name, 0);
-    let file = run.disk.open(&path, OpenMode::Read).unwrap();
-    let mut old = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
-    file.read_at(0, &mut old).unwrap();
+    let path = format!("{}/{:020}.log", first_dir(&run.disk), 0);
+    let old = content(&run.disk, &path);
     run.compact();
     let disk = run.disk.after_kill();
     disk.open(&path, OpenMode::Replace).unwrap().write_at(0, &[&old]).unwrap();

@@ -6,21 +6,18 @@ use varve_protocol::records::BatchHeader;
 use varve_protocol::records::EndTransactionMarker;
 use varve_protocol::vocabulary::{LeaderEpoch, Offset, TimestampMs};
 use varve_storage::config::LogConfig;
-use varve_storage::{AbortedTransaction, AppendOrigin, Disk, SimDisk, TransactionCheck};
+use varve_storage::{AbortedTransaction, AppendOrigin, Disk, SimDisk};
 
 use super::model::{DELETE_RETENTION_MS, Run, config, tp};
-use crate::fixture::{marker, read_all, tiny_options, transactional_batch};
+use crate::fixture::files::first_dir;
+use crate::fixture::{marker, read_all, tiny_options, transactional_batch, verified_from};
 
 const PRODUCER: i64 = 20;
 
 /// Appends a transaction with one record, and returns the record's offset.
 fn append(run: &mut Run, sequence: i32, is_commit: bool) -> i64 {
     let (epoch, now) = (LeaderEpoch(0), TimestampMs(run.now));
-    let check = TransactionCheck {
-        verified_from: run.reader().log_end(),
-        coordinator_epoch: i32::MAX,
-        starts_at_zero: false,
-    };
+    let check = verified_from(run.reader().log_end());
     let batch = transactional_batch(PRODUCER, 0, sequence, now);
     let origin = AppendOrigin::Leader;
     let appended = run.shard().append(&tp(), &batch, epoch, origin, Some(check), now).unwrap();
@@ -48,7 +45,7 @@ fn markers(run: &Run) -> usize {
 
 /// The number of producer snapshots.
 fn snapshots(run: &Run) -> usize {
-    let dir = format!("p/{}", run.disk.list("p").unwrap()[0].name);
+    let dir = first_dir(&run.disk);
     let entries = run.disk.list(&dir).unwrap();
     entries.iter().filter(|entry| entry.name.ends_with(".snapshot")).count()
 }
@@ -130,11 +127,7 @@ fn an_old_snapshot_opens_no_compacted_transaction() {
     let small = LogConfig { producer_expiration_ms: 1_000, ..config() };
     let mut run = Run::with(SimDisk::new(3), tiny_options(), small).unwrap();
     let (epoch, now) = (LeaderEpoch(0), TimestampMs(run.now));
-    let check = TransactionCheck {
-        verified_from: Offset(0),
-        coordinator_epoch: i32::MAX,
-        starts_at_zero: false,
-    };
+    let check = verified_from(Offset(0));
     let batch = transactional_batch(PRODUCER, 0, 0, now);
     let _ =
         run.shard().append(&tp(), &batch, epoch, AppendOrigin::Leader, Some(check), now).unwrap();
@@ -152,7 +145,7 @@ fn an_old_snapshot_opens_no_compacted_transaction() {
     compact_later(&mut run);
     compact_later(&mut run);
     assert_eq!(markers(&run), 0);
-    let dir = format!("p/{}", run.disk.list("p").unwrap()[0].name);
+    let dir = first_dir(&run.disk);
     for entry in run.disk.list(&dir).unwrap() {
         let offset = entry.name.strip_suffix(".snapshot").map(|name| name.parse::<i64>().unwrap());
         if offset > Some(inside.0) {
