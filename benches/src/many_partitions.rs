@@ -178,10 +178,7 @@ pub(crate) fn wait_for_replicas(cluster: &Cluster, topic: &str) {
 
 /// The partitions of a topic, each with the address of its leader. All of them must have a leader.
 pub(crate) fn leaders(cluster: &Cluster, topic: &str) -> Vec<(i32, SocketAddr)> {
-    let address = |leader: i32| {
-        let index = usize::try_from(leader - 1).expect("brokers count from 1");
-        cluster.brokers()[index].address()
-    };
+    let address = |leader| cluster.process(leader).address();
     let partitions = partitions_of(cluster, topic, None).into_iter();
     partitions.map(|found| (found.partition_index, address(found.leader_id))).collect()
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use varve_client::{Client, NewTopic, OffsetReset, ProducerRecord, Topic};
 use varve_harness::certificates::Certificates;
 use varve_harness::clock::now;
-use varve_harness::process::{BrokerProcess, DEFAULT_JOURNAL, Figures, binary};
+use varve_harness::process::{DEFAULT_JOURNAL, Figures, binary};
 
 use crate::{Failure, lossy_link};
 
@@ -89,14 +89,8 @@ fn measure(scheme: &str, link: &str, options: &Options) {
 
 fn row(scheme: &str, limit: Duration, folder: &Path) -> String {
     let certificates = Certificates::make(&folder.join("certs"));
-    let mut settings = certificates.settings();
-    settings.push(("listeners.kafka.tls.plaintext".to_owned(), "true".to_owned()));
-    let settings: Vec<(&str, &str)> = settings
-        .iter()
-        .map(|(key, value)| (key.as_str(), value.as_str()))
-        .chain([DEFAULT_JOURNAL])
-        .collect();
-    let broker = BrokerProcess::start(folder, &settings);
+    let settings = [("listeners.kafka.tls.plaintext", "true"), DEFAULT_JOURNAL];
+    let broker = certificates.start_broker(folder, &settings);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()

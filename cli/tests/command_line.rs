@@ -23,12 +23,18 @@ fn command(arguments: &[&str], home: &Path) -> Command {
 }
 
 fn varve(arguments: &[&str]) -> Output {
-    let child = command(arguments, Path::new("/nonexistent"))
-        .stdin(Stdio::null())
+    run(arguments, Path::new("/nonexistent"), "")
+}
+
+fn run(arguments: &[&str], home: &Path, input: &str) -> Output {
+    let mut child = command(arguments, home)
+        .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
         .expect("the command starts");
+    // A command that rejects its arguments does not read its input.
+    let _ = child.stdin.take().expect("piped").write_all(input.as_bytes());
     output_of(child, arguments)
 }
 
@@ -36,7 +42,7 @@ fn varve(arguments: &[&str]) -> Output {
 #[expect(clippy::disallowed_methods, reason = "a test's watchdog")]
 fn output_of(child: Child, arguments: &[&str]) -> Output {
     let (finished, receiver) = mpsc::channel::<()>();
-    let id = process(&child);
+    let id = Pid::from_child(&child);
     let watchdog = std::thread::spawn(move || {
         let is_late = receiver.recv_timeout(COMMAND_MAX) == Err(mpsc::RecvTimeoutError::Timeout);
         if is_late {
@@ -48,10 +54,6 @@ fn output_of(child: Child, arguments: &[&str]) -> Output {
     drop(finished);
     assert!(!watchdog.join().expect("no panic"), "{arguments:?} does not end: {output:?}");
     output
-}
-
-fn process(child: &Child) -> Pid {
-    i32::try_from(child.id()).ok().and_then(Pid::from_raw).expect("a process")
 }
 
 #[track_caller]
@@ -204,17 +206,7 @@ impl Dev {
 
     /// Runs a command with the same home directory, so that it finds the profile.
     fn varve(&self, arguments: &[&str], input: &str) -> Output {
-        let mut child = command(arguments, self.home.path())
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the command starts");
-        let mut stdin = child.stdin.take().expect("piped");
-        // A command that rejects its arguments does not read its input.
-        let _ = stdin.write_all(input.as_bytes());
-        drop(stdin);
-        output_of(child, arguments)
+        run(arguments, self.home.path(), input)
     }
 
     #[track_caller]
@@ -227,7 +219,7 @@ impl Dev {
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(process(&self.child), signal).expect("it is there");
+        kill_process(Pid::from_child(&self.child), signal).expect("it is there");
     }
 }
 

@@ -12,9 +12,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use varve_protocol::messages::FetchResponse;
-use varve_protocol::wire::{
-    ApiKey, Message, Reader, RequestHeader, ResponseHeader, encode_request,
-};
+use varve_protocol::wire::{ApiKey, Message, Reader, ResponseHeader};
 
 use super::client_thread::ClientThread;
 use super::cost::Cost;
@@ -22,7 +20,7 @@ use super::measurement::Measurement;
 use super::producer::FixedRateProducer;
 use crate::many_partitions::{create_topic, leaders};
 use varve_harness::cluster::Cluster;
-use varve_harness::connection::{FETCH_VERSION, fetch_request};
+use varve_harness::connection::{FETCH_VERSION, fetch_request, request_frame};
 use varve_harness::process::DEFAULT_JOURNAL;
 
 /// The topic that the consumers read. It stays empty.
@@ -102,15 +100,8 @@ impl IdleConsumer {
 }
 
 fn encode_fetch(partition: i32, wait_ms: i32) -> Bytes {
-    let header = RequestHeader {
-        api_key: ApiKey::Fetch.code(),
-        api_version: FETCH_VERSION,
-        correlation_id: 0,
-        client_id: Some("varve-tests".to_owned()),
-    };
     let request = fetch_request(IDLE_TOPIC, &[(partition, 0)], wait_ms);
-    let frame = encode_request(&header, &request).expect("the request is valid");
-    frame.to_bytes().expect("the request contains no records")
+    request_frame(FETCH_VERSION, 0, &request).expect("the request is valid")
 }
 
 /// Sends a Fetch request and waits for its response.

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
-use varve_protocol::vocabulary::TimestampMs;
+use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
 
 use crate::clock::wall_ms;
 
@@ -32,4 +32,13 @@ pub fn batch_of_all(values: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Bytes
         builder.push(NewRecord { timestamp, value, ..NewRecord::default() }).expect("it fits");
     }
     builder.build().expect("the batch has records")
+}
+
+/// A batch of one record of the idempotent producer 7.
+pub fn idempotent_batch(sequence: i32, timestamp_ms: i64) -> Bytes {
+    let mut builder = BatchBuilder::new(Compression::None);
+    builder.set_producer(ProducerId(7), ProducerEpoch(0), sequence);
+    let (timestamp, value) = (TimestampMs(timestamp_ms), Some(b"v".as_slice()));
+    builder.push(NewRecord { timestamp, value, ..NewRecord::default() }).expect("it fits");
+    builder.build().expect("the batch has a record")
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::process::binary;
+use crate::process::{BrokerProcess, binary};
 
 /// The number of brokers that get their own certificate.
 pub const BROKERS: i32 = 5;
@@ -49,6 +49,13 @@ impl Certificates {
         ]
         .map(|(key, value)| (key.to_owned(), value))
         .into()
+    }
+
+    /// Starts a broker in `folder` with [`Self::settings`] and these additional ones.
+    pub fn start_broker(&self, folder: &Path, further: &[(&str, &str)]) -> BrokerProcess {
+        let own = self.settings();
+        let own = own.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        BrokerProcess::start(folder, &own.chain(further.iter().copied()).collect::<Vec<_>>())
     }
 
     /// The broker settings with which broker `id` connects to its peers.

@@ -1,15 +1,16 @@
 //! A cluster of real broker processes, each in its own rack. Tests can start all of them together,
 //! and kill, pause and restart each of them.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use varve_protocol::messages::describe_quorum::{DescribeQuorumRequest, PartitionData, TopicData};
+use tempfile::TempDir;
 
 use crate::batches::batch_of;
 use crate::certificates::Certificates;
 use crate::clock::wait_for;
-use crate::connection::{Connection, PartitionState};
+use crate::connection::{Connection, PartitionState, quorum_request};
 use crate::ports::free_addresses;
 use crate::process::{BrokerProcess, StartingBroker};
 use crate::replicas::{StoredLogs, read_logs};
@@ -33,12 +34,14 @@ pub enum PeerTransport {
 #[derive(Debug)]
 pub struct Cluster {
     brokers: Vec<BrokerProcess>,
-    /// The value of `cluster.voters`.
-    voters: String,
+    /// The addresses of the voters for other brokers, as the configuration lists them.
+    voters: Vec<SocketAddr>,
     folder: PathBuf,
     transport: PeerTransport,
     /// The certificates of the brokers, unless they use plain TCP.
     certificates: Option<Certificates>,
+    /// Comes last, so that the folder is removed after the brokers have ended.
+    temporary: Option<TempDir>,
 }
 
 impl Cluster {
@@ -48,6 +51,14 @@ impl Cluster {
     /// If a broker does not start.
     pub fn start(folder: &Path, count: usize, settings: &[(&str, &str)]) -> Self {
         Self::start_with_transport(PeerTransport::Tcp, folder, count, settings)
+    }
+
+    /// As [`Self::start`], in a folder that is removed with the cluster.
+    pub fn temporary(count: usize, settings: &[(&str, &str)]) -> Self {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let mut cluster = Self::start(folder.path(), count, settings);
+        cluster.temporary = Some(folder);
+        cluster
     }
 
     /// As [`Self::start`], with this transport between the brokers.
@@ -62,30 +73,26 @@ impl Cluster {
     ) -> Self {
         let is_open = transport == PeerTransport::Tcp;
         let certificates = (!is_open).then(|| Certificates::make(&folder.join("certs")));
-        let addresses = free_addresses(count);
-        let voters: Vec<String> =
-            (1..).zip(&addresses).map(|(id, address)| format!("\"{id}@{address}\"")).collect();
-        let voters = format!("[{}]", voters.join(", "));
+        let voters = free_addresses(count);
+        let listed = voters_setting((1..).zip(&voters));
         let starting: Vec<_> = (1..)
-            .zip(&addresses)
-            .map(|(id, address): (usize, _)| {
-                let (id_text, rack) = (id.to_string(), format!("\"rack-{id}\""));
-                let bind = format!("\"{address}\"");
-                let mut all = vec![
-                    ("node.id", id_text.as_str()),
-                    ("rack", rack.as_str()),
-                    ("listeners.internal.bind", bind.as_str()),
-                    ("cluster.voters", voters.as_str()),
-                ];
-                let id = i32::try_from(id).expect("brokers are few");
+            .zip(&voters)
+            .map(|(id, address)| {
                 let peer = peer_settings(transport, certificates.as_ref(), id);
-                all.extend(peer.iter().map(|(key, value)| (key.as_str(), value.as_str())));
-                all.extend_from_slice(settings);
-                BrokerProcess::begin(&folder.join(format!("broker-{id}")), &all)
+                let peer = peer.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+                let all: Vec<_> = peer.chain(settings.iter().copied()).collect();
+                begin_member(&folder.join(format!("broker-{id}")), id, *address, &listed, &all)
             })
             .collect();
         let brokers = starting.into_iter().map(StartingBroker::wait).collect();
-        Self { brokers, voters, folder: folder.to_owned(), transport, certificates }
+        Self {
+            brokers,
+            voters,
+            folder: folder.to_owned(),
+            transport,
+            certificates,
+            temporary: None,
+        }
     }
 
     /// Adds a broker that is not a voter, with these additional settings. Returns its number.
@@ -114,19 +121,12 @@ impl Cluster {
         name: &str,
         settings: &[(&str, &str)],
     ) -> StartingBroker {
-        let (id, rack) = (id.to_string(), format!("\"rack-{id}\""));
         // The address stays the same after a restart. Two brokers that are not in any
         // configuration, and that both changed their addresses, find each other only through a
         // broker that is configured.
-        let bind = format!("\"{}\"", free_addresses(1)[0]);
-        let mut all = vec![
-            ("node.id", id.as_str()),
-            ("rack", rack.as_str()),
-            ("listeners.internal.bind", bind.as_str()),
-            ("cluster.voters", self.voters.as_str()),
-        ];
-        all.extend_from_slice(settings);
-        BrokerProcess::begin(&self.folder.join(name), &all)
+        let address = free_addresses(1)[0];
+        let voters = voters_setting((1..).zip(&self.voters));
+        begin_member(&self.folder.join(name), id, address, &voters, settings)
     }
 
     /// Starts a broker whose configuration names no cluster, without waiting for it.
@@ -139,8 +139,8 @@ impl Cluster {
         self.certificates.as_ref()
     }
 
-    /// The value of `cluster.voters`.
-    pub fn voters(&self) -> &str {
+    /// The addresses of the voters for other brokers, at the first start.
+    pub fn voters(&self) -> &[SocketAddr] {
         &self.voters
     }
 
@@ -160,6 +160,11 @@ impl Cluster {
     /// If there is no such broker.
     pub fn broker(&mut self, id: i32) -> &mut BrokerProcess {
         &mut self.brokers[usize::try_from(id - 1).expect("brokers count from 1")]
+    }
+
+    /// As [`Self::broker`], for a shared cluster.
+    pub fn process(&self, id: i32) -> &BrokerProcess {
+        &self.brokers[usize::try_from(id - 1).expect("brokers count from 1")]
     }
 
     /// The addresses of all brokers, as a bootstrap list.
@@ -272,11 +277,8 @@ impl Cluster {
     /// If there is none in time.
     #[must_use]
     pub fn controller(&self) -> i32 {
-        let topic_name = "__cluster_metadata".to_owned();
-        let partitions = vec![PartitionData { partition_index: 0 }];
-        let request = DescribeQuorumRequest { topics: vec![TopicData { topic_name, partitions }] };
         wait_for("a controller", PATIENCE, || {
-            let response = self.connect_except(None).call(2, &request).ok()?;
+            let response = self.connect_except(None).call(2, &quorum_request()).ok()?;
             let log = response.topics.into_iter().next()?.partitions.into_iter().next()?;
             (log.error_code == 0).then_some(log.leader_id)
         })
@@ -292,6 +294,30 @@ impl Cluster {
             state.isr.len() == count
         });
     }
+}
+
+/// The value of `cluster.voters` for these brokers and their addresses.
+pub fn voters_setting<'a>(voters: impl Iterator<Item = (i32, &'a SocketAddr)>) -> String {
+    let each: Vec<_> = voters.map(|(id, address)| format!("\"{id}@{address}\"")).collect();
+    format!("[{}]", each.join(", "))
+}
+
+/// Starts broker `id` in its own rack, without waiting for it. Other brokers reach it at `address`.
+pub fn begin_member(
+    folder: &Path,
+    id: i32,
+    address: SocketAddr,
+    voters: &str,
+    settings: &[(&str, &str)],
+) -> StartingBroker {
+    let (id, rack, bind) = (id.to_string(), format!("\"rack-{id}\""), format!("\"{address}\""));
+    let own = [
+        ("node.id", id.as_str()),
+        ("rack", &rack),
+        ("listeners.internal.bind", &bind),
+        ("cluster.voters", voters),
+    ];
+    BrokerProcess::begin(folder, &[&own, settings].concat())
 }
 
 fn peer_settings(

@@ -8,15 +8,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::create_topics::{CreatableTopic, CreatableTopicConfig};
+use varve_protocol::messages::describe_quorum::{PartitionData, TopicData};
 use varve_protocol::messages::fetch::{FetchPartition, FetchTopic};
 use varve_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsTopic};
 use varve_protocol::messages::metadata::{MetadataRequestTopic, MetadataResponseTopic};
+use varve_protocol::messages::offset_commit::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use varve_protocol::messages::offset_fetch::OffsetFetchRequestTopic;
 use varve_protocol::messages::produce::{
     PartitionProduceData, PartitionProduceResponse, TopicProduceData,
 };
 use varve_protocol::messages::{
-    CreateTopicsRequest, FetchRequest, ListOffsetsRequest, ListOffsetsResponse, MetadataRequest,
-    ProduceRequest, ProduceResponse,
+    CreateTopicsRequest, DescribeQuorumRequest, FetchRequest, ListOffsetsRequest,
+    ListOffsetsResponse, MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest,
+    ProduceResponse,
 };
 use varve_protocol::wire::{
     Message, Reader, Request, RequestHeader, ResponseHeader, encode_request,
@@ -74,14 +80,7 @@ impl Connection {
     pub fn send<R: Request>(&mut self, version: i16, request: &R) -> io::Result<i32> {
         let correlation_id = self.next_correlation_id;
         self.next_correlation_id += 1;
-        let header = RequestHeader {
-            api_key: R::API.code(),
-            api_version: version,
-            correlation_id,
-            client_id: Some("varve-tests".to_owned()),
-        };
-        let frame = encode_request(&header, request).map_err(io::Error::other)?;
-        self.stream.write_all(&frame.to_bytes()?)?;
+        self.stream.write_all(&request_frame(version, correlation_id, request)?)?;
         Ok(correlation_id)
     }
 
@@ -105,15 +104,7 @@ impl Connection {
     /// # Errors
     /// Socket errors.
     pub fn receive_frame(&mut self) -> io::Result<Bytes> {
-        let mut size = [0; 4];
-        self.stream.read_exact(&mut size)?;
-        let size = usize::try_from(i32::from_be_bytes(size)).map_err(invalid)?;
-        let mut frame = Vec::new();
-        (&mut self.stream).take(size as u64).read_to_end(&mut frame)?;
-        if frame.len() < size {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        Ok(Bytes::from(frame))
+        read_frame(&mut self.stream)
     }
 
     /// Sends a request and reads its response.
@@ -149,22 +140,10 @@ impl Connection {
         replication_factor: i16,
         configs: &[(&str, &str)],
     ) -> io::Result<()> {
-        let configs = configs
-            .iter()
-            .map(|(name, value)| CreatableTopicConfig {
-                name: (*name).to_owned(),
-                value: Some((*value).to_owned()),
-            })
-            .collect();
-        let topic = CreatableTopic {
-            name: name.to_owned(),
-            num_partitions: partitions,
-            replication_factor,
-            configs,
-            ..CreatableTopic::default()
-        };
-        let request =
-            CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
+        let mut request = create_topic_request(name, partitions, replication_factor);
+        request.topics[0].configs.extend(configs.iter().map(|(name, value)| {
+            CreatableTopicConfig { name: (*name).to_owned(), value: Some((*value).to_owned()) }
+        }));
         let response = self.call(5, &request)?;
         for result in response.topics {
             match ErrorCode::from_code(result.error_code) {
@@ -265,6 +244,71 @@ impl Connection {
     pub fn offset_at(&mut self, topic: &str, partition: i32, timestamp: i64) -> io::Result<i64> {
         offset_found(self.call(OFFSETS_VERSION, &offset_request(topic, partition, timestamp))?)
     }
+}
+
+/// Encodes a request, with its length prefix.
+///
+/// # Errors
+/// If this version cannot express the request.
+pub fn request_frame<R: Request>(version: i16, id: i32, request: &R) -> io::Result<Bytes> {
+    let header = RequestHeader {
+        api_key: R::API.code(),
+        api_version: version,
+        correlation_id: id,
+        client_id: Some("varve-tests".to_owned()),
+    };
+    encode_request(&header, request).map_err(io::Error::other)?.to_bytes()
+}
+
+/// Reads the next frame and returns it without its length prefix.
+///
+/// # Errors
+/// Socket errors.
+pub fn read_frame(stream: &mut TcpStream) -> io::Result<Bytes> {
+    let mut size = [0; 4];
+    stream.read_exact(&mut size)?;
+    let size = usize::try_from(i32::from_be_bytes(size)).map_err(invalid)?;
+    let mut frame = Vec::new();
+    stream.take(size as u64).read_to_end(&mut frame)?;
+    if frame.len() < size {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(Bytes::from(frame))
+}
+
+/// A CreateTopics request for one topic.
+pub fn create_topic_request(name: &str, partitions: i32, replicas: i16) -> CreateTopicsRequest {
+    let topic = CreatableTopic {
+        name: name.to_owned(),
+        num_partitions: partitions,
+        replication_factor: replicas,
+        ..CreatableTopic::default()
+    };
+    CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false }
+}
+
+/// An OffsetCommit request for these pairs of partition and offset, without a member of the group.
+pub fn commit_request(group: &str, topic: &str, offsets: &[(i32, i64)]) -> OffsetCommitRequest {
+    let partitions = offsets.iter().map(|&(partition_index, committed_offset)| {
+        OffsetCommitRequestPartition { partition_index, committed_offset, ..Default::default() }
+    });
+    let (name, partitions) = (topic.to_owned(), partitions.collect());
+    let topics = vec![OffsetCommitRequestTopic { name, partitions, ..Default::default() }];
+    OffsetCommitRequest { group_id: group.to_owned(), topics, ..Default::default() }
+}
+
+/// An OffsetFetch request up to version 7, for the first `partitions` of a topic.
+pub fn offset_fetch_request(group: &str, topic: &str, partitions: i32) -> OffsetFetchRequest {
+    let (name, partition_indexes) = (topic.to_owned(), (0..partitions).collect());
+    let topics = Some(vec![OffsetFetchRequestTopic { name, partition_indexes }]);
+    OffsetFetchRequest { group_id: group.to_owned(), topics, ..Default::default() }
+}
+
+/// A DescribeQuorum request for the metadata log.
+pub fn quorum_request() -> DescribeQuorumRequest {
+    let topic_name = "__cluster_metadata".to_owned();
+    let partitions = vec![PartitionData { partition_index: 0 }];
+    DescribeQuorumRequest { topics: vec![TopicData { topic_name, partitions }] }
 }
 
 /// A ListOffsets request for the end offset (`timestamp` −1) or the start offset (−2) of one

@@ -72,8 +72,7 @@ impl BrokerProcess {
         let settings: Vec<_> =
             settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         fs::create_dir_all(folder).expect("the broker's folder can be made");
-        let mut spawned = spawn_broker(folder, &settings, ports);
-        spawned.say_begin();
+        let spawned = spawn_broker(folder, &settings, ports);
         StartingBroker { folder: folder.to_owned(), settings, spawned }
     }
 
@@ -147,10 +146,7 @@ impl BrokerProcess {
     /// # Panics
     /// If it does not end in time.
     pub fn wait_for_end(&mut self) -> ExitStatus {
-        let child = &mut self.child;
-        wait_for("the broker to end after SIGTERM", END_LIMIT, || {
-            child.try_wait().expect("the process can be waited for")
-        })
+        wait_for_exit(&mut self.child, "the broker to end after SIGTERM")
     }
 
     /// Stops all threads of the broker with SIGSTOP, and waits until they have stopped.
@@ -194,8 +190,7 @@ impl BrokerProcess {
 
     /// As [`Self::restart`], without waiting until it serves.
     pub fn begin_restart(&self) -> StartingBroker {
-        let mut spawned = spawn_broker(&self.folder, &self.settings, self.ports);
-        spawned.say_begin();
+        let spawned = spawn_broker(&self.folder, &self.settings, self.ports);
         let (folder, settings) = (self.folder.clone(), self.settings.clone());
         StartingBroker { folder, settings, spawned }
     }
@@ -206,8 +201,7 @@ impl BrokerProcess {
     /// # Panics
     /// If the broker ends by itself.
     pub fn restart_and_kill(&mut self, after: Duration) {
-        let mut spawned = spawn_broker(&self.folder, &self.settings, self.ports);
-        spawned.say_begin();
+        let spawned = spawn_broker(&self.folder, &self.settings, self.ports);
         crate::clock::sleep(after);
         self.child = spawned.into_child();
         self.kill();
@@ -229,14 +223,24 @@ impl BrokerProcess {
         Figures::of(self.id())
     }
 
+    /// The value of a metric of the whole broker. `series` is its name, and its labels if it has several.
+    ///
+    /// # Panics
+    /// If there is no such metric.
+    pub fn metric(&self, series: &str) -> u64 {
+        let (_, text) = crate::http::get(self.http(), "/metrics");
+        let line = text.lines().find(|line| line.starts_with(series));
+        let value = line.and_then(|line| line.rsplit(' ').next()?.parse().ok());
+        value.unwrap_or_else(|| panic!("no {series} in {text}"))
+    }
+
     /// The last lines of the log.
     pub fn log_tail(&self) -> String {
         tail(&self.folder.join("broker.log"))
     }
 
     fn signal(&self, signal: Signal) {
-        let id = i32::try_from(self.id()).ok().and_then(Pid::from_raw);
-        kill_process(id.expect("a process id is positive"), signal).expect("the process is there");
+        kill_process(Pid::from_child(&self.child), signal).expect("the process is there");
     }
 }
 
@@ -265,10 +269,7 @@ impl StartingBroker {
     /// # Panics
     /// If it serves, or does not end in time.
     pub fn wait_rejected(mut self) -> String {
-        let child = self.spawned.child();
-        let status = wait_for("a broker that is rejected to end", END_LIMIT, || {
-            child.try_wait().expect("the process can be waited for")
-        });
+        let status = wait_for_exit(self.spawned.child(), "a broker that is rejected to end");
         assert!(!status.success() && status.signal().is_none(), "it ended with {status}");
         tail(&self.folder.join("broker.log"))
     }
@@ -293,9 +294,7 @@ impl StartingBroker {
     /// If the process has already ended.
     pub fn signal_terminate(&self) {
         let child = self.spawned.child.as_ref().expect("it is taken at the end");
-        let id = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-        kill_process(id.expect("a process id is positive"), Signal::TERM)
-            .expect("the process is there");
+        kill_process(Pid::from_child(child), Signal::TERM).expect("the process is there");
     }
 
     /// Closes the standard input of the broker, as happens when its parent process dies.
@@ -308,10 +307,7 @@ impl StartingBroker {
     /// # Panics
     /// If it does not end in time.
     pub fn wait_for_end(mut self) -> ExitStatus {
-        let child = self.spawned.child();
-        wait_for("a starting broker to end", END_LIMIT, || {
-            child.try_wait().expect("the process can be waited for")
-        })
+        wait_for_exit(self.spawned.child(), "a starting broker to end")
     }
 
     /// Waits until the broker serves.
@@ -334,7 +330,7 @@ impl StartingBroker {
     }
 }
 
-/// A process that waits for the line `begin` on its standard input. It is killed when dropped.
+/// A process that has not reported its addresses yet. It is killed when dropped.
 #[derive(Debug)]
 struct Spawned {
     /// Taken only by [`Self::into_child`].
@@ -352,12 +348,6 @@ impl Spawned {
 
     fn child(&mut self) -> &mut Child {
         self.child.as_mut().expect("it is taken at the end")
-    }
-
-    fn say_begin(&mut self) {
-        let input = self.child().stdin.as_mut().expect("its input is a pipe");
-        // If the broker has already ended, the next check reports it.
-        let _ = input.write_all(b"begin\n").and_then(|()| input.flush());
     }
 
     /// Waits for the line in which the broker reports its addresses.
@@ -391,6 +381,11 @@ impl Drop for Spawned {
     }
 }
 
+#[track_caller]
+fn wait_for_exit(child: &mut Child, what: &str) -> ExitStatus {
+    wait_for(what, END_LIMIT, || child.try_wait().expect("the process can be waited for"))
+}
+
 fn spawn_broker(folder: &Path, settings: &[(String, String)], ports: Ports) -> Spawned {
     let mut own = vec![
         ("data_dir", format!("{:?}", folder.join("data").display().to_string())),
@@ -419,7 +414,7 @@ fn spawn_broker(folder: &Path, settings: &[(String, String)], ports: Ports) -> S
     let log_begins_at = fs::metadata(&log).map_or(0, |log| log.len());
     let log_begins_at = usize::try_from(log_begins_at).expect("logs fit into memory");
     let begun = now();
-    let child = Command::new("sh")
+    let mut child = Command::new("sh")
         .args(["-c", &format!("{limits}exec \"$0\" broker --supervised -c \"$1\"")])
         .args([binary(), config.as_path()])
         .stdin(Stdio::piped())
@@ -427,6 +422,9 @@ fn spawn_broker(folder: &Path, settings: &[(String, String)], ports: Ports) -> S
         .stderr(log_file)
         .spawn()
         .unwrap_or_else(|error| panic!("{}: {error}", binary().display()));
+    let input = child.stdin.as_mut().expect("its input is a pipe");
+    // If the broker has already ended, the next check reports it.
+    let _ = input.write_all(b"begin\n").and_then(|()| input.flush());
     Spawned { child: Some(child), log, log_begins_at, begun }
 }
 

@@ -2,33 +2,19 @@
 //! of a snapshot.
 
 use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
 use std::time::Duration;
 
 use varve_harness::clock::now;
-use varve_harness::cluster::Cluster;
+use varve_harness::cluster::{Cluster, voters_setting};
 use varve_harness::ports::free_addresses;
 
+use crate::cluster::start;
+
 const TOPIC: &str = "moved";
+const CONFIGS: [(&str, &str); 1] = [("min.insync.replicas", "2")];
 /// How soon after its start a cluster must serve if all of its addresses have changed. The
 /// machine may be busy, so only the faster round counts.
 const MOVED_CLUSTER_SERVES_MAX: Duration = Duration::from_secs(5);
-
-fn start(folder: &Path) -> Cluster {
-    let cluster = Cluster::start(folder, 3, &[]);
-    let configs = [("min.insync.replicas", "2")];
-    cluster.connect_except(None).create_replicated_topic(TOPIC, 1, 3, &configs).unwrap();
-    cluster.wait_for_isr(TOPIC, 0, 3);
-    cluster
-}
-
-fn internal_addresses(cluster: &Cluster) -> Vec<SocketAddr> {
-    let address = |(id, voter): (usize, &str)| {
-        let voter = voter.trim_matches(|c: char| "[]\" ".contains(c));
-        voter.strip_prefix(&format!("{id}@")).unwrap().parse().unwrap()
-    };
-    (1..).zip(cluster.voters().split(',')).map(address).collect()
-}
 
 fn bind(cluster: &mut Cluster, addresses: &[SocketAddr]) {
     for (id, address) in (1..).zip(addresses) {
@@ -40,10 +26,9 @@ fn bind(cluster: &mut Cluster, addresses: &[SocketAddr]) {
 /// therefore never elected a controller. The old addresses belong to hosts that do not respond.
 #[test]
 fn cluster_recovers_after_all_addresses_change() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path());
+    let mut cluster = start(TOPIC, 3, &CONFIGS);
     cluster.produce(TOPIC, None, "record");
-    let former = internal_addresses(&cluster);
+    let former = cluster.voters().to_vec();
     let mut times = Vec::new();
     for round in 1..=2 {
         if round == 1 {
@@ -55,10 +40,9 @@ fn cluster_recovers_after_all_addresses_change() {
         let silent: Vec<_> = silent.collect::<Result<_, _>>().unwrap();
         let addresses = free_addresses(3);
         bind(&mut cluster, &addresses);
-        let voters: Vec<String> =
-            (1..).zip(&addresses).map(|(id, address)| format!("\"{id}@{address}\"")).collect();
+        let voters = voters_setting((1..).zip(&addresses));
         for id in 1..=3 {
-            cluster.broker(id).set("cluster.voters", &format!("[{}]", voters.join(", ")));
+            cluster.broker(id).set("cluster.voters", &voters);
             cluster.broker(id).forget_ports();
         }
         let began = now();
@@ -75,9 +59,8 @@ fn cluster_recovers_after_all_addresses_change() {
 /// configuration files are outdated.
 #[test]
 fn brokers_reconnect_after_swapping_addresses() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path());
-    let mut addresses = internal_addresses(&cluster);
+    let mut cluster = start(TOPIC, 3, &CONFIGS);
+    let mut addresses = cluster.voters().to_vec();
     cluster.kill_all();
     addresses.rotate_left(1);
     bind(&mut cluster, &addresses);
@@ -89,8 +72,7 @@ fn brokers_reconnect_after_swapping_addresses() {
 /// The brokers move one after the other, until no address in the configuration files is correct.
 #[test]
 fn brokers_reconnect_after_one_by_one_address_changes() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path());
+    let mut cluster = start(TOPIC, 3, &CONFIGS);
     for moved in 1..=3 {
         assert!(cluster.broker(moved).terminate().success());
         let address = free_addresses(1)[0];

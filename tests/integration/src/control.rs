@@ -26,13 +26,11 @@ struct Fixture {
     runtime: tokio::runtime::Runtime,
     client: Client,
     admin: Admin,
-    _folder: tempfile::TempDir,
 }
 
 impl Fixture {
     fn start(replicas: &[&[i32]], configs: &[(&str, &str)]) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let cluster = Cluster::start(folder.path(), 3, &[]);
+        let cluster = Cluster::temporary(3, &[]);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let bootstrap = cluster.bootstrap();
         let client = runtime.block_on(Client::connect(&bootstrap)).unwrap();
@@ -42,7 +40,7 @@ impl Fixture {
         });
         let topic = configs.iter().fold(topic, |topic, (key, value)| topic.config(*key, *value));
         runtime.block_on(admin.create_topic(topic)).unwrap();
-        Self { cluster, runtime, client, admin, _folder: folder }
+        Self { cluster, runtime, client, admin }
     }
 
     /// Writes records and waits until they are acknowledged.

@@ -6,11 +6,10 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
-use varve_harness::certificates::Certificates;
 use varve_harness::clock::wait_for;
 use varve_harness::process::client_examples;
 
-use crate::transports::start;
+use crate::transports::{PLAINTEXT, start};
 
 const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../client/examples");
 const CLIENT_GUIDE: &str = include_str!("../../../docs/client.md");
@@ -28,10 +27,7 @@ enum Exit {
 
 #[test]
 fn all_examples_of_the_client_run() {
-    let folder = tempfile::tempdir().unwrap();
-    let certificates = Certificates::make(&folder.path().join("certs"));
-    let plaintext = ("listeners.kafka.tls.plaintext".to_owned(), "true".to_owned());
-    let broker = start(folder.path(), &certificates, &[plaintext]);
+    let (folder, certificates, broker) = start(&[PLAINTEXT]);
     let address = broker.address().to_string();
     let address = address.as_str();
     let (certificate, key) = certificates.client();

@@ -11,7 +11,9 @@ use bytes::{Bytes, BytesMut};
 use varve_harness::batches::batch_of;
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::{Cluster, PATIENCE};
-use varve_harness::connection::{Connection, PRODUCE_VERSION, PartitionState, produce_request};
+use varve_harness::connection::{
+    Connection, PRODUCE_VERSION, PartitionState, produce_request, request_frame,
+};
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::alter_partition::{
     AlterPartitionData, AlterPartitionTopic, BrokerState,
@@ -32,7 +34,9 @@ use varve_protocol::messages::{
     WriteTxnMarkersRequest,
 };
 use varve_protocol::vocabulary::{BrokerEpoch, IncarnationId, TopicId};
-use varve_protocol::wire::{ApiKey, Request, RequestHeader, encode_request};
+use varve_protocol::wire::{ApiKey, Request};
+
+use crate::cluster::create;
 
 const TOPIC: &str = "forged";
 /// This requires more in-sync replicas than exist, so only a forged request could advance the high
@@ -74,12 +78,10 @@ struct Scene {
 }
 
 impl Scene {
-    fn set(folder: &std::path::Path) -> Scene {
+    fn set() -> Scene {
         let settings = [("limits.request_transfer_ms", "2000")];
-        let mut cluster = Cluster::start(folder, 3, &settings);
-        let created = cluster.connect_except(None).create_replicated_topic(TOPIC, 1, 3, &CONFIGS);
-        created.unwrap();
-        cluster.wait_for_isr(TOPIC, 0, 3);
+        let mut cluster = Cluster::temporary(3, &settings);
+        create(&cluster, TOPIC, 3, &CONFIGS);
         let leader = cluster.leader(TOPIC, 0);
         let dead = if leader == 3 { 2 } else { 3 };
         cluster.broker(dead).kill();
@@ -87,7 +89,7 @@ impl Scene {
         let state = cluster.wait_for_state(TOPIC, 0, Some(dead), what, |state| {
             state.leader == leader && state.isr.len() == 2
         });
-        let mut connection = connect(&cluster, leader);
+        let mut connection = cluster.process(leader).connect();
         let request =
             ProduceRequest { acks: 1, ..produce_request(TOPIC, 0, batch_of("not acknowledged")) };
         let response = connection.call(PRODUCE_VERSION, &request).unwrap();
@@ -101,15 +103,15 @@ impl Scene {
     fn assert_unchanged(&self) {
         let found = self.cluster.connect_except(Some(self.dead)).partition_state(TOPIC, 0).unwrap();
         assert_eq!(found, self.state);
-        let end = connect(&self.cluster, self.leader).offset_at(TOPIC, 0, -1).unwrap();
+        let end = self.cluster.process(self.leader).connect().offset_at(TOPIC, 0, -1).unwrap();
         assert_eq!(end, 0, "the high watermark has moved");
     }
 
-    /// The number of lines in a broker's log that contain `reported`.
-    fn lines(&self, broker: i32, reported: &str) -> usize {
-        let folder = self.cluster.brokers()[usize::try_from(broker - 1).unwrap()].folder();
-        let text = std::fs::read_to_string(folder.join("broker.log")).unwrap();
-        text.lines().filter(|line| line.contains(reported)).count()
+    /// The lines in a broker's log that contain `reported`.
+    fn lines(&self, broker: i32, reported: &str) -> Vec<String> {
+        let log = self.cluster.process(broker).folder().join("broker.log");
+        let text = std::fs::read_to_string(log).unwrap();
+        text.lines().filter(|line| line.contains(reported)).map(str::to_owned).collect()
     }
 
     /// Sends frames on a new connection. The broker must close it without a response, and log one
@@ -123,19 +125,12 @@ impl Scene {
             let _ = stream.write_all(frame);
         }
         assert!(is_closed(&mut stream), "{why}: it got a response");
-        let line = wait_for("a line about it", PATIENCE, || {
-            (self.lines(broker, &from) > 0).then(|| self.lines(broker, &from))
+        let lines = wait_for("a line about it", PATIENCE, || {
+            Some(self.lines(broker, &from)).filter(|lines| !lines.is_empty())
         });
-        assert_eq!(line, 1, "{why}");
-        let folder = self.cluster.brokers()[usize::try_from(broker - 1).unwrap()].folder();
-        let text = std::fs::read_to_string(folder.join("broker.log")).unwrap();
-        let line = text.lines().find(|line| line.contains(&from)).unwrap();
+        let [line] = &lines[..] else { panic!("{why}: {lines:?}") };
         assert!(line.contains(why) && line.contains("WARN"), "{why}: {line}");
     }
-}
-
-fn connect(cluster: &Cluster, broker: i32) -> Connection {
-    cluster.brokers()[usize::try_from(broker - 1).unwrap()].connect()
 }
 
 fn open(address: SocketAddr) -> TcpStream {
@@ -157,13 +152,7 @@ fn is_closed(stream: &mut TcpStream) -> bool {
 }
 
 fn framed<R: Request>(version: i16, request: &R) -> Bytes {
-    let header = RequestHeader {
-        api_key: R::API.code(),
-        api_version: version,
-        correlation_id: 7,
-        client_id: Some("forger".to_owned()),
-    };
-    encode_request(&header, request).unwrap().to_bytes().unwrap()
+    request_frame(version, 7, request).unwrap()
 }
 
 /// The header of a request to this API, with some bytes after it.
@@ -180,7 +169,7 @@ fn raw(api_key: i16, version: i16) -> Bytes {
 
 /// Requests between brokers in the name of `scene.dead`, in every version that only brokers use.
 fn broker_requests(scene: &Scene) -> Vec<(ApiKey, Bytes)> {
-    let (broker_id, broker_epoch) = (scene.dead, 1);
+    let (broker_id, broker_epoch) = (scene.dead, Some(BrokerEpoch(1)));
     let mut frames = Vec::new();
     fn add<R: Request>(frames: &mut Vec<(ApiKey, Bytes)>, request: &R) {
         for version in R::VERSIONS {
@@ -197,17 +186,10 @@ fn broker_requests(scene: &Scene) -> Vec<(ApiKey, Bytes)> {
     };
     let topics =
         vec![AlterPartitionTopic { topic_id: scene.topic_id, partitions: vec![partition] }];
-    add(
-        &mut frames,
-        &AlterPartitionRequest {
-            broker_id: scene.leader,
-            broker_epoch: Some(BrokerEpoch(broker_epoch)),
-            topics,
-        },
-    );
+    add(&mut frames, &AlterPartitionRequest { broker_id: scene.leader, broker_epoch, topics });
     let beat = BrokerHeartbeatRequest {
         broker_id: scene.leader,
-        broker_epoch: Some(BrokerEpoch(broker_epoch)),
+        broker_epoch,
         want_fence: true,
         want_shut_down: true,
         ..BrokerHeartbeatRequest::default()
@@ -215,10 +197,7 @@ fn broker_requests(scene: &Scene) -> Vec<(ApiKey, Bytes)> {
     add(&mut frames, &beat);
     let registration = BrokerRegistrationRequest { broker_id, ..Default::default() };
     add(&mut frames, &registration);
-    add(
-        &mut frames,
-        &AllocateProducerIdsRequest { broker_id, broker_epoch: Some(BrokerEpoch(broker_epoch)) },
-    );
+    add(&mut frames, &AllocateProducerIdsRequest { broker_id, broker_epoch });
     add(&mut frames, &PeerHelloRequest { broker_id, ..PeerHelloRequest::default() });
     let messages = vec![Bytes::from_static(&[3; 40])];
     add(&mut frames, &QuorumMessagesRequest { from: broker_id, messages });
@@ -261,7 +240,7 @@ fn replica_progress(scene: &Scene) -> ReplicaProgressRequest {
 
 /// Sends Fetch, ListOffsets and OffsetForLeaderEpoch requests as a replica, in every version.
 fn pretend_to_follow(scene: &Scene, replica_id: i32) {
-    let mut connection = connect(&scene.cluster, scene.leader);
+    let mut connection = scene.cluster.process(scene.leader).connect();
     for version in versions(ApiKey::Fetch) {
         let state = ReplicaState { replica_id, replica_epoch: Some(BrokerEpoch(1)) };
         let is_old = version < 15;
@@ -320,13 +299,12 @@ fn versions(api: ApiKey) -> std::ops::RangeInclusive<i16> {
 
 #[test]
 fn client_that_impersonates_a_broker_is_rejected() {
-    let folder = tempfile::tempdir().unwrap();
-    let scene = Scene::set(folder.path());
+    let scene = Scene::set();
     for replica_id in [0, 1, 2, 3, 77, i32::MAX] {
         pretend_to_follow(&scene, replica_id);
     }
     scene.assert_unchanged();
-    let address = scene.cluster.brokers()[usize::try_from(scene.leader - 1).unwrap()].address();
+    let address = scene.cluster.process(scene.leader).address();
     for (api, frame) in broker_requests(&scene) {
         let why = format!("{} ", api.name());
         scene.check_closed(scene.leader, address, &[frame], &why);
@@ -338,17 +316,9 @@ fn client_that_impersonates_a_broker_is_rejected() {
             let frame = raw(api_key, version);
             scene.check_closed(scene.leader, address, &[frame], &why);
         }
-        assert!(scene.lines(scene.leader, &format!("API key {api_key}\"")) > 0, "{name}");
+        assert!(!scene.lines(scene.leader, &format!("API key {api_key}\"")).is_empty(), "{name}");
     }
     scene.assert_unchanged();
-}
-
-/// The address of a broker's internal listener.
-fn internal(cluster: &Cluster, broker: i32) -> SocketAddr {
-    let voters = cluster.voters().trim_matches(['[', ']']).split(", ");
-    let voters = voters.map(|voter| voter.trim_matches('"').split_once('@').unwrap());
-    let mut found = voters.filter(|(id, _)| *id == broker.to_string());
-    found.next().unwrap().1.parse().unwrap()
 }
 
 /// Sends a hello on a new connection, and returns the response.
@@ -360,9 +330,9 @@ fn hello(address: SocketAddr, hello: &PeerHelloRequest) -> (Connection, PeerHell
 
 #[test]
 fn an_unknown_peer_on_the_internal_listener_is_rejected() {
-    let folder = tempfile::tempdir().unwrap();
-    let scene = Scene::set(folder.path());
-    let (leader, address) = (scene.leader, internal(&scene.cluster, scene.leader));
+    let scene = Scene::set();
+    let leader = scene.leader;
+    let address = scene.cluster.voters()[usize::try_from(leader - 1).unwrap()];
     // A connection must start with a hello, and the internal listener does not serve client
     // requests.
     for (api, frame) in broker_requests(&scene) {
@@ -436,7 +406,7 @@ fn rejected_hellos(scene: &Scene, address: SocketAddr) {
         let words = response.error_message.unwrap_or_default();
         assert_eq!(ErrorCode::from_code(response.error_code), code, "{words}");
         assert!(words.contains(&sentence), "{words}");
-        assert!(scene.lines(scene.leader, &sentence) > 0, "{sentence}");
+        assert!(!scene.lines(scene.leader, &sentence).is_empty(), "{sentence}");
         // The broker does not accept a second hello.
         connection.send(0, &nobody).unwrap();
         assert!(connection.receive_frame().is_err(), "{sentence}");

@@ -8,14 +8,15 @@ use std::time::Duration;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use varve_client::{Client, ConfigChange, ConfigResource, ProducerRecord, TopicPartition};
+use varve_harness::batches::random_batch;
 use varve_harness::clock::{now, sleep, wait_for};
-use varve_harness::http;
 use varve_harness::peers::find;
 use varve_harness::process::BrokerProcess;
+use varve_harness::runtime::block_on;
 use varve_harness::spawn;
 use varve_protocol::ErrorCode;
 
-use crate::load::{SmallDisk, batch};
+use crate::load::SmallDisk;
 
 /// The maximum time from the operator's action to the next acknowledged record.
 const RECOVERY_LIMIT: Duration = Duration::from_secs(10);
@@ -69,7 +70,7 @@ fn recover_in_all_ways(test: &str, mount_point: &Path) {
 fn fill(broker: &BrokerProcess, topic: &str) {
     let mut connection = broker.connect();
     connection.create_topic(topic, 1, &[("retention.ms", "-1")]).unwrap();
-    let batch = batch(&mut StdRng::seed_from_u64(5), 10, 100_000);
+    let batch = random_batch(&mut StdRng::seed_from_u64(5), 10, 100_000);
     for number in 0..1_000 {
         let response = connection.produce(topic, 0, batch.clone()).unwrap();
         if response.error_code != 0 {
@@ -104,7 +105,7 @@ fn recover(remedy: Remedy, broker: &BrokerProcess, test: &str) -> Duration {
     let producer = spawn::thread("producer", {
         let address = address.clone();
         move || {
-            runtime().block_on(async {
+            block_on(async {
                 let client = Client::connect(&address).await.unwrap();
                 let producer = client.producer().build().await.unwrap();
                 let record = ProducerRecord::new("live", "waits for room");
@@ -119,29 +120,21 @@ fn recover(remedy: Remedy, broker: &BrokerProcess, test: &str) -> Duration {
         child.stdin.take().unwrap().write_all(b"waits for room too\n").unwrap();
         child
     });
-    let rejected = figure(broker, "varve_disk_full_total");
+    let rejected = broker.metric("varve_disk_full_total");
     wait_for("both producers to be rejected", Duration::from_secs(30), || {
         sleep(Duration::from_millis(50));
-        let is_alert = figure(broker, "varve_disk_space_alert") == 2;
-        (is_alert && figure(broker, "varve_disk_full_total") >= rejected + 4).then_some(())
+        let is_alert = broker.metric("varve_disk_space_alert") == 2;
+        (is_alert && broker.metric("varve_disk_full_total") >= rejected + 4).then_some(())
     });
     assert!(!producer.is_finished(), "a record was acknowledged although the disk is full");
 
     let began = now();
-    runtime().block_on(make_room(remedy, &address));
+    block_on(make_room(remedy, &address));
     producer.join().unwrap();
     if let Some(mut kcat) = kcat {
         assert!(kcat.wait().unwrap().success(), "librdkafka gave up");
     }
     began.elapsed()
-}
-
-/// The value of a metric with only one series.
-fn figure(broker: &BrokerProcess, series: &str) -> u64 {
-    let (_, metrics) = http::get(broker.http(), "/metrics");
-    let sample = metrics.lines().find(|line| line.starts_with(series));
-    let value = sample.and_then(|line| line.rsplit(' ').next()?.parse().ok());
-    value.unwrap_or_else(|| panic!("no {series} in {metrics}"))
 }
 
 async fn make_room(remedy: Remedy, address: &str) {
@@ -162,8 +155,4 @@ async fn make_room(remedy: Remedy, address: &str) {
             admin.alter_config(&resource, &[change], false).await.unwrap();
         }
     }
-}
-
-fn runtime() -> tokio::runtime::Runtime {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }

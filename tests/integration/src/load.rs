@@ -8,36 +8,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
+use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
-use varve_harness::clock::{now, sleep, wait_for, wall_ms};
-use varve_harness::connection::Connection;
+use varve_harness::batches::random_batch;
+use varve_harness::clock::{now, sleep, wait_for};
+use varve_harness::connection::{Connection, PRODUCE_VERSION, only_partition, produce_request};
 use varve_harness::peers::skip;
 use varve_harness::process::BrokerProcess;
 use varve_harness::spawn;
 use varve_protocol::ErrorCode;
-use varve_protocol::messages::ApiVersionsRequest;
-use varve_protocol::records::{BatchBuilder, Batches, Compression, NewRecord};
-use varve_protocol::vocabulary::TimestampMs;
-
-/// A batch of incompressible records.
-pub(crate) fn batch(random: &mut StdRng, records: usize, value_bytes: usize) -> Bytes {
-    let mut builder = BatchBuilder::new(Compression::None);
-    for _ in 0..records {
-        let value: Vec<u8> = (0..value_bytes).map(|_| random.random()).collect();
-        builder
-            .push(NewRecord {
-                timestamp: TimestampMs(wall_ms()),
-                key: Some(b"key"),
-                value: Some(&value),
-                headers: &[],
-            })
-            .unwrap();
-    }
-    builder.build().unwrap()
-}
+use varve_protocol::messages::{ApiVersionsRequest, ProduceRequest};
+use varve_protocol::records::Batches;
 
 /// Opens a connection and sends only the start of a frame. The test continues it with single bytes.
 fn half_open(address: SocketAddr) -> TcpStream {
@@ -64,7 +46,7 @@ fn idle_and_slow_connections_do_not_affect_others() {
         let is_over = is_over.clone();
         spawn::thread(format!("load {partition}"), move || {
             let mut random = StdRng::seed_from_u64(7);
-            let batch = batch(&mut random, 10, 1_000);
+            let batch = random_batch(&mut random, 10, 1_000);
             let mut connection = Connection::open(address).unwrap();
             let (mut produced, mut longest) = (0_i64, Duration::ZERO);
             while !is_over.load(Ordering::Acquire) {
@@ -191,7 +173,7 @@ fn fill_and_resume(mount_point: &Path) {
     let mut connection = broker.connect();
     connection.create_topic("full", 2, &[("segment.bytes", "4194304")]).unwrap();
     let mut random = StdRng::seed_from_u64(3);
-    let batch = batch(&mut random, 10, 20_000);
+    let batch = random_batch(&mut random, 10, 20_000);
     assert_eq!(connection.produce("full", 0, batch.clone()).unwrap().error_code, 0);
 
     // Another program uses most of the space, and the producer uses the rest.
@@ -265,20 +247,15 @@ fn broker_survives_a_process_pause() {
     let broker = BrokerProcess::start(folder.path(), &[]);
     let mut connection = broker.connect();
     connection.create_topic("paused", 1, &[]).unwrap();
-    let batch = batch(&mut StdRng::seed_from_u64(1), 1, 100);
+    let batch = random_batch(&mut StdRng::seed_from_u64(1), 1, 100);
     assert_eq!(connection.produce("paused", 0, batch.clone()).unwrap().error_code, 0);
     broker.pause();
-    let request = varve_harness::connection::produce_request("paused", 0, batch);
-    let id = connection.send(varve_harness::connection::PRODUCE_VERSION, &request).unwrap();
+    let request = produce_request("paused", 0, batch);
+    let id = connection.send(PRODUCE_VERSION, &request).unwrap();
     sleep(Duration::from_millis(300));
     broker.resume();
-    let response = connection
-        .receive::<varve_protocol::messages::ProduceRequest>(
-            varve_harness::connection::PRODUCE_VERSION,
-            id,
-        )
-        .unwrap();
-    assert_eq!(varve_harness::connection::only_partition(response).unwrap().base_offset, 1);
+    let response = connection.receive::<ProduceRequest>(PRODUCE_VERSION, id).unwrap();
+    assert_eq!(only_partition(response).unwrap().base_offset, 1);
 }
 
 /// Data of another protocol closes the connection, and has no other effect.
@@ -317,7 +294,7 @@ fn broker_survives_a_low_descriptor_limit() {
     let mut broker = BrokerProcess::start(folder.path(), &[("ulimit -n", "160"), ("shards", "1")]);
     let mut connection = broker.connect();
     connection.create_topic("kept", 40, &[("segment.bytes", "1048576")]).unwrap();
-    let batch = batch(&mut StdRng::seed_from_u64(1), 1, 100);
+    let batch = random_batch(&mut StdRng::seed_from_u64(1), 1, 100);
     let mut crowd = Vec::new();
     let mut rejected = 0;
     for _ in 0..200 {
@@ -359,7 +336,7 @@ fn writes_wait_while_there_are_no_descriptors() {
     let mut connection = broker.connect();
     // The second batch needs a new segment file.
     connection.create_topic("kept", 1, &[("internal.segment.bytes", "1024")]).unwrap();
-    let batch = batch(&mut StdRng::seed_from_u64(1), 1, 800);
+    let batch = random_batch(&mut StdRng::seed_from_u64(1), 1, 800);
     let mut produce = || connection.produce("kept", 0, batch.clone()).unwrap().error_code;
     assert_eq!(produce(), 0);
     let process = Pid::from_raw(i32::try_from(broker.id()).unwrap());

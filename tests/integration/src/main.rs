@@ -7,6 +7,7 @@ mod cluster;
 mod control;
 mod crash;
 mod examples;
+mod files;
 mod forged;
 mod full_volume;
 mod kcat;

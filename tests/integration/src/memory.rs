@@ -10,13 +10,13 @@ use varve_harness::batches::batch_of;
 use varve_harness::clock::{now, wait_for};
 use varve_harness::connection::{
     Connection, FETCH_VERSION, PRODUCE_VERSION, fetch_request, only_partition, produce_request,
+    request_frame,
 };
 use varve_harness::process::BrokerProcess;
 use varve_protocol::messages::fetch::{FetchPartition, FetchTopic};
 use varve_protocol::messages::metadata::MetadataRequestTopic;
 use varve_protocol::messages::produce::{PartitionProduceData, TopicProduceData};
 use varve_protocol::messages::{FetchRequest, MetadataRequest, ProduceRequest};
-use varve_protocol::wire::{Request, RequestHeader, encode_request};
 
 const TOPIC: &str = "t";
 const MIB: u64 = 1 << 20;
@@ -70,12 +70,6 @@ fn batch(bytes: usize) -> bytes::Bytes {
     batch_of(vec![b'x'; bytes])
 }
 
-pub(crate) fn frame<R: Request>(version: i16, request: &R) -> bytes::Bytes {
-    let (api_key, api_version) = (R::API.code(), version);
-    let header = RequestHeader { api_key, api_version, correlation_id: 1, client_id: None };
-    encode_request(&header, request).unwrap().to_bytes().unwrap()
-}
-
 /// Writes `frame` repeatedly until the broker accepts no more data.
 fn fill(stream: &mut TcpStream, frame: &[u8], count: usize) {
     stream.set_write_timeout(Some(FULL)).unwrap();
@@ -118,7 +112,7 @@ fn many_small_requests_of_many_elements() {
         allow_auto_topic_creation: false,
         ..MetadataRequest::default()
     };
-    let frame = frame(8, &request);
+    let frame = request_frame(8, 1, &request).unwrap();
     assert!(frame.len() < 16 << 10);
     check(&mut broker, |broker| queue_behind_a_poll(broker, &frame));
 }
@@ -132,7 +126,7 @@ fn many_small_produce_requests_of_many_partitions() {
     let partition_data = vec![partition; 1_800];
     let topic = TopicProduceData { name: TOPIC.to_owned(), partition_data, ..Default::default() };
     let request = ProduceRequest { acks: 1, topic_data: vec![topic], ..ProduceRequest::default() };
-    let frame = frame(PRODUCE_VERSION, &request);
+    let frame = request_frame(PRODUCE_VERSION, 1, &request).unwrap();
     assert!(frame.len() < 16 << 10);
     check(&mut broker, |broker| queue_behind_a_poll(broker, &frame));
 }

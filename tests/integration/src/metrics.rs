@@ -9,6 +9,7 @@ use varve_harness::batches::batch_of;
 use varve_harness::clock::{now, wait_for};
 use varve_harness::cluster::{Cluster, PATIENCE};
 use varve_harness::http;
+use varve_harness::runtime::block_on;
 
 const TOPIC: &str = "metered";
 const GROUP: &str = "meter-readers";
@@ -160,8 +161,7 @@ fn corrupt_batch() -> bytes::Bytes {
 }
 
 fn use_cluster(cluster: &Cluster) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
+    block_on(async {
         let client = Client::connect(&cluster.bootstrap()).await.unwrap();
         let topic = NewTopic::new(TOPIC).assignment(0, vec![1, 2, 3]);
         client.admin().create_topic(topic.config("min.insync.replicas", "2")).await.unwrap();
@@ -183,8 +183,7 @@ fn use_cluster(cluster: &Cluster) {
 
 #[test]
 fn every_required_series_exists() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let mut cluster = Cluster::temporary(3, &[]);
     use_cluster(&cluster);
     let mut leader = cluster.broker(1).connect();
     let rejected = leader.produce(TOPIC, 0, corrupt_batch()).unwrap();
@@ -218,8 +217,7 @@ fn every_required_series_exists() {
 /// that the phases of requests add up to their total time.
 #[test]
 fn lag_metrics_show_a_dead_follower() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let mut cluster = Cluster::temporary(3, &[]);
     use_cluster(&cluster);
     let lag = |cluster: &Cluster| {
         let (_, text) = http::get(cluster.brokers()[0].http(), "/metrics/partitions");
@@ -230,8 +228,7 @@ fn lag_metrics_show_a_dead_follower() {
     };
     wait_for("the follower to have all", PATIENCE, || (lag(&cluster)? == 0.0).then_some(()));
     cluster.broker(3).kill();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
+    block_on(async {
         let client = Client::connect(&cluster.bootstrap()).await.unwrap();
         let producer = client.producer().build().await.unwrap();
         for _ in 0..7 {

@@ -1,14 +1,12 @@
 //! What logs know about their producers: first sequences, markers in the offsets topic, and the
 //! responses of followers (KIP-98, KIP-664).
 
-use bytes::Bytes;
-use varve_harness::cluster::Cluster;
-use varve_harness::connection::Connection;
+use varve_harness::batches::idempotent_batch;
+use varve_harness::connection::{Connection, offset_fetch_request};
 use varve_harness::process::BrokerProcess;
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::create_partitions::CreatePartitionsTopic;
 use varve_protocol::messages::describe_producers::{ProducerState, TopicRequest};
-use varve_protocol::messages::offset_fetch::OffsetFetchRequestTopic;
 use varve_protocol::messages::txn_offset_commit::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
@@ -17,8 +15,8 @@ use varve_protocol::messages::{
     CreatePartitionsRequest, DescribeProducersRequest, FindCoordinatorRequest,
     InitProducerIdRequest, OffsetFetchRequest, TxnOffsetCommitRequest, WriteTxnMarkersRequest,
 };
-use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
-use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
+
+use crate::cluster::start;
 
 const TOPIC: &str = "orders";
 const OFFSETS: &str = "__consumer_offsets";
@@ -28,11 +26,7 @@ const TIMESTAMP: i64 = 1_700_000_000_000;
 
 /// Sends a batch with one record of producer 7.
 fn send(connection: &mut Connection, partition: i32, sequence: i32) -> Result<i64, ErrorCode> {
-    let mut builder = BatchBuilder::new(Compression::None);
-    builder.set_producer(ProducerId(7), ProducerEpoch(0), sequence);
-    let timestamp = TimestampMs(TIMESTAMP);
-    builder.push(NewRecord { timestamp, value: Some(b"v"), ..NewRecord::default() }).unwrap();
-    let batch: Bytes = builder.build().unwrap();
+    let batch = idempotent_batch(sequence, TIMESTAMP);
     let response = connection.produce(TOPIC, partition, batch).unwrap();
     match ErrorCode::from_code(response.error_code) {
         ErrorCode::None => Ok(response.base_offset),
@@ -72,11 +66,7 @@ fn the_first_batch_in_an_added_partition_is_not_overtaken() {
 
 #[test]
 fn all_replicas_describe_the_same_producers() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
-    let configs = [("retention.ms", "-1")];
-    cluster.connect_except(None).create_replicated_topic(TOPIC, 1, 3, &configs).unwrap();
-    cluster.wait_for_isr(TOPIC, 0, 3);
+    let mut cluster = start(TOPIC, 3, &[("retention.ms", "-1")]);
     let leader = cluster.leader(TOPIC, 0);
     let mut connection = cluster.broker(leader).connect();
     assert_eq!(send(&mut connection, 0, 0), Ok(0));
@@ -145,13 +135,8 @@ impl Copier {
     }
 
     fn committed(&mut self) -> i64 {
-        let topic = OffsetFetchRequestTopic { name: TOPIC.to_owned(), partition_indexes: vec![0] };
-        let request = OffsetFetchRequest {
-            group_id: COPIER.to_owned(),
-            topics: Some(vec![topic]),
-            require_stable: true,
-            ..OffsetFetchRequest::default()
-        };
+        let request = offset_fetch_request(COPIER, TOPIC, 1);
+        let request = OffsetFetchRequest { require_stable: true, ..request };
         self.connection.call(7, &request).unwrap().topics[0].partitions[0].committed_offset
     }
 }

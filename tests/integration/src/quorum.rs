@@ -1,17 +1,16 @@
 //! The membership of a cluster: brokers that join and return, and brokers that are rejected with a
 //! message that explains why.
 
-use std::path::Path;
 use std::process::Command;
 
 use varve_harness::clock::wait_for;
-use varve_harness::cluster::{Cluster, PATIENCE};
-use varve_harness::connection::Connection;
+use varve_harness::cluster::{Cluster, PATIENCE, begin_member, voters_setting};
+use varve_harness::connection::{Connection, quorum_request};
 use varve_harness::process::BrokerProcess;
-use varve_protocol::messages::describe_quorum::{PartitionData, TopicData};
-use varve_protocol::messages::{
-    DescribeClusterRequest, DescribeClusterResponse, DescribeQuorumRequest,
-};
+use varve_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
+
+use crate::cluster::{create, data, restart, start};
+use crate::files::{copy, restore};
 
 const TOPIC: &str = "everywhere";
 const CLUSTER: &str = "AAAAAAAAAAAAAAAAAAAAAQ";
@@ -22,30 +21,13 @@ fn describe(cluster: &Cluster) -> DescribeClusterResponse {
     cluster.connect_except(None).call(0, &request).unwrap()
 }
 
-fn copy(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.path().is_dir() {
-            copy(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).unwrap();
-        }
-    }
-}
-
 /// A broker that is not a voter could not join. No other broker connected to it before its
 /// registration, and it did not know the controller.
 #[test]
 fn non_voter_joins_hosts_partitions_and_restarts() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let mut cluster = Cluster::temporary(3, &[]);
     assert_eq!(cluster.join(&[]), 4);
-    let configs = [("min.insync.replicas", "3")];
-    let created = cluster.connect_except(None).create_replicated_topic(TOPIC, 1, 4, &configs);
-    created.unwrap();
-    cluster.wait_for_isr(TOPIC, 0, 4);
+    create(&cluster, TOPIC, 4, &[("min.insync.replicas", "3")]);
     cluster.produce(TOPIC, None, "one");
     cluster.broker(4).kill();
     cluster.produce(TOPIC, Some(4), "two");
@@ -63,17 +45,12 @@ fn non_voter_joins_hosts_partitions_and_restarts() {
 /// voters.
 #[test]
 fn a_broker_that_lost_its_disk_is_restored() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
-    let configs = [("min.insync.replicas", "2")];
-    let created = cluster.connect_except(None).create_replicated_topic(TOPIC, 1, 3, &configs);
-    created.unwrap();
-    cluster.wait_for_isr(TOPIC, 0, 3);
+    let mut cluster = start(TOPIC, 3, &[("min.insync.replicas", "2")]);
     for lost in 1..=3 {
         cluster.produce(TOPIC, None, "before");
         cluster.broker(lost).kill();
         cluster.produce(TOPIC, Some(lost), "meanwhile");
-        std::fs::remove_dir_all(cluster.broker(lost).folder().join("data")).unwrap();
+        std::fs::remove_dir_all(data(&cluster, lost)).unwrap();
         cluster.broker(lost).restart();
         cluster.wait_for_isr(TOPIC, 0, 3);
     }
@@ -83,11 +60,10 @@ fn a_broker_that_lost_its_disk_is_restored() {
 /// Regression: the controller rejected the broker, because it had not fenced its previous process.
 #[test]
 fn a_broker_with_a_new_disk_starts_together_with_the_others() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let mut cluster = Cluster::temporary(3, &[]);
     cluster.brokers().iter().for_each(BrokerProcess::pause);
     cluster.kill_all();
-    std::fs::remove_dir_all(cluster.broker(3).folder().join("data")).unwrap();
+    std::fs::remove_dir_all(data(&cluster, 3)).unwrap();
     cluster.restart_all();
     wait_for("three brokers", PATIENCE, || (describe(&cluster).brokers.len() == 3).then_some(()));
 }
@@ -96,28 +72,21 @@ fn a_broker_with_a_new_disk_starts_together_with_the_others() {
 /// committed entries that the cluster has lost, and could never join again.
 #[test]
 fn a_broker_joins_after_the_cluster_has_replaced_its_metadata() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let mut cluster = Cluster::temporary(3, &[]);
     let create = |cluster: &Cluster, excluded, topic| {
         wait_for("a new topic", PATIENCE, || {
             cluster.connect_except(Some(excluded)).create_replicated_topic(topic, 1, 2, &[]).ok()
         });
     };
-    let (data, backup) = (cluster.broker(2).folder().join("data"), folder.path().join("backup"));
+    let (data, backup) = (data(&cluster, 2), cluster.folder().join("backup"));
     cluster.kill_all();
     copy(&data, &backup);
-    let start = |ids: [i32; 2], cluster: &mut Cluster| {
-        for (id, starting) in ids.map(|id| (id, cluster.broker(id).begin_restart())) {
-            *cluster.broker(id) = starting.wait();
-        }
-    };
-    start([1, 2], &mut cluster);
+    restart(&mut cluster, &[1, 2]);
     create(&cluster, 3, "lost");
     cluster.broker(1).kill();
     cluster.broker(2).kill();
-    std::fs::remove_dir_all(&data).unwrap();
-    copy(&backup, &data);
-    start([2, 3], &mut cluster);
+    restore(&backup, &data);
+    restart(&mut cluster, &[2, 3]);
     create(&cluster, 1, "kept");
 
     cluster.broker(1).restart();
@@ -131,9 +100,8 @@ fn a_broker_joins_after_the_cluster_has_replaced_its_metadata() {
 
 #[test]
 fn unknown_brokers_are_rejected_by_name() {
-    let folder = tempfile::tempdir().unwrap();
     let id = format!("\"{CLUSTER}\"");
-    let mut cluster = Cluster::start(folder.path(), 3, &[("cluster.id", &id)]);
+    let mut cluster = Cluster::temporary(3, &[("cluster.id", &id)]);
     assert_eq!(describe(&cluster).cluster_id, CLUSTER);
 
     // The configuration of another cluster.
@@ -177,12 +145,8 @@ fn unknown_brokers_are_rejected_by_name() {
 
 /// The voters, as the controller reports them.
 fn voters(cluster: &Cluster, excluded: Option<i32>) -> Vec<i32> {
-    let partition = PartitionData { partition_index: 0 };
-    let topic_name = "__cluster_metadata".to_owned();
-    let topics = vec![TopicData { topic_name, partitions: vec![partition] }];
     wait_for("a controller", PATIENCE, || {
-        let request = DescribeQuorumRequest { topics: topics.clone() };
-        let response = cluster.connect_except(excluded).call(2, &request).ok()?;
+        let response = cluster.connect_except(excluded).call(2, &quorum_request()).ok()?;
         let log = response.topics.into_iter().next()?.partitions.into_iter().next()?;
         let mut voters: Vec<i32> =
             log.current_voters.iter().map(|voter| voter.replica_id).collect();
@@ -204,8 +168,7 @@ fn change_voter(cluster: &Cluster, arguments: &[&str]) -> Result<(), String> {
 
 #[test]
 fn voters_are_added_and_removed_by_command() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let mut cluster = Cluster::temporary(3, &[]);
     cluster.join(&[]);
     cluster.join(&[]);
     assert_eq!(voters(&cluster, None), [1, 2, 3]);
@@ -266,10 +229,7 @@ fn cluster_command(cluster: &Cluster, arguments: &[&str]) -> (String, std::time:
 fn a_lost_quorum_is_reported_soon() {
     // Two seconds are the goal, but a busy machine may take longer.
     const SOON: std::time::Duration = std::time::Duration::from_secs(4);
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
-    cluster.connect_except(None).create_replicated_topic(TOPIC, 1, 3, &[]).unwrap();
-    cluster.wait_for_isr(TOPIC, 0, 3);
+    let mut cluster = start(TOPIC, 3, &[]);
     cluster.broker(1).kill();
     cluster.broker(2).kill();
     let (message, took) = wait_for("the loss to be known", PATIENCE, || {
@@ -294,12 +254,11 @@ fn a_lost_quorum_is_reported_soon() {
 /// Two of three brokers lost their disks while the third one was down, and formed a second cluster.
 #[test]
 fn brokers_with_lost_disks_do_not_form_a_second_cluster() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let mut cluster = Cluster::temporary(3, &[]);
     let id = describe(&cluster).cluster_id;
     cluster.kill_all();
     let lost = [2, 3].map(|lost| {
-        std::fs::remove_dir_all(cluster.broker(lost).folder().join("data")).unwrap();
+        std::fs::remove_dir_all(data(&cluster, lost)).unwrap();
         cluster.broker(lost).begin_restart()
     });
     wait_for("them to say for whom they wait", PATIENCE, || {
@@ -321,8 +280,7 @@ fn brokers_with_lost_disks_do_not_form_a_second_cluster() {
 /// addresses.
 #[test]
 fn joined_brokers_are_found_after_an_address_change() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let mut cluster = Cluster::temporary(3, &[]);
     cluster.join(&[]);
     cluster.join(&[]);
     change_voter(&cluster, &["add-voter", "4", "--allow-even"]).unwrap();
@@ -341,11 +299,7 @@ fn joined_brokers_are_found_after_an_address_change() {
     for dead in 2..=3 {
         cluster.broker(dead).kill();
     }
-    let starting: Vec<_> =
-        [1, 4, 5].into_iter().map(|id| (id, cluster.broker(id).begin_restart())).collect();
-    for (id, started) in starting {
-        *cluster.broker(id) = started.wait();
-    }
+    restart(&mut cluster, &[1, 4, 5]);
     assert_eq!(voters(&cluster, Some(2)), [1, 2, 3, 4, 5]);
 }
 
@@ -354,22 +308,12 @@ fn joined_brokers_are_found_after_an_address_change() {
 fn brokers_with_different_voters_do_not_form_a_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let ports = varve_harness::ports::free_addresses(4);
-    let address = |id: usize| ports[id - 1];
-    let voters = |ids: [usize; 3]| {
-        let each = ids.map(|id| format!("\"{id}@{}\"", address(id)));
-        format!("[{}]", each.join(", "))
+    let begin = |id: i32, voters: [i32; 3]| {
+        let address = |id: i32| &ports[usize::try_from(id - 1).unwrap()];
+        let voters = voters_setting(voters.into_iter().map(|id| (id, address(id))));
+        begin_member(&folder.path().join(format!("broker-{id}")), id, *address(id), &voters, &[])
     };
-    let begin = |id: usize, voters: &str| {
-        let (id_text, bind) = (id.to_string(), format!("\"{}\"", address(id)));
-        let settings = [
-            ("node.id", id_text.as_str()),
-            ("listeners.internal.bind", bind.as_str()),
-            ("cluster.voters", voters),
-        ];
-        let folder = folder.path().join(format!("broker-{id}"));
-        varve_harness::process::BrokerProcess::begin(&folder, &settings)
-    };
-    let (one, other) = (begin(1, &voters([1, 2, 3])), begin(2, &voters([1, 2, 4])));
+    let (one, other) = (begin(1, [1, 2, 3]), begin(2, [1, 2, 4]));
     for message in [one.wait_rejected(), other.wait_rejected()] {
         assert!(message.contains("give all brokers the same cluster.voters"), "{message}");
     }

@@ -7,17 +7,13 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use varve_harness::clock::wait_for;
-use varve_harness::cluster::Cluster;
+use varve_harness::cluster::{Cluster, begin_member, voters_setting};
 use varve_harness::ports::free_addresses;
 use varve_harness::process::{BrokerProcess, binary};
 
 /// A process that does not serve yet has nothing to complete.
 const END_MAX: Duration = Duration::from_secs(5);
 const START_MAX: Duration = Duration::from_secs(30);
-
-fn process(id: u32) -> Pid {
-    i32::try_from(id).ok().and_then(Pid::from_raw).expect("a process id is positive")
-}
 
 fn wait_for_end(child: &mut Child, what: &str) -> std::process::ExitStatus {
     wait_for(what, END_MAX, || child.try_wait().unwrap())
@@ -41,8 +37,8 @@ fn brokers(folder: &Path, count: usize) -> Vec<Pid> {
     wait_for("brokers.json", START_MAX, || {
         let text = fs::read_to_string(folder.join("brokers.json")).ok()?;
         let entries: Vec<serde_json::Value> = serde_json::from_str(&text).ok()?;
-        let ids = entries.iter().filter_map(|entry| u32::try_from(entry["pid"].as_u64()?).ok());
-        let ids: Vec<Pid> = ids.filter(|id| *id != 0).map(process).collect();
+        let ids = entries.iter().filter_map(|entry| i32::try_from(entry["pid"].as_u64()?).ok());
+        let ids: Vec<Pid> = ids.filter_map(Pid::from_raw).collect();
         (ids.len() == count).then_some(ids)
     })
 }
@@ -61,12 +57,7 @@ fn wait_until_gone(brokers: &[Pid]) {
 /// Starts one of three voters, which waits for the others forever.
 fn waiting_broker(folder: &Path) -> varve_harness::process::StartingBroker {
     let addresses = free_addresses(3);
-    let voters: Vec<String> =
-        (1..).zip(&addresses).map(|(id, address)| format!("\"{id}@{address}\"")).collect();
-    let (bind, voters) = (format!("\"{}\"", addresses[0]), format!("[{}]", voters.join(", ")));
-    let settings =
-        [("node.id", "1"), ("listeners.internal.bind", &bind), ("cluster.voters", &voters)];
-    BrokerProcess::begin(folder, &settings)
+    begin_member(folder, 1, addresses[0], &voters_setting((1..).zip(&addresses)), &[])
 }
 
 #[test]
@@ -113,8 +104,7 @@ fn recovering_broker_stops_on_a_signal() {
 /// A clean shutdown waits for other leaders. A second signal ends the broker at once.
 #[test]
 fn a_second_signal_ends_a_broker_at_once() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let mut cluster = Cluster::temporary(3, &[]);
     cluster.connect_except(None).create_replicated_topic("topic", 3, 3, &[]).unwrap();
     cluster.wait_for_isr("topic", 0, 3);
     // The last broker waits for a controller. If it were the controller, it would end at once.
@@ -139,7 +129,7 @@ fn varve_dev_stops_on_a_signal_during_startup() {
     for signal in [Signal::INT, Signal::TERM, Signal::HUP] {
         let mut dev = dev(folder.path(), "3");
         let started = brokers(folder.path(), 3);
-        kill_process(process(dev.id()), signal).unwrap();
+        kill_process(Pid::from_child(&dev), signal).unwrap();
         let status = wait_for_end(&mut dev, "varve dev to end");
         let text = fs::read_to_string(folder.path().join("dev.log")).unwrap();
         assert!(status.success(), "{status}: {text}");
@@ -159,7 +149,7 @@ fn killed_broker_does_not_stop_the_others_during_startup() {
         text.contains("Ctrl-C ends the brokers").then_some(())
     };
     wait_for("varve dev to serve", START_MAX, serves);
-    kill_process(process(first.id()), Signal::INT).unwrap();
+    kill_process(Pid::from_child(&first), Signal::INT).unwrap();
     wait_for("varve dev to end", START_MAX, || first.try_wait().unwrap());
     fs::remove_file(folder.path().join("brokers.json")).unwrap();
 

@@ -209,8 +209,7 @@ fn offsets_are_committed_with_the_records() {
 
 #[test]
 fn each_order_is_copied_once_while_brokers_are_killed() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &SETTINGS);
+    let mut cluster = Cluster::temporary(3, &SETTINGS);
     block_on(async {
         let client = connect(&cluster.bootstrap()).await;
         create(&client, ORDERS, 1).await;

@@ -2,13 +2,13 @@
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::crypto::rustls::QuicClientConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use tempfile::TempDir;
 use varve_client::{
     Client, CommitPolicy, ConnectError, NewTopic, OffsetReset, ProduceError, ProducerRecord,
 };
@@ -19,16 +19,15 @@ use varve_harness::process::BrokerProcess;
 /// The time limit for each step of these tests.
 const LIMIT: Duration = Duration::from_secs(60);
 
-pub(crate) fn start(
-    folder: &Path,
-    certificates: &Certificates,
-    further: &[(String, String)],
-) -> BrokerProcess {
-    let mut settings = certificates.settings();
-    settings.extend_from_slice(further);
-    let settings: Vec<(&str, &str)> =
-        settings.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
-    BrokerProcess::start(folder, &settings)
+/// The setting with which a TLS port also accepts clients without TLS.
+pub(crate) const PLAINTEXT: (&str, &str) = ("listeners.kafka.tls.plaintext", "true");
+
+/// Starts a broker with TLS and QUIC in a new folder.
+pub(crate) fn start(further: &[(&str, &str)]) -> (TempDir, Certificates, BrokerProcess) {
+    let folder = tempfile::tempdir().unwrap();
+    let certificates = Certificates::make(&folder.path().join("certs"));
+    let broker = certificates.start_broker(folder.path(), further);
+    (folder, certificates, broker)
 }
 
 async fn connect(scheme: &str, address: SocketAddr, certificates: &Certificates) -> Client {
@@ -97,9 +96,7 @@ async fn create(client: &Client, topic: &str) {
 
 #[test]
 fn the_client_crate_works_over_tls_and_quic() {
-    let folder = tempfile::tempdir().unwrap();
-    let certificates = Certificates::make(&folder.path().join("certs"));
-    let mut broker = start(folder.path(), &certificates, &[]);
+    let (_folder, certificates, mut broker) = start(&[]);
     block_on(async {
         for scheme in ["tls", "quic"] {
             let client = connect(scheme, broker.address(), &certificates).await;
@@ -118,9 +115,7 @@ fn the_client_crate_works_over_tls_and_quic() {
 
 #[test]
 fn quic_client_survives_a_broker_restart() {
-    let folder = tempfile::tempdir().unwrap();
-    let certificates = Certificates::make(&folder.path().join("certs"));
-    let mut broker = start(folder.path(), &certificates, &[]);
+    let (_folder, certificates, mut broker) = start(&[]);
     block_on(async {
         let client = connect("quic", broker.address(), &certificates).await;
         create(&client, "t").await;
@@ -159,8 +154,8 @@ fn unknown_peers_are_rejected_over_both() {
     let folder = tempfile::tempdir().unwrap();
     let certificates = Certificates::make(&folder.path().join("certs"));
     let other = Certificates::make(&folder.path().join("other"));
-    let client_ca = certificates.client_ca_setting();
-    let mut broker = start(folder.path(), &certificates, &[client_ca]);
+    let (key, value) = certificates.client_ca_setting();
+    let mut broker = certificates.start_broker(folder.path(), &[(&key, &value)]);
     let address = broker.address();
     block_on(async {
         for scheme in ["tls", "quic"] {
@@ -198,21 +193,34 @@ fn unknown_peers_are_rejected_over_both() {
     broker.assert_running();
 }
 
+fn tls_config(
+    certificates: &Certificates,
+    versions: &[&'static rustls::SupportedProtocolVersion],
+) -> rustls::ClientConfig {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(certificates.ca()).unwrap()).unwrap();
+    #[expect(deprecated, reason = "the broker uses ring too")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    rustls::ClientConfig::builder_with_provider(provider)
+        .with_protocol_versions(versions)
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth()
+}
+
+/// A TLS client that can send any data.
+pub(crate) fn tls_session(certificates: &Certificates) -> rustls::ClientConnection {
+    let config = Arc::new(tls_config(certificates, rustls::DEFAULT_VERSIONS));
+    rustls::ClientConnection::new(config, "localhost".try_into().unwrap()).unwrap()
+}
+
 /// A QUIC client that can send any data.
 pub(crate) async fn raw(
     address: SocketAddr,
     certificates: &Certificates,
     alpn: &[&[u8]],
 ) -> Result<(quinn::Endpoint, quinn::Connection), quinn::ConnectionError> {
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_file(certificates.ca()).unwrap()).unwrap();
-    #[expect(deprecated, reason = "the broker uses ring too")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut config = rustls::ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .unwrap()
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let mut config = tls_config(certificates, &[&rustls::version::TLS13]);
     config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
     let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(config).unwrap()));
     let endpoint = quinn::Endpoint::client(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
@@ -222,12 +230,9 @@ pub(crate) async fn raw(
 
 #[test]
 fn malicious_quic_clients_are_limited() {
-    let folder = tempfile::tempdir().unwrap();
-    let certificates = Certificates::make(&folder.path().join("certs"));
     let further =
-        [("listeners.kafka.quic_streams_max", "2"), ("limits.request_transfer_ms", "300")]
-            .map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let mut broker = start(folder.path(), &certificates, &further);
+        [("listeners.kafka.quic_streams_max", "2"), ("limits.request_transfer_ms", "300")];
+    let (_folder, certificates, mut broker) = start(&further);
     let address = broker.address();
     // Datagrams that are not QUIC, and some that start like it.
     let noise = UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -275,9 +280,7 @@ fn malicious_quic_clients_are_limited() {
 
 #[test]
 fn malicious_tls_clients_are_limited() {
-    let folder = tempfile::tempdir().unwrap();
-    let certificates = Certificates::make(&folder.path().join("certs"));
-    let mut broker = start(folder.path(), &certificates, &[]);
+    let (_folder, certificates, mut broker) = start(&[]);
     let address = broker.address();
     for bytes in [
         &b"GET / HTTP/1.1\r\n\r\n"[..],
@@ -304,10 +307,7 @@ fn malicious_tls_clients_are_limited() {
 
 #[test]
 fn plaintext_and_tls_can_share_a_port() {
-    let folder = tempfile::tempdir().unwrap();
-    let certificates = Certificates::make(&folder.path().join("certs"));
-    let plaintext = ("listeners.kafka.tls.plaintext".to_owned(), "true".to_owned());
-    let mut broker = start(folder.path(), &certificates, &[plaintext]);
+    let (_folder, certificates, mut broker) = start(&[PLAINTEXT]);
     block_on(async {
         let plain = connect("tcp", broker.address(), &certificates).await;
         create(&plain, "t").await;
@@ -324,12 +324,9 @@ fn plaintext_and_tls_can_share_a_port() {
 
 #[test]
 fn no_record_is_lost_over_a_lossy_network() {
-    let folder = tempfile::tempdir().unwrap();
-    let certificates = Certificates::make(&folder.path().join("certs"));
     let proxy = LossyProxy::start(30_000, 7);
     let advertised = format!("\"{}\"", proxy.address());
-    let further = [("listeners.kafka.advertised".to_owned(), advertised)];
-    let mut broker = start(folder.path(), &certificates, &further);
+    let (_folder, certificates, mut broker) = start(&[("listeners.kafka.advertised", &advertised)]);
     proxy.aim(broker.address());
     block_on(async {
         let client = connect("quic", proxy.address(), &certificates).await;

@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -230,7 +230,7 @@ impl Host {
             }
             self.ended()?;
             if now() >= until {
-                return Err(format!("broker {} does not serve: {}", self.number, self.log_tail()));
+                return Err(self.failure("does not serve"));
             }
             sleep(Duration::from_millis(5));
         }
@@ -246,15 +246,14 @@ impl Host {
             return Ok(());
         };
         self.running = None;
-        Err(format!("broker {} ended by itself ({status}): {}", self.number, self.log_tail()))
+        Err(self.failure(&format!("ended by itself ({status})")))
     }
 
     /// Sends a signal to the broker, if it is running.
     pub fn signal(&self, signal: Signal) {
-        let id = self.process().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-        if let Some(id) = id {
+        if let Some(running) = &self.running {
             // The process may have ended in the meantime.
-            let _ = kill_process(id, signal);
+            let _ = kill_process(Pid::from_child(&running.child), signal);
         }
     }
 
@@ -280,7 +279,7 @@ impl Host {
         if status.signal() == Some(9) {
             return Ok(());
         }
-        Err(format!("broker {} ended by itself ({status}): {}", self.number, self.log_tail()))
+        Err(self.failure(&format!("ended by itself ({status})")))
     }
 
     /// Ends the broker with SIGTERM.
@@ -300,33 +299,18 @@ impl Host {
     pub fn wait_end(&mut self) -> Result<Duration, String> {
         let Some(mut running) = self.running.take() else { return Ok(Duration::ZERO) };
         let begun = now();
-        let status: Option<ExitStatus> = loop {
-            if let Some(status) = running.child.try_wait().expect("the process can be waited for") {
-                break Some(status);
+        while now() - begun <= END_LIMIT {
+            match running.child.try_wait().expect("the process can be waited for") {
+                Some(status) if status.success() => return Ok(now() - begun),
+                Some(status) => {
+                    return Err(self.failure(&format!("ended with {status} after SIGTERM")));
+                }
+                None => sleep(Duration::from_millis(2)),
             }
-            if now() - begun > END_LIMIT {
-                break None;
-            }
-            sleep(Duration::from_millis(2));
-        };
-        match status {
-            Some(status) if status.success() => return Ok(now() - begun),
-            Some(status) => {
-                let message = self.log_tail();
-                return Err(format!(
-                    "broker {} ended with {status} after SIGTERM: {message}",
-                    self.number
-                ));
-            }
-            None => {}
         }
         let _ = running.child.kill();
         let _ = running.child.wait();
-        let message = self.log_tail();
-        Err(format!(
-            "broker {} did not end within {END_LIMIT:?} of SIGTERM: {message}",
-            self.number
-        ))
+        Err(self.failure(&format!("did not end within {END_LIMIT:?} of SIGTERM")))
     }
 
     /// The log file of the broker.
@@ -334,12 +318,13 @@ impl Host {
         self.folder.join("broker.log")
     }
 
-    /// The last lines of that log.
-    pub fn log_tail(&self) -> String {
+    /// Describes what the broker did wrong, with the last lines of its log.
+    fn failure(&self, what: &str) -> String {
         let bytes = fs::read(self.log()).unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
         let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")
+        let tail = lines[lines.len().saturating_sub(LAST_LINES)..].join("\n");
+        format!("broker {} {what}: {tail}", self.number)
     }
 }
 

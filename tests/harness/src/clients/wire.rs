@@ -12,13 +12,8 @@ use rand::distr::Alphanumeric;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use varve_protocol::ErrorCode;
-use varve_protocol::messages::offset_commit::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use varve_protocol::messages::offset_fetch::OffsetFetchRequestTopic;
 use varve_protocol::messages::{
-    FetchRequest, FindCoordinatorRequest, InitProducerIdRequest, OffsetCommitRequest,
-    OffsetFetchRequest, ProduceRequest,
+    FetchRequest, FindCoordinatorRequest, InitProducerIdRequest, ProduceRequest,
 };
 use varve_protocol::records::{BatchBuilder, Batches, Compression, DecompressLimits, NewRecord};
 use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
@@ -29,7 +24,8 @@ use super::process_history::ProcessHistory;
 use crate::checker::{Event, Found, PartitionName, Seen, value};
 use crate::clock::{monotonic_ns, now, sleep};
 use crate::connection::{
-    Connection, FETCH_VERSION, PRODUCE_VERSION, fetch_request, only_partition, produce_request,
+    Connection, FETCH_VERSION, PRODUCE_VERSION, commit_request, fetch_request,
+    offset_fetch_request, only_partition, produce_request,
 };
 
 /// The maximum number of batches in flight for one producer and partition. This is how many the
@@ -274,14 +270,8 @@ impl Consumer<'_> {
         let request = FindCoordinatorRequest { key: self.group.clone(), ..Default::default() };
         let response = connection.call(1, &request)?;
         check("find coordinator", response.error_code)?;
-        let request = OffsetFetchRequest {
-            group_id: self.group.clone(),
-            topics: Some(vec![OffsetFetchRequestTopic {
-                name: self.context.topic.name.clone(),
-                partition_indexes: (0..self.context.topic.partition_count).collect(),
-            }]),
-            ..OffsetFetchRequest::default()
-        };
+        let topic = &self.context.topic;
+        let request = offset_fetch_request(&self.group, &topic.name, topic.partition_count);
         let response = connection.call(5, &request)?;
         check("offset fetch", response.error_code)?;
         let mut positions = Vec::new();
@@ -325,23 +315,7 @@ impl Consumer<'_> {
     }
 
     fn commit(&self, connection: &mut Connection, positions: &[(i32, i64)]) -> io::Result<()> {
-        let partitions = positions
-            .iter()
-            .map(|&(partition_index, committed_offset)| OffsetCommitRequestPartition {
-                partition_index,
-                committed_offset,
-                ..OffsetCommitRequestPartition::default()
-            })
-            .collect();
-        let request = OffsetCommitRequest {
-            group_id: self.group.clone(),
-            topics: vec![OffsetCommitRequestTopic {
-                name: self.context.topic.name.clone(),
-                partitions,
-                ..OffsetCommitRequestTopic::default()
-            }],
-            ..OffsetCommitRequest::default()
-        };
+        let request = commit_request(&self.group, &self.context.topic.name, positions);
         for &(partition, offset) in positions {
             let (group, at) = (self.group.clone(), self.at(partition));
             self.history.note(Event::CommitSent { group, at, offset });

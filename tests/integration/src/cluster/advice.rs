@@ -2,31 +2,27 @@
 //! `docs/operations.md`, and counts the records.
 
 use std::fs;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::{Cluster, PATIENCE};
+use varve_harness::connection::create_topic_request;
 use varve_harness::peers::run;
 use varve_harness::process::binary;
-use varve_harness::replicas::{compare, read_logs};
 use varve_protocol::ErrorCode;
-use varve_protocol::messages::CreateTopicsRequest;
-use varve_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
+use varve_protocol::messages::create_topics::CreatableReplicaAssignment;
 
-use super::damaged_disks::{
-    OLD_RECORDS, RECORDS, TOPIC, back_up, check_records, data, restart, restore, write,
-};
-use super::{connect_to, create, produce, start};
+use super::damaged_disks::{OLD_RECORDS, RECORDS, TOPIC, back_up, check_records, write};
+use super::{compare_replicas, connect_to, create, data, produce_all, restart, start};
+use crate::files::{files_below, find_record, flip_bit, position_of, restore};
 
 /// The record that the tests corrupt.
 const CORRUPT: usize = 12;
 
 #[test]
 fn start_the_broker_and_remove_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 3, &[]);
+    let mut cluster = start(TOPIC, 3, &[]);
     write(&cluster, 0..RECORDS);
     let broker = cluster.leader(TOPIC, 0);
     assert!(cluster.broker(broker).terminate().success());
@@ -42,8 +38,7 @@ fn start_the_broker_and_remove_nothing() {
 
 #[test]
 fn a_single_broker_starts_without_its_checkpoints() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut cluster, data) = stopped_single_broker(folder.path());
+    let (mut cluster, data) = stopped_single_broker();
     files(&data, "/checkpoint").iter().for_each(|path| flip_bit(path, 20));
     check_advice(&data, "start the broker and remove nothing");
     cluster.restart_all();
@@ -52,8 +47,7 @@ fn a_single_broker_starts_without_its_checkpoints() {
 
 #[test]
 fn a_start_reports_the_loss_of_a_log_without_other_replicas() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut cluster, data) = stopped_single_broker(folder.path());
+    let (mut cluster, data) = stopped_single_broker();
     fs::remove_dir_all(data.join("p")).unwrap();
     fs::remove_dir_all(data.join("shard-0")).unwrap();
     let starting = cluster.broker(1).begin_restart();
@@ -64,8 +58,7 @@ fn a_start_reports_the_loss_of_a_log_without_other_replicas() {
 
 #[test]
 fn restore_a_segment_from_a_backup() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 1, &[]);
+    let mut cluster = Cluster::temporary(1, &[]);
     create(&cluster, TOPIC, 1, &[("internal.segment.bytes", "1024")]);
     write(&cluster, 0..RECORDS);
     cluster.terminate_all();
@@ -82,8 +75,7 @@ fn restore_a_segment_from_a_backup() {
 
 #[test]
 fn seek_past_lost_records_or_delete_them() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut cluster, data) = stopped_single_broker(folder.path());
+    let (mut cluster, data) = stopped_single_broker();
     corrupt_record(&data);
     cluster.restart_all();
     wait_for_corrupt_message(&cluster, 1);
@@ -97,8 +89,7 @@ fn seek_past_lost_records_or_delete_them() {
 
 #[test]
 fn start_the_other_brokers_that_have_replicas() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = two_replicas_that_do_not_vote(folder.path());
+    let mut cluster = two_replicas_that_do_not_vote();
     write(&cluster, 0..RECORDS);
     cluster.broker(3).kill();
     cluster.wait_for_isr(TOPIC, 0, 1);
@@ -110,8 +101,7 @@ fn start_the_other_brokers_that_have_replicas() {
 
 #[test]
 fn restore_a_data_directory_and_mark_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 3, &[]);
+    let mut cluster = start(TOPIC, 3, &[]);
     write(&cluster, 0..OLD_RECORDS);
     assert!(cluster.broker(1).terminate().success());
     let backup = back_up(&cluster, 1);
@@ -127,8 +117,7 @@ fn restore_a_data_directory_and_mark_it() {
 /// The operator gives up the newer records. Their broker returns later, and keeps them.
 #[test]
 fn elect_a_replica_in_doubt_and_print_what_is_set_aside() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = two_replicas_that_do_not_vote(folder.path());
+    let mut cluster = two_replicas_that_do_not_vote();
     write(&cluster, 0..OLD_RECORDS);
     cluster.broker(2).pause();
     let backup = back_up(&cluster, 2);
@@ -149,8 +138,7 @@ fn elect_a_replica_in_doubt_and_print_what_is_set_aside() {
 
 #[test]
 fn restore_the_metadata_of_a_single_broker() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut cluster, data) = stopped_single_broker(folder.path());
+    let (mut cluster, data) = stopped_single_broker();
     let backup = back_up(&cluster, 1);
     // The log gets leader epochs that the backup does not know.
     for _ in 0..3 {
@@ -159,9 +147,7 @@ fn restore_the_metadata_of_a_single_broker() {
     }
     cluster.restart_all();
     create(&cluster, "newer", 1, &[]);
-    for number in 0..OLD_RECORDS {
-        produce(&cluster, "newer", None, number);
-    }
+    produce_all(&cluster, "newer", None, 0..OLD_RECORDS);
     cluster.terminate_all();
     fs::remove_dir_all(data.join("metadata")).unwrap();
     let waiting = cluster.broker(1).begin_restart();
@@ -181,8 +167,7 @@ fn restore_the_metadata_of_a_single_broker() {
 /// Regression: the retention of the backup deleted the records at the start.
 #[test]
 fn correct_the_settings_of_restored_metadata_before_they_apply() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 1, &[]);
+    let mut cluster = Cluster::temporary(1, &[]);
     create(&cluster, TOPIC, 1, &[("retention.ms", "1")]);
     cluster.terminate_all();
     let (data, backup) = (data(&cluster, 1), back_up(&cluster, 1));
@@ -203,8 +188,7 @@ fn correct_the_settings_of_restored_metadata_before_they_apply() {
 
 #[test]
 fn health_warns_while_a_grown_cluster_depends_on_its_first_disk() {
-    let folder = tempfile::tempdir().unwrap();
-    let cluster = two_replicas_that_do_not_vote(folder.path());
+    let cluster = two_replicas_that_do_not_vote();
     create(&cluster, "single", 1, &[]);
     wait_for_warning(&cluster, "is the only voter");
     order(&cluster, &["cluster", "quorum", "add-voter", "2", "--allow-even"]);
@@ -215,8 +199,7 @@ fn health_warns_while_a_grown_cluster_depends_on_its_first_disk() {
 
 #[test]
 fn continue_with_the_readable_metadata_of_a_single_broker() {
-    let folder = tempfile::tempdir().unwrap();
-    let (mut cluster, data) = stopped_single_broker(folder.path());
+    let (mut cluster, data) = stopped_single_broker();
     cluster.restart_all();
     create(&cluster, "newer", 1, &[]);
     cluster.terminate_all();
@@ -231,8 +214,7 @@ fn continue_with_the_readable_metadata_of_a_single_broker() {
 
 #[test]
 fn continue_after_a_majority_of_the_voters_has_lost_its_disks() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 3, &[]);
+    let mut cluster = start(TOPIC, 3, &[]);
     write(&cluster, 0..RECORDS);
     cluster.wait_for_isr(TOPIC, 0, 3);
     cluster.kill_all();
@@ -250,8 +232,7 @@ fn continue_after_a_majority_of_the_voters_has_lost_its_disks() {
 
 #[test]
 fn give_the_only_voter_a_new_disk_and_the_metadata_of_another_broker() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = two_replicas_that_do_not_vote(folder.path());
+    let mut cluster = two_replicas_that_do_not_vote();
     write(&cluster, 0..RECORDS);
     cluster.kill_all();
     fs::remove_dir_all(data(&cluster, 1)).unwrap();
@@ -265,8 +246,7 @@ fn give_the_only_voter_a_new_disk_and_the_metadata_of_another_broker() {
 
 #[test]
 fn remove_a_voter_that_never_returns() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 5, &[]);
+    let mut cluster = Cluster::temporary(5, &[]);
     create(&cluster, TOPIC, 5, &[]);
     write(&cluster, 0..RECORDS);
     cluster.broker(5).kill();
@@ -281,8 +261,8 @@ fn remove_a_voter_that_never_returns() {
 }
 
 /// A broker with [`RECORDS`] records that has shut down, and its data directory.
-fn stopped_single_broker(folder: &Path) -> (Cluster, PathBuf) {
-    let mut cluster = Cluster::start(folder, 1, &[]);
+fn stopped_single_broker() -> (Cluster, PathBuf) {
+    let mut cluster = Cluster::temporary(1, &[]);
     create(&cluster, TOPIC, 1, &[]);
     write(&cluster, 0..RECORDS);
     cluster.terminate_all();
@@ -291,18 +271,13 @@ fn stopped_single_broker(folder: &Path) -> (Cluster, PathBuf) {
 }
 
 /// Brokers 2 and 3 have the topic. Broker 1 is the only voter, so both can fail.
-fn two_replicas_that_do_not_vote(folder: &Path) -> Cluster {
-    let mut cluster = Cluster::start(folder, 1, &[]);
+fn two_replicas_that_do_not_vote() -> Cluster {
+    let mut cluster = Cluster::temporary(1, &[]);
     let broker_ids = vec![cluster.join(&[]), cluster.join(&[])];
-    let topic = CreatableTopic {
-        name: TOPIC.to_owned(),
-        num_partitions: -1,
-        replication_factor: -1,
-        assignments: vec![CreatableReplicaAssignment { partition_index: 0, broker_ids }],
-        ..CreatableTopic::default()
-    };
-    let request =
-        CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
+    let mut request = create_topic_request(TOPIC, -1, -1);
+    request.topics[0]
+        .assignments
+        .push(CreatableReplicaAssignment { partition_index: 0, broker_ids });
     assert_eq!(connect_to(&cluster, 1).call(5, &request).unwrap().topics[0].error_code, 0);
     cluster.wait_for_isr(TOPIC, 0, 2);
     cluster
@@ -310,14 +285,11 @@ fn two_replicas_that_do_not_vote(folder: &Path) -> Cluster {
 
 /// Checks that three replicas are in sync, and that each has all records.
 #[track_caller]
-fn check_replicas(mut cluster: Cluster) {
+fn check_replicas(cluster: Cluster) {
     cluster.wait_for_isr(TOPIC, 0, 3);
     check_records(&cluster, 0..RECORDS);
-    let name = (cluster.connect_except(None).topic_id(TOPIC).unwrap(), 0);
-    cluster.terminate_all();
-    let logs = [1, 2, 3].map(|broker| read_logs(&data(&cluster, broker)).unwrap());
-    let count = u32::try_from(RECORDS + 1).unwrap();
-    assert_eq!(compare(&logs, &name, count.into(), true).unwrap().batches, u64::from(count));
+    let count = RECORDS + 1;
+    assert_eq!(compare_replicas(cluster, TOPIC, i64::try_from(count).unwrap()), count);
 }
 
 #[track_caller]
@@ -385,34 +357,16 @@ fn varve(command: &mut Command) -> (bool, String) {
 
 /// Flips a bit of the record [`CORRUPT`], and returns its segment.
 fn corrupt_record(data: &Path) -> PathBuf {
-    let find = |path: PathBuf| Some((position_of(&format!("record {CORRUPT}"), &path)?, path));
-    let (position, segment) = files(data, ".log").into_iter().find_map(find).unwrap();
+    let (segment, position) = find_record(data, &format!("record {CORRUPT}")).unwrap();
     flip_bit(&segment, position);
     segment
-}
-
-fn position_of(text: &str, path: &Path) -> Option<usize> {
-    fs::read(path).unwrap().windows(text.len()).position(|window| window == text.as_bytes())
-}
-
-fn flip_bit(path: &Path, position: usize) {
-    let file = fs::File::options().read(true).write(true).open(path).unwrap();
-    let (mut byte, position) = ([0], u64::try_from(position).unwrap());
-    file.read_exact_at(&mut byte, position).unwrap();
-    file.write_all_at(&[byte[0] ^ 4], position).unwrap();
 }
 
 /// The files below a directory whose path contains `part`. There must be one.
 #[track_caller]
 fn files(directory: &Path, part: &str) -> Vec<PathBuf> {
-    let (mut found, mut unvisited) = (Vec::new(), vec![directory.to_owned()]);
-    while let Some(path) = unvisited.pop() {
-        if path.is_dir() {
-            unvisited.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
-        } else if path.to_string_lossy().contains(part) {
-            found.push(path);
-        }
-    }
+    let mut found = files_below(directory);
+    found.retain(|path| path.to_string_lossy().contains(part));
     assert!(!found.is_empty(), "no file with {part} in {}", directory.display());
     found
 }

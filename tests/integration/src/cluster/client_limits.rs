@@ -19,8 +19,7 @@ const RECORDS: i64 = 400;
 
 #[test]
 fn followers_fetch_more_than_a_client_may_send() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &LIMITS);
+    let mut cluster = Cluster::temporary(3, &LIMITS);
     // Creates an entry of the metadata log that is larger than any client request.
     let mut connection = cluster.connect_except(None);
     connection.create_replicated_topic("wide", 150, 3, &[]).unwrap();

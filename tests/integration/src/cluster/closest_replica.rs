@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::{Cluster, PATIENCE};
-use varve_harness::connection::fetch_request;
+use varve_harness::connection::{FETCH_VERSION, fetch_request};
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::FetchRequest;
 use varve_protocol::messages::fetch::PartitionData;
 
-use super::{FETCH_VERSION, connect_to, produce, read_from, start, values};
+use super::{connect_to, produce, produce_all, read_from, start, values};
 
 const TOPIC: &str = "near";
 
@@ -24,11 +24,8 @@ fn fetch(cluster: &Cluster, broker: i32, rack: &str) -> PartitionData {
 
 #[test]
 fn a_consumer_is_sent_to_the_replica_of_its_rack() {
-    let folder = tempfile::tempdir().unwrap();
-    let cluster = start(folder.path(), TOPIC, 3, &[("min.insync.replicas", "2")]);
-    for number in 0..5 {
-        produce(&cluster, TOPIC, None, number);
-    }
+    let cluster = start(TOPIC, 3, &[("min.insync.replicas", "2")]);
+    produce_all(&cluster, TOPIC, None, 0..5);
     let leader = cluster.leader(TOPIC, 0);
     let follower = leader % 3 + 1;
 
@@ -53,8 +50,7 @@ fn a_consumer_is_sent_to_the_replica_of_its_rack() {
 
 #[test]
 fn a_consumer_goes_back_to_the_leader_when_its_replica_dies() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 3, &[("min.insync.replicas", "2")]);
+    let mut cluster = start(TOPIC, 3, &[("min.insync.replicas", "2")]);
     let leader = cluster.leader(TOPIC, 0);
     let follower = leader % 3 + 1;
     produce(&cluster, TOPIC, None, 0);

@@ -4,8 +4,8 @@ use varve_harness::checker::PartitionName;
 use varve_harness::clients::{ClientContext, ClientKind, Clients, TestTopic};
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::{Cluster, PATIENCE};
-use varve_protocol::messages::offset_fetch::OffsetFetchRequestTopic;
-use varve_protocol::messages::{DescribeGroupsRequest, FindCoordinatorRequest, OffsetFetchRequest};
+use varve_harness::connection::offset_fetch_request;
+use varve_protocol::messages::{DescribeGroupsRequest, FindCoordinatorRequest};
 
 use super::{connect_to, start};
 
@@ -41,13 +41,7 @@ fn members(cluster: &Cluster, excluded: Option<i32>) -> Vec<String> {
 /// Waits until the committed offset of the group is above `at`. It must never be below `least`.
 fn committed(cluster: &Cluster, excluded: Option<i32>, least: &mut i64, at: i64) {
     wait_for("a commit", PATIENCE, || {
-        let topics =
-            vec![OffsetFetchRequestTopic { name: TOPIC.to_owned(), partition_indexes: vec![0] }];
-        let request = OffsetFetchRequest {
-            group_id: GROUP.to_owned(),
-            topics: Some(topics),
-            ..OffsetFetchRequest::default()
-        };
+        let request = offset_fetch_request(GROUP, TOPIC, 1);
         let mut connection = connect_to(cluster, coordinator(cluster, GROUP, excluded));
         let response = connection.call(5, &request).ok()?;
         let found = response.topics.first().and_then(|topic| topic.partitions.first())?;
@@ -64,7 +58,7 @@ fn committed(cluster: &Cluster, excluded: Option<i32>, least: &mut i64, at: i64)
 #[test]
 fn a_group_outlives_its_coordinator() {
     let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 3, &[("min.insync.replicas", "2")]);
+    let mut cluster = start(TOPIC, 3, &[("min.insync.replicas", "2")]);
     let topic = TestTopic::new(TOPIC, 1);
     let context = ClientContext::new(cluster.bootstrap(), topic, folder.path(), "");
     let producer = Clients::steady_producer(ClientKind::Crate, 200, &context);

@@ -3,16 +3,18 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::{Cluster, PATIENCE};
-use varve_harness::connection::fetch_request;
-use varve_harness::replicas::compare;
+use varve_harness::connection::{FETCH_VERSION, fetch_request};
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::FetchRequest;
 
-use super::{FETCH_VERSION, connect_to, create, produce, read_from, start, values};
+use super::{
+    compare_replicas, connect_to, create, data, produce, produce_all, read_from, start, values,
+};
+use crate::files::{find_record, flip_bit, segments};
 
 const TOPIC: &str = "corrupt";
 const RECORDS: usize = 30;
@@ -20,35 +22,20 @@ const RECORDS: usize = 30;
 /// Flips a bit of record `number` in a broker's log of the topic.
 #[track_caller]
 fn corruption(cluster: &Cluster, broker: i32, number: usize) {
-    let folder = cluster.brokers()[usize::try_from(broker - 1).unwrap()].folder().join("data/p");
-    let wanted = format!("record {number}");
-    let (path, position) = segments(&folder)
-        .into_iter()
-        .find_map(|path| {
-            let bytes = fs::read(&path).unwrap();
-            let at = bytes.windows(wanted.len()).position(|window| window == wanted.as_bytes());
-            at.map(|at| (path, at))
-        })
-        .expect("the broker has the record");
-    let file = File::options().read(true).write(true).open(path).unwrap();
-    let (mut byte, position) = ([0], u64::try_from(position).unwrap() + 3);
-    file.read_exact_at(&mut byte, position).unwrap();
-    file.write_all_at(&[byte[0] ^ 4], position).unwrap();
+    let found = find_record(&logs(cluster, broker), &format!("record {number}"));
+    let (path, position) = found.expect("the broker has the record");
+    flip_bit(&path, position + 3);
 }
 
-fn segments(folder: &Path) -> Vec<PathBuf> {
-    let folders = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
-    let files = folders.flat_map(|folder| fs::read_dir(folder).unwrap());
-    let files = files.map(|entry| entry.unwrap().path());
-    files.filter(|path| path.extension().is_some_and(|extension| extension == "log")).collect()
+/// The folder with the logs of a broker.
+fn logs(cluster: &Cluster, broker: i32) -> PathBuf {
+    data(cluster, broker).join("p")
 }
 
 /// Three brokers and a topic with [`RECORDS`] records.
-fn filled_cluster(folder: &Path) -> Cluster {
-    let cluster = start(folder, TOPIC, 3, &[("min.insync.replicas", "2")]);
-    for number in 0..RECORDS {
-        produce(&cluster, TOPIC, None, number);
-    }
+fn filled_cluster() -> Cluster {
+    let cluster = start(TOPIC, 3, &[("min.insync.replicas", "2")]);
+    produce_all(&cluster, TOPIC, None, 0..RECORDS);
     cluster
 }
 
@@ -79,24 +66,19 @@ fn read_in_rack(cluster: &Cluster, broker: i32, offset: i64) -> (ErrorCode, Vec<
 
 /// Checks that all replicas are in sync and have the same bytes.
 #[track_caller]
-fn check_repaired(mut cluster: Cluster, count: usize) {
+fn check_repaired(cluster: Cluster, count: usize) {
     cluster.wait_for_isr(TOPIC, 0, 3);
     let last = produce(&cluster, TOPIC, None, count);
     assert_eq!(last, i64::try_from(count).unwrap());
     read_all(&cluster, count + 1);
-    let name = (cluster.connect_except(None).topic_id(TOPIC).unwrap(), 0);
-    cluster.terminate_all();
-    let logs = cluster.stored_logs();
-    let batches = compare(&logs, &name, last + 1, true).unwrap().batches;
-    assert_eq!(batches, u64::try_from(count + 1).unwrap());
+    assert_eq!(compare_replicas(cluster, TOPIC, last + 1), count + 1);
 }
 
 /// The leader sent corrupt data from its disk, and clients that verify checksums could not
 /// continue.
 #[test]
 fn a_corrupt_leader_steps_down_and_is_repaired() {
-    let folder = tempfile::tempdir().unwrap();
-    let cluster = filled_cluster(folder.path());
+    let cluster = filled_cluster();
     let corrupt = cluster.leader(TOPIC, 0);
     corruption(&cluster, corrupt, 10);
     let mut connection = connect_to(&cluster, corrupt);
@@ -116,10 +98,9 @@ fn a_corrupt_leader_steps_down_and_is_repaired() {
 
 #[test]
 fn a_segment_that_has_lost_its_end_is_repaired() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = filled_cluster(folder.path());
+    let cluster = filled_cluster();
     let leader = cluster.leader(TOPIC, 0);
-    for path in segments(&cluster.broker(leader).folder().join("data/p")) {
+    for path in segments(&logs(&cluster, leader)) {
         File::options().write(true).open(path).unwrap().set_len(5_000).unwrap();
     }
     let is_repaired = || read_in_rack(&cluster, leader, 0).1 == expected(RECORDS);
@@ -130,8 +111,7 @@ fn a_segment_that_has_lost_its_end_is_repaired() {
 /// A truncation would delete the last good copies of the batch that is corrupt on the next leader.
 #[test]
 fn replicas_that_are_corrupt_in_different_places_are_repaired() {
-    let folder = tempfile::tempdir().unwrap();
-    let cluster = filled_cluster(folder.path());
+    let cluster = filled_cluster();
     let mut replicas = [1, 2, 3];
     let leader = cluster.leader(TOPIC, 0);
     // The replicas lead in this order.
@@ -159,8 +139,7 @@ fn replicas_that_are_corrupt_in_different_places_are_repaired() {
 
 #[test]
 fn a_corrupt_follower_is_repaired() {
-    let folder = tempfile::tempdir().unwrap();
-    let cluster = filled_cluster(folder.path());
+    let cluster = filled_cluster();
     let leader = cluster.leader(TOPIC, 0);
     let follower = leader % 3 + 1;
     let fetch = || read_in_rack(&cluster, follower, 0);
@@ -179,19 +158,14 @@ fn a_corrupt_follower_is_repaired() {
 /// No client reads from these followers. After its start, a broker checks their records by itself.
 #[test]
 fn the_scrub_finds_corruption_in_unread_records() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = filled_cluster(folder.path());
+    let mut cluster = filled_cluster();
     let corrupt = cluster.leader(TOPIC, 0) % 3 + 1;
     // A clean shutdown, so that the next start has no reason to check the logs.
     assert!(cluster.broker(corrupt).terminate().success());
     corruption(&cluster, corrupt, 10);
     cluster.broker(corrupt).restart();
     wait_for("the log to be repaired", PATIENCE, || {
-        let data = cluster.brokers()[usize::try_from(corrupt - 1).unwrap()].folder().join("data/p");
-        let has_record = |path: PathBuf| {
-            fs::read(path).is_ok_and(|bytes| bytes.windows(9).any(|window| window == b"record 10"))
-        };
-        segments(&data).into_iter().any(has_record).then_some(())
+        find_record(&logs(&cluster, corrupt), "record 10")
     });
     check_repaired(cluster, RECORDS);
 }
@@ -199,12 +173,9 @@ fn the_scrub_finds_corruption_in_unread_records() {
 /// No other replica exists: nothing is truncated, and all intact records are served.
 #[test]
 fn only_replica_rejects_reads_of_corrupt_records() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 1, &[]);
+    let mut cluster = Cluster::temporary(1, &[]);
     create(&cluster, TOPIC, 1, &[]);
-    for number in 0..RECORDS {
-        produce(&cluster, TOPIC, None, number);
-    }
+    produce_all(&cluster, TOPIC, None, 0..RECORDS);
     corruption(&cluster, 1, 10);
     for round in 0..2 {
         let mut connection = connect_to(&cluster, 1);
@@ -231,8 +202,8 @@ fn only_replica_rejects_reads_of_corrupt_records() {
 }
 
 /// Three brokers that have all records, and are stopped.
-fn stopped_cluster(folder: &Path) -> Cluster {
-    let mut cluster = filled_cluster(folder);
+fn stopped_cluster() -> Cluster {
+    let mut cluster = filled_cluster();
     for broker in 1..=3 {
         let has_all = || read_in_rack(&cluster, broker, 0).1.len() == RECORDS;
         wait_for("the high watermark", PATIENCE, || has_all().then_some(()));
@@ -244,8 +215,7 @@ fn stopped_cluster(folder: &Path) -> Cluster {
 /// Each batch is intact on only one replica.
 #[test]
 fn the_last_in_sync_replica_copies_batches_from_its_followers() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = stopped_cluster(folder.path());
+    let mut cluster = stopped_cluster();
     for (broker, number) in [(1, 13), (1, 17), (2, 13), (2, 19), (3, 17), (3, 19)] {
         corruption(&cluster, broker, number);
     }
@@ -259,8 +229,7 @@ fn the_last_in_sync_replica_copies_batches_from_its_followers() {
 
 #[test]
 fn corrupt_segment_headers_on_all_replicas_lose_no_records() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = stopped_cluster(folder.path());
+    let mut cluster = stopped_cluster();
     for broker in cluster.brokers() {
         for path in segments(&broker.folder().join("data/p")) {
             let file = File::options().write(true).open(path).unwrap();
@@ -274,17 +243,14 @@ fn corrupt_segment_headers_on_all_replicas_lose_no_records() {
 /// The leader is the last in-sync replica, and the others are intact.
 #[test]
 fn a_leader_that_has_lost_its_segments_steps_down() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 3, &[]);
-    for number in 0..RECORDS {
-        produce(&cluster, TOPIC, None, number);
-    }
+    let mut cluster = start(TOPIC, 3, &[]);
+    produce_all(&cluster, TOPIC, None, 0..RECORDS);
     let leader = cluster.leader(TOPIC, 0);
     let (first, second) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     for broker in [first, second, leader] {
         assert!(cluster.broker(broker).terminate().success());
     }
-    for path in segments(&cluster.broker(leader).folder().join("data/p")) {
+    for path in segments(&logs(&cluster, leader)) {
         fs::remove_file(path).unwrap();
     }
     cluster.restart_all();

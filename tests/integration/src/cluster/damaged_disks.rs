@@ -2,21 +2,18 @@
 //! the other two survive with default settings.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::{Cluster, PATIENCE};
-use varve_harness::connection::Connection;
+use varve_harness::connection::{Connection, commit_request, offset_fetch_request};
 use varve_harness::process::BrokerProcess;
-use varve_protocol::messages::offset_commit::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use varve_protocol::messages::offset_fetch::OffsetFetchRequestTopic;
-use varve_protocol::messages::{OffsetCommitRequest, OffsetFetchRequest};
 
 use super::coordinator::coordinator;
-use super::{batch_of, connect_to, create, produce, start, values};
+use super::{
+    batch_of, connect_to, create, data, others, produce, produce_all, restart, start, values,
+};
+use crate::files::{copy, restore};
 
 pub(super) const TOPIC: &str = "kept";
 const GROUP: &str = "readers";
@@ -28,8 +25,7 @@ pub(super) const RECORDS: usize = 30;
 /// their logs.
 #[test]
 fn a_broker_that_returns_first_with_an_empty_disk_loses_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 3, &[]);
+    let mut cluster = start(TOPIC, 3, &[]);
     write_and_commit(&cluster, 0..RECORDS);
     let last = stop_with_leader_last(&mut cluster);
     fs::remove_dir_all(data(&cluster, last)).unwrap();
@@ -41,9 +37,7 @@ fn a_broker_that_returns_first_with_an_empty_disk_loses_nothing() {
 /// that whole budget, so it waited for ever, and all other replication with it.
 #[test]
 fn a_broker_with_an_empty_disk_copies_a_batch_above_its_memory_budget() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster =
-        Cluster::start(folder.path(), 3, &[("memory.replication_bytes_max", "\"4MiB\"")]);
+    let mut cluster = Cluster::temporary(3, &[("memory.replication_bytes_max", "\"4MiB\"")]);
     create(&cluster, TOPIC, 3, &[("max.message.bytes", "8000000")]);
     let mut leader = connect_to(&cluster, cluster.leader(TOPIC, 0));
     assert_eq!(leader.produce(TOPIC, 0, batch_of("x".repeat(5 << 20))).unwrap().error_code, 0);
@@ -56,8 +50,7 @@ fn a_broker_with_an_empty_disk_copies_a_batch_above_its_memory_budget() {
 
 #[test]
 fn a_broker_that_returns_first_with_an_old_copy_loses_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 3, &[]);
+    let mut cluster = start(TOPIC, 3, &[]);
     write_and_commit(&cluster, 0..OLD_RECORDS);
     let leader = cluster.leader(TOPIC, 0);
     // A snapshot of the running broker has its present broker epoch, so only its log shows its age.
@@ -75,8 +68,7 @@ fn a_broker_that_returns_first_with_an_old_copy_loses_nothing() {
 /// run of its broker. The third broker then set its newer records aside.
 #[test]
 fn a_voter_that_is_behind_recognises_a_copy_from_an_earlier_run() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 3, &[]);
+    let mut cluster = start(TOPIC, 3, &[]);
     let (old, behind, intact) = (1, 2, 3);
     write_and_commit(&cluster, 0..OLD_RECORDS);
     cluster.broker(old).kill();
@@ -103,8 +95,7 @@ fn a_voter_that_is_behind_recognises_a_copy_from_an_earlier_run() {
 /// broker that was left in it.
 #[test]
 fn two_brokers_serve_everything_after_a_power_failure_of_three() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 3, &[]);
+    let mut cluster = start(TOPIC, 3, &[]);
     write_and_commit(&cluster, 0..RECORDS);
     let dead = cluster.leader(TOPIC, 0);
     // No broker notices the end of another one.
@@ -117,8 +108,7 @@ fn two_brokers_serve_everything_after_a_power_failure_of_three() {
 /// Regression: the leader kept its partition and rejected all writes, and named itself to clients.
 #[test]
 fn a_leader_whose_directory_fails_hands_over() {
-    let folder = tempfile::tempdir().unwrap();
-    let cluster = start(folder.path(), TOPIC, 3, &[("segment.ms", "1")]);
+    let cluster = start(TOPIC, 3, &[("segment.ms", "1")]);
     write_and_commit(&cluster, 0..OLD_RECORDS);
     let leader = cluster.leader(TOPIC, 0);
     // The next segment cannot be created.
@@ -158,14 +148,7 @@ fn return_first(cluster: &mut Cluster, first: i32) {
 fn write_and_commit(cluster: &Cluster, numbers: std::ops::Range<usize>) {
     let committed_offset = i64::try_from(numbers.end).unwrap();
     write(cluster, numbers);
-    let partition = OffsetCommitRequestPartition { committed_offset, ..Default::default() };
-    let (name, partitions) = (TOPIC.to_owned(), vec![partition]);
-    let request = OffsetCommitRequest {
-        group_id: GROUP.to_owned(),
-        generation_id_or_member_epoch: -1,
-        topics: vec![OffsetCommitRequestTopic { name, partitions, ..Default::default() }],
-        ..OffsetCommitRequest::default()
-    };
+    let request = commit_request(GROUP, TOPIC, &[(0, committed_offset)]);
     wait_for("a commit", PATIENCE, || {
         let response = open(cluster, coordinator(cluster, GROUP, None))?.call(7, &request).ok()?;
         (response.topics[0].partitions[0].error_code == 0).then_some(())
@@ -174,9 +157,7 @@ fn write_and_commit(cluster: &Cluster, numbers: std::ops::Range<usize>) {
 
 #[track_caller]
 fn check_records_and_offset(cluster: &Cluster) {
-    let topic = OffsetFetchRequestTopic { name: TOPIC.to_owned(), partition_indexes: vec![0] };
-    let (group_id, topics) = (GROUP.to_owned(), Some(vec![topic]));
-    let request = OffsetFetchRequest { group_id, topics, ..OffsetFetchRequest::default() };
+    let request = offset_fetch_request(GROUP, TOPIC, 1);
     let offset = wait_for("the committed offset", PATIENCE, || {
         let response = open(cluster, coordinator(cluster, GROUP, None))?.call(5, &request).ok()?;
         let found = response.topics.first()?.partitions.first()?;
@@ -187,9 +168,7 @@ fn check_records_and_offset(cluster: &Cluster) {
 }
 
 pub(super) fn write(cluster: &Cluster, numbers: std::ops::Range<usize>) {
-    for number in numbers {
-        produce(cluster, TOPIC, None, number);
-    }
+    produce_all(cluster, TOPIC, None, numbers);
 }
 
 /// Checks that the topic has exactly these records from the first one on, and accepts another one.
@@ -209,24 +188,7 @@ pub(super) fn check_records(cluster: &Cluster, numbers: std::ops::Range<usize>) 
 }
 
 fn open(cluster: &Cluster, broker: i32) -> Option<Connection> {
-    Connection::open(cluster.brokers()[usize::try_from(broker - 1).unwrap()].address()).ok()
-}
-
-/// Starts brokers together, and waits until they serve.
-pub(super) fn restart(cluster: &mut Cluster, brokers: &[i32]) {
-    let starting: Vec<_> = brokers.iter().map(|id| cluster.broker(*id).begin_restart()).collect();
-    for (id, starting) in brokers.iter().zip(starting) {
-        *cluster.broker(*id) = starting.wait();
-    }
-}
-
-/// The other two of three brokers.
-pub(super) fn others(broker: i32) -> [i32; 2] {
-    [broker % 3 + 1, (broker + 1) % 3 + 1]
-}
-
-pub(super) fn data(cluster: &Cluster, broker: i32) -> PathBuf {
-    cluster.brokers()[usize::try_from(broker - 1).unwrap()].folder().join("data")
+    Connection::open(cluster.process(broker).address()).ok()
 }
 
 /// Copies the data directory of a broker, and returns the copy.
@@ -234,14 +196,4 @@ pub(super) fn back_up(cluster: &Cluster, broker: i32) -> PathBuf {
     let backup = cluster.folder().join(format!("backup-{broker}"));
     copy(&data(cluster, broker), &backup);
     backup
-}
-
-/// Replaces a directory by its copy.
-pub(super) fn restore(backup: &Path, directory: &Path) {
-    fs::remove_dir_all(directory).unwrap();
-    copy(backup, directory);
-}
-
-fn copy(from: &Path, to: &Path) {
-    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }

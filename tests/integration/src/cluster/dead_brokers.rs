@@ -14,8 +14,7 @@ const LISTED_MAX: Duration = Duration::from_secs(5);
 /// time.
 #[test]
 fn a_dead_broker_leaves_the_metadata_and_comes_back() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let mut cluster = Cluster::temporary(3, &[]);
     let mut connection = cluster.connect_except(Some(3));
     connection.create_replicated_topic("topic", 3, 3, &[]).unwrap();
     cluster.wait_for_isr("topic", 0, 3);

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use varve_harness::clock::now;
 use varve_harness::cluster::Cluster;
+use varve_harness::connection::create_topic_request;
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::CreateTopicsRequest;
-use varve_protocol::messages::create_topics::CreatableTopic;
 
 use super::{connect_to, create, produce, produce_to, read_from, start};
 
@@ -17,22 +17,14 @@ const REJECTION_LIMIT: Duration = Duration::from_secs(15);
 
 /// Sends a request to create a topic to one broker, and returns the error code.
 fn try_create(cluster: &Cluster, broker: i32, name: &str) -> ErrorCode {
-    let topic = CreatableTopic {
-        name: name.to_owned(),
-        num_partitions: 1,
-        replication_factor: 1,
-        ..CreatableTopic::default()
-    };
-    let request =
-        CreateTopicsRequest { topics: vec![topic], timeout_ms: 5_000, validate_only: false };
+    let request = CreateTopicsRequest { timeout_ms: 5_000, ..create_topic_request(name, 1, 1) };
     let response = connect_to(cluster, broker).call(5, &request).unwrap();
     ErrorCode::from_code(response.topics[0].error_code)
 }
 
 #[test]
 fn without_a_quorum_records_flow_and_metadata_changes_fail() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), REPLICATED, 3, &[("min.insync.replicas", "2")]);
+    let mut cluster = start(REPLICATED, 3, &[("min.insync.replicas", "2")]);
     produce(&cluster, REPLICATED, None, 0);
     // There are as many topics with one replica as brokers, so the surviving broker has one of
     // them.

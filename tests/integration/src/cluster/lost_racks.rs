@@ -23,8 +23,7 @@ fn assert_nothing_is_acknowledged(cluster: &Cluster, leader: i32, expected: &[Er
 
 #[test]
 fn with_two_of_three_racks_lost_nothing_is_acknowledged() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 3, &CONFIGS);
+    let mut cluster = start(TOPIC, 3, &CONFIGS);
     assert_eq!(produce(&cluster, TOPIC, None, 0), 0);
     let leader = cluster.leader(TOPIC, 0);
     let lost: Vec<i32> = (1..=3).filter(|id| *id != leader).collect();
@@ -52,8 +51,7 @@ fn with_two_of_three_racks_lost_nothing_is_acknowledged() {
 
 #[test]
 fn with_the_only_other_rack_lost_producing_is_rejected_before_the_append() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 2, &CONFIGS);
+    let mut cluster = start(TOPIC, 2, &CONFIGS);
     assert_eq!(produce(&cluster, TOPIC, None, 0), 0);
     let state = cluster.wait_for_state(TOPIC, 0, None, "both in sync", |it| it.isr.len() == 2);
     let follower = *state.isr.iter().find(|id| **id != state.leader).unwrap();

@@ -15,12 +15,14 @@ mod peer_transports;
 mod replication;
 mod returning;
 
+use std::ops::Range;
+use std::path::PathBuf;
+
 use bytes::Bytes;
 use varve_harness::batches::batch_of;
 use varve_harness::cluster::Cluster;
-use varve_harness::connection::{
-    Connection, FETCH_VERSION, PRODUCE_VERSION, only_partition, produce_request,
-};
+use varve_harness::connection::{Connection, PRODUCE_VERSION, only_partition, produce_request};
+use varve_harness::replicas::compare;
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::ProduceRequest;
 use varve_protocol::messages::produce::PartitionProduceResponse;
@@ -54,6 +56,23 @@ fn produce(cluster: &Cluster, topic: &str, excluded: Option<i32>, number: usize)
     cluster.produce(topic, excluded, &format!("record {number}"))
 }
 
+/// As [`produce`], for each of these numbers.
+#[track_caller]
+fn produce_all(cluster: &Cluster, topic: &str, excluded: Option<i32>, numbers: Range<usize>) {
+    for number in numbers {
+        produce(cluster, topic, excluded, number);
+    }
+}
+
+/// Shuts the brokers down, and checks that all replicas have the same bytes and reach `end`. Returns
+/// the number of batches.
+#[track_caller]
+fn compare_replicas(mut cluster: Cluster, topic: &str, end: i64) -> usize {
+    let name = (cluster.connect_except(None).topic_id(topic).unwrap(), 0);
+    cluster.terminate_all();
+    compare(&cluster.stored_logs(), &name, end, true).unwrap().batches.try_into().unwrap()
+}
+
 /// Reads a partition from its start at one broker, and returns the values of its records.
 fn read_from(cluster: &Cluster, broker: i32, topic: &str) -> Result<Vec<String>, ErrorCode> {
     let mut connection = connect_to(cluster, broker);
@@ -76,24 +95,37 @@ fn values(bytes: Bytes) -> Vec<String> {
 
 #[track_caller]
 fn connect_to(cluster: &Cluster, broker: i32) -> Connection {
-    cluster.brokers()[usize::try_from(broker - 1).unwrap()].connect()
+    cluster.process(broker).connect()
 }
 
 /// Three brokers and a topic of one partition.
-fn start(
-    folder: &std::path::Path,
-    topic: &str,
-    replicas: i16,
-    configs: &[(&str, &str)],
-) -> Cluster {
-    let cluster = Cluster::start(folder, 3, &[]);
+pub(crate) fn start(topic: &str, replicas: i16, configs: &[(&str, &str)]) -> Cluster {
+    let cluster = Cluster::temporary(3, &[]);
     create(&cluster, topic, replicas, configs);
     cluster
 }
 
 /// Creates a topic of one partition, and waits until all replicas are in sync.
-fn create(cluster: &Cluster, topic: &str, replicas: i16, configs: &[(&str, &str)]) {
+pub(crate) fn create(cluster: &Cluster, topic: &str, replicas: i16, configs: &[(&str, &str)]) {
     let mut connection = cluster.connect_except(None);
     connection.create_replicated_topic(topic, 1, replicas, configs).unwrap();
     cluster.wait_for_isr(topic, 0, usize::try_from(replicas).unwrap());
+}
+
+/// Starts brokers together, and waits until they serve.
+pub(crate) fn restart(cluster: &mut Cluster, brokers: &[i32]) {
+    let starting: Vec<_> = brokers.iter().map(|id| cluster.broker(*id).begin_restart()).collect();
+    for (id, starting) in brokers.iter().zip(starting) {
+        *cluster.broker(*id) = starting.wait();
+    }
+}
+
+/// The other two of three brokers.
+fn others(broker: i32) -> [i32; 2] {
+    [broker % 3 + 1, (broker + 1) % 3 + 1]
+}
+
+/// The data directory of a broker.
+pub(crate) fn data(cluster: &Cluster, broker: i32) -> PathBuf {
+    cluster.process(broker).folder().join("data")
 }

@@ -5,24 +5,19 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use varve_harness::batches::idempotent_batch;
 use varve_harness::clock::{now, sleep, wait_for, wall_ms};
 use varve_harness::cluster::{Cluster, PATIENCE};
 use varve_harness::connection::{
-    Connection, FETCH_VERSION, OFFSETS_VERSION, PRODUCE_VERSION, fetch_request, offset_found,
-    offset_request, only_partition, produce_request,
+    Connection, FETCH_VERSION, OFFSETS_VERSION, PRODUCE_VERSION, commit_request, fetch_request,
+    offset_fetch_request, offset_found, offset_request, only_partition, produce_request,
 };
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
-use varve_protocol::messages::offset_commit::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use varve_protocol::messages::offset_fetch::OffsetFetchRequestTopic;
 use varve_protocol::messages::{
     CreateTopicsRequest, DeleteTopicsRequest, FetchRequest, ListOffsetsRequest,
-    OffsetCommitRequest, OffsetFetchRequest, OffsetFetchResponse, ProduceRequest,
+    OffsetFetchResponse, ProduceRequest,
 };
-use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
-use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
 
 use super::coordinator::coordinator;
 use super::{connect_to, create, produce};
@@ -35,8 +30,7 @@ const REQUESTS: usize = 40;
 
 #[test]
 fn a_paused_controller_returns_no_stale_log_end() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let mut cluster = Cluster::temporary(3, &[]);
     let (controller, topic) = topic_of_controller(&cluster);
     produce(&cluster, &topic, None, 0);
     let mut asking: Vec<_> = (0..REQUESTS).map(|_| connect_to(&cluster, controller)).collect();
@@ -62,8 +56,7 @@ fn a_paused_controller_returns_no_stale_log_end() {
 /// reset its position.
 #[test]
 fn a_paused_controller_returns_no_false_out_of_range() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let mut cluster = Cluster::temporary(3, &[]);
     let (controller, topic) = topic_of_controller(&cluster);
     let position = produce(&cluster, &topic, None, 0) + 2;
     let mut asking: Vec<_> = (0..REQUESTS).map(|_| connect_to(&cluster, controller)).collect();
@@ -117,8 +110,7 @@ fn produce_beside(cluster: &Cluster, topic: &str, controller: i32) -> i64 {
 /// An error would permanently stop librdkafka's consumers.
 #[test]
 fn a_coordinator_without_a_controller_returns_committed_offsets() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let mut cluster = Cluster::temporary(3, &[]);
     create(&cluster, TOPIC, 3, &[]);
     let controller = cluster.controller();
     let groups = (0..20).map(|number| format!("still-{number}"));
@@ -134,7 +126,7 @@ fn a_coordinator_without_a_controller_returns_committed_offsets() {
     let mut slowest = Duration::ZERO;
     while since.elapsed() < LONGER_THAN_AN_ELECTION {
         let asked = now();
-        match connection.call(5, &offset_fetch(&group)) {
+        match connection.call(5, &offset_fetch_request(&group, TOPIC, 1)) {
             Ok(response) => {
                 let elapsed = since.elapsed();
                 assert_eq!(found(&response), (0, 7), "{elapsed:?} after the controller's pause");
@@ -156,8 +148,7 @@ fn a_coordinator_without_a_controller_returns_committed_offsets() {
 /// has that effect.
 #[test]
 fn an_isolated_coordinator_closes_connections() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let mut cluster = Cluster::temporary(3, &[]);
     create(&cluster, TOPIC, 3, &[]);
     let group = "still";
     let lonely = coordinator(&cluster, group, None);
@@ -171,7 +162,7 @@ fn an_isolated_coordinator_closes_connections() {
     // As long as the coordinator may respond, it does so. Then it closes the connection, without
     // returning an error.
     let ended = loop {
-        match connection.call(5, &offset_fetch(group)) {
+        match connection.call(5, &offset_fetch_request(group, TOPIC, 1)) {
             Ok(response) => assert_eq!(found(&response), (0, 7)),
             Err(error) => break error,
         }
@@ -183,7 +174,7 @@ fn an_isolated_coordinator_closes_connections() {
     }
     wait_for("the committed offset", PATIENCE, || {
         let mut connection = connect_to(&cluster, coordinator(&cluster, group, None));
-        let response = connection.call(5, &offset_fetch(group)).ok()?;
+        let response = connection.call(5, &offset_fetch_request(group, TOPIC, 1)).ok()?;
         (found(&response) == (0, 7)).then_some(())
     });
 }
@@ -192,8 +183,7 @@ fn an_isolated_coordinator_closes_connections() {
 /// its successor had all batches.
 #[test]
 fn an_isolated_leader_reports_no_gap_in_sequences() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let mut cluster = Cluster::temporary(3, &[]);
     create(&cluster, TOPIC, 3, &[]);
     let lonely = cluster.leader(TOPIC, 0);
     let mut connection = connect_to(&cluster, lonely);
@@ -211,8 +201,7 @@ fn an_isolated_leader_reports_no_gap_in_sequences() {
 /// lease again, as a follower, and reported the gap.
 #[test]
 fn a_replaced_leader_reports_no_gap_that_it_found_earlier() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::start(folder.path(), 3, &[]);
+    let mut cluster = Cluster::temporary(3, &[]);
     create(&cluster, TOPIC, 3, &[]);
     let replaced = cluster.leader(TOPIC, 0);
     let is_followed = |topic: &String| {
@@ -246,18 +235,14 @@ fn a_replaced_leader_reports_no_gap_that_it_found_earlier() {
 
 /// A batch of a producer whose first five records are missing.
 fn batch_after_gap() -> Bytes {
-    let mut builder = BatchBuilder::new(Compression::None);
-    builder.set_producer(ProducerId(1), ProducerEpoch(0), 5);
-    builder.push(NewRecord { timestamp: TimestampMs(wall_ms()), ..NewRecord::default() }).unwrap();
-    builder.build().unwrap()
+    idempotent_batch(5, wall_ms())
 }
 
 /// Regression: a coordinator that was busy with new logs took offsets of a recreated topic for those
 /// of the deleted one. It acknowledged them, and then deleted them.
 #[test]
 fn a_busy_coordinator_keeps_offsets_of_a_recreated_topic() {
-    let folder = tempfile::tempdir().unwrap();
-    let cluster = Cluster::start(folder.path(), 3, &[]);
+    let cluster = Cluster::temporary(3, &[]);
     create(&cluster, TOPIC, 3, &[]);
     let controller = cluster.controller();
     let mut groups = (0..).map(|number| format!("group-{number}"));
@@ -293,22 +278,7 @@ fn a_busy_coordinator_keeps_offsets_of_a_recreated_topic() {
 }
 
 fn commit(cluster: &Cluster, coordinator: i32, group: &str, offset: i64) {
-    let partition = OffsetCommitRequestPartition {
-        partition_index: 0,
-        committed_offset: offset,
-        ..OffsetCommitRequestPartition::default()
-    };
-    let topic = OffsetCommitRequestTopic {
-        name: TOPIC.to_owned(),
-        partitions: vec![partition],
-        ..OffsetCommitRequestTopic::default()
-    };
-    let request = OffsetCommitRequest {
-        group_id: group.to_owned(),
-        generation_id_or_member_epoch: -1,
-        topics: vec![topic],
-        ..OffsetCommitRequest::default()
-    };
+    let request = commit_request(group, TOPIC, &[(0, offset)]);
     wait_for("a commit", PATIENCE, || {
         let response = connect_to(cluster, coordinator).call(7, &request).ok()?;
         (response.topics[0].partitions[0].error_code == 0).then_some(())
@@ -316,18 +286,7 @@ fn commit(cluster: &Cluster, coordinator: i32, group: &str, offset: i64) {
 }
 
 fn committed(connection: &mut Connection, group: &str) -> (i16, i64) {
-    found(&connection.call(5, &offset_fetch(group)).unwrap())
-}
-
-fn offset_fetch(group: &str) -> OffsetFetchRequest {
-    OffsetFetchRequest {
-        group_id: group.to_owned(),
-        topics: Some(vec![OffsetFetchRequestTopic {
-            name: TOPIC.to_owned(),
-            partition_indexes: vec![0],
-        }]),
-        ..OffsetFetchRequest::default()
-    }
+    found(&connection.call(5, &offset_fetch_request(group, TOPIC, 1)).unwrap())
 }
 
 /// The error code and the committed offset.

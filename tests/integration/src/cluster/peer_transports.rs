@@ -6,9 +6,8 @@ use varve_harness::certificates::Certificates;
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::{Cluster, PATIENCE, PeerTransport};
 use varve_harness::process::BrokerProcess;
-use varve_harness::replicas::compare;
 
-use super::{create, produce};
+use super::{compare_replicas, create, produce};
 
 const TOPIC: &str = "replicated";
 const CONFIGS: [(&str, &str); 1] = [("min.insync.replicas", "2")];
@@ -45,12 +44,9 @@ fn check(transport: PeerTransport) {
         is_exit_detected
     });
     assert!(is_exit_detected, "{transport:?}: each failover waited for missing heartbeats");
-    let name = (cluster.connect_except(None).topic_id(TOPIC).unwrap(), 0);
-    cluster.terminate_all();
-    let logs = cluster.stored_logs();
     // A record that was sent twice is in the log twice.
-    let found = compare(&logs, &name, i64::try_from(number).unwrap(), true).unwrap();
-    assert!(found.batches >= u64::try_from(number).unwrap(), "{number} records: {found:?}");
+    let batches = compare_replicas(cluster, TOPIC, i64::try_from(number).unwrap());
+    assert!(batches >= number, "{number} records in {batches} batches");
 }
 
 #[test]

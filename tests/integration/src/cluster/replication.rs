@@ -6,15 +6,14 @@ use std::time::Duration;
 use varve_harness::clock::now;
 use varve_harness::replicas::{Difference, compare};
 
-use super::{produce, start};
+use super::{produce, produce_all, start};
 
 const TOPIC: &str = "replicated";
 const CONFIGS: [(&str, &str); 1] = [("min.insync.replicas", "2")];
 
 #[test]
 fn acknowledged_records_are_on_all_replicas() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 3, &CONFIGS);
+    let mut cluster = start(TOPIC, 3, &CONFIGS);
     for number in 0..20 {
         assert_eq!(produce(&cluster, TOPIC, None, number), i64::try_from(number).unwrap());
     }
@@ -32,15 +31,12 @@ fn acknowledged_records_are_on_all_replicas() {
 
 #[test]
 fn a_killed_follower_catches_up_and_a_killed_leader_is_replaced() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 3, &CONFIGS);
+    let mut cluster = start(TOPIC, 3, &CONFIGS);
     let leader = cluster.leader(TOPIC, 0);
     let follower = leader % 3 + 1;
     produce(&cluster, TOPIC, None, 0);
     cluster.broker(follower).kill();
-    for number in 1..10 {
-        produce(&cluster, TOPIC, Some(follower), number);
-    }
+    produce_all(&cluster, TOPIC, Some(follower), 1..10);
     cluster.broker(follower).restart();
     cluster.wait_for_isr(TOPIC, 0, 3);
 

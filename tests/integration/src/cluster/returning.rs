@@ -2,19 +2,14 @@
 //! their place. It truncates its records by leader epoch (KIP-101, KIP-279), and is in sync again
 //! without help.
 
-use varve_harness::replicas::compare;
-
-use super::{produce, produce_to, read_from, start};
+use super::{compare_replicas, produce, produce_all, produce_to, read_from, start};
 
 const TOPIC: &str = "diverging";
 
 #[test]
 fn a_returning_leader_truncates_uncommitted_records() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut cluster = start(folder.path(), TOPIC, 3, &[("min.insync.replicas", "2")]);
-    for number in 0..3 {
-        produce(&cluster, TOPIC, None, number);
-    }
+    let mut cluster = start(TOPIC, 3, &[("min.insync.replicas", "2")]);
+    produce_all(&cluster, TOPIC, None, 0..3);
     let leader = cluster.leader(TOPIC, 0);
     let others: Vec<i32> = (1..=3).filter(|id| *id != leader).collect();
     for id in &others {
@@ -44,8 +39,5 @@ fn a_returning_leader_truncates_uncommitted_records() {
     assert!(seen.starts_with(&committed.map(str::to_owned)), "{seen:?}");
     // The first of these records may have been on its way to the others when they were paused.
     assert!(!seen.contains(&"record 104".to_owned()), "{seen:?}");
-    let name = (cluster.connect_except(None).topic_id(TOPIC).unwrap(), 0);
-    cluster.terminate_all();
-    let logs = cluster.stored_logs();
-    assert!(compare(&logs, &name, last + 1, true).unwrap().batches >= 11);
+    assert!(compare_replicas(cluster, TOPIC, last + 1) >= 11);
 }

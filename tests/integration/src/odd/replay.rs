@@ -1,13 +1,13 @@
 //! Sends the requests in their order, on the same number of connections as in the recording.
 
 use std::collections::HashMap;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use bytes::Bytes;
 use varve_harness::clock::wait_for;
-use varve_harness::connection::Connection;
+use varve_harness::connection::{Connection, read_frame};
 use varve_protocol::messages::DescribeGroupsRequest;
 use varve_protocol::records::{BatchBuilder, Compression, NewRecord, patch_base_offset_and_epoch};
 use varve_protocol::vocabulary::{LeaderEpoch, Offset};
@@ -162,7 +162,7 @@ impl<'a> Replay<'a> {
         let slot = self.connections.get_mut(&row.connection).expect("the request was sent");
         let Some(stream) = slot else { return Outcome::Closed };
         stream.set_read_timeout(Some(limit)).expect("an open socket");
-        match read_frame(stream) {
+        match read_frame(stream).map_err(|error| error.kind()) {
             Ok(frame) => {
                 let Some(request) = request else {
                     return Outcome::Unreadable("a response".into());
@@ -178,17 +178,5 @@ impl<'a> Replay<'a> {
                 Outcome::Closed
             }
         }
-    }
-}
-
-fn read_frame(stream: &mut TcpStream) -> Result<Bytes, ErrorKind> {
-    let mut size = [0; 4];
-    stream.read_exact(&mut size).map_err(|error| error.kind())?;
-    let size = usize::try_from(i32::from_be_bytes(size)).map_err(|_| ErrorKind::InvalidData)?;
-    let mut frame = Vec::new();
-    stream.take(size as u64).read_to_end(&mut frame).map_err(|error| error.kind())?;
-    match frame.len() == size {
-        true => Ok(frame.into()),
-        false => Err(ErrorKind::UnexpectedEof),
     }
 }

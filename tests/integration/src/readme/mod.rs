@@ -278,7 +278,7 @@ impl Reader {
     /// Ends the command in the first terminal with Ctrl-C, and returns it.
     fn end_brokers(&mut self) -> Option<String> {
         let (command, mut child) = self.brokers.take()?;
-        kill_process(process(&child), Signal::INT).unwrap();
+        kill_process(Pid::from_child(&child), Signal::INT).unwrap();
         let status = wait_for("the brokers to end", BROKERS_MAX, || child.try_wait().unwrap());
         let printed = fs::read_to_string(self.folder.join("brokers.log")).unwrap();
         assert!(status.success(), "{command} ended with {status}:\n{printed}");
@@ -299,10 +299,6 @@ impl Drop for Reader {
             let _ = child.wait();
         }
     }
-}
-
-fn process(child: &Child) -> Pid {
-    i32::try_from(child.id()).ok().and_then(Pid::from_raw).expect("a process id is positive")
 }
 
 /// The first of `count` ports in a row that are free.

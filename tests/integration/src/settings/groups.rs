@@ -4,23 +4,25 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use varve_harness::clock::now;
-use varve_harness::connection::Connection;
+use varve_harness::connection::{Connection, commit_request};
 use varve_protocol::messages::join_group::JoinGroupRequestProtocol;
-use varve_protocol::messages::offset_commit::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use varve_protocol::messages::{FindCoordinatorRequest, JoinGroupRequest, OffsetCommitRequest};
+use varve_protocol::messages::{FindCoordinatorRequest, JoinGroupRequest};
 
 use super::topics::describe_topic;
 use super::trial::{PATIENCE, QUIET, Trial, limit_for, topic, within, word};
 
 pub(super) const JOIN_VERSION: i16 = 3;
+const GROUP_KEY: i8 = 0;
 
 /// A connection to the coordinator of all groups.
 pub(super) fn coordinator(trial: &Trial<'_>) -> Connection {
+    find_coordinator(trial, GROUP_KEY)
+}
+
+pub(super) fn find_coordinator(trial: &Trial<'_>, key_type: i8) -> Connection {
     let mut connection = trial.broker.connect();
     let request =
-        FindCoordinatorRequest { key: trial.name.clone(), ..FindCoordinatorRequest::default() };
+        FindCoordinatorRequest { key: trial.name.clone(), key_type, ..Default::default() };
     let is_found = || connection.call(3, &request).unwrap().error_code == 0;
     assert!(within(PATIENCE, is_found), "there is no coordinator");
     connection
@@ -81,20 +83,8 @@ pub(super) fn offsets_partitions(trial: &Trial<'_>) -> String {
 
 pub(super) fn long_metadata(trial: &Trial<'_>) -> String {
     topic(trial);
-    let partition = OffsetCommitRequestPartition {
-        committed_metadata: Some("m".repeat(2_000)),
-        ..OffsetCommitRequestPartition::default()
-    };
-    let topic = OffsetCommitRequestTopic {
-        name: trial.name.clone(),
-        partitions: vec![partition],
-        ..OffsetCommitRequestTopic::default()
-    };
-    let request = OffsetCommitRequest {
-        group_id: trial.name.clone(),
-        topics: vec![topic],
-        ..OffsetCommitRequest::default()
-    };
+    let mut request = commit_request(&trial.name, &trial.name, &[(0, 0)]);
+    request.topics[0].partitions[0].committed_metadata = Some("m".repeat(2_000));
     let response = coordinator(trial).call(7, &request).unwrap();
     response.topics[0].partitions[0].error_code.to_string()
 }

@@ -3,15 +3,14 @@
 
 use std::io::Read;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
-use std::sync::Arc;
 use std::time::Duration;
 
 use varve_client::Client;
-use varve_protocol::messages::describe_quorum::{PartitionData, TopicData};
-use varve_protocol::messages::{DescribeQuorumRequest, MetadataRequest};
+use varve_harness::connection::quorum_request;
+use varve_protocol::messages::MetadataRequest;
 
 use super::trial::{QUIET, Trial, call, describe, limit_for, word};
-use crate::transports::{block_on, raw};
+use crate::transports::{block_on, raw, tls_session};
 
 pub(super) fn kafka_host(trial: &Trial<'_>) -> String {
     trial.broker.address().ip().to_string()
@@ -37,9 +36,7 @@ pub(super) fn internal_port(trial: &Trial<'_>) -> String {
 }
 
 pub(super) fn internal_host(trial: &Trial<'_>) -> String {
-    let topic_name = "__cluster_metadata".to_owned();
-    let topic = TopicData { topic_name, partitions: vec![PartitionData { partition_index: 0 }] };
-    let node = call(trial, 2, &DescribeQuorumRequest { topics: vec![topic] }).nodes.remove(0);
+    let node = call(trial, 2, &quorum_request()).nodes.remove(0);
     node.listeners.into_iter().next().map(|listener| listener.host).unwrap_or_default()
 }
 
@@ -57,15 +54,7 @@ pub(super) fn internal_udp_port(trial: &Trial<'_>) -> String {
 
 /// Starts a TLS handshake. Only a TLS server responds to it.
 fn transport(trial: &Trial<'_>, address: SocketAddr) -> String {
-    #[expect(deprecated, reason = "the broker uses ring too")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(rustls::RootCertStore::empty())
-        .with_no_client_auth();
-    let name = "localhost".try_into().unwrap();
-    let mut session = rustls::ClientConnection::new(Arc::new(config), name).unwrap();
+    let mut session = tls_session(trial.certificates);
     let mut stream = TcpStream::connect(address).unwrap();
     session.write_tls(&mut stream).unwrap();
     stream.set_read_timeout(Some(limit_for(trial, "TLS", QUIET))).unwrap();

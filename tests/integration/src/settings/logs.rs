@@ -1,18 +1,17 @@
 //! Observations of partition logs: appends, the journal, corruption, retention and segments.
 
-use std::io::{Seek, SeekFrom, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
+use varve_harness::batches::idempotent_batch;
 use varve_harness::clock::{sleep, wall_ms};
 use varve_harness::connection::Connection;
 use varve_harness::http;
 use varve_protocol::messages::DescribeProducersRequest;
 use varve_protocol::messages::describe_producers::TopicRequest;
-use varve_protocol::records::{BatchBuilder, Compression, NewRecord};
-use varve_protocol::vocabulary::{ProducerEpoch, ProducerId, TimestampMs};
 
 use super::trial::{Trial, append, batch, filled_topic, outcome, sized, topic, word};
+use crate::files::{files_below, find_record, flip_bit, position_of};
 
 /// How long retention and compaction may take. They do not touch records that no checkpoint covers,
 /// and there is a checkpoint every ten seconds.
@@ -37,11 +36,7 @@ pub(super) fn rejects_for_space(trial: &Trial<'_>) -> String {
 
 pub(super) fn idle_producer(trial: &Trial<'_>) -> String {
     let mut connection = topic(trial);
-    let mut builder = BatchBuilder::new(Compression::None);
-    builder.set_producer(ProducerId(7), ProducerEpoch(0), 0);
-    let timestamp = TimestampMs(wall_ms());
-    builder.push(NewRecord { timestamp, value: Some(b"v"), ..NewRecord::default() }).unwrap();
-    assert_eq!(append(&mut connection, trial, builder.build().unwrap()), 0);
+    assert_eq!(append(&mut connection, trial, idempotent_batch(0, wall_ms())), 0);
     let topic = TopicRequest { name: trial.name.clone(), partition_indexes: vec![0] };
     let request = DescribeProducersRequest { topics: vec![topic] };
     let is_gone = || {
@@ -60,35 +55,14 @@ fn append_marker(trial: &Trial<'_>) -> String {
     marker
 }
 
-/// All files below `folder` whose names satisfy `is_wanted`.
-fn files(folder: &Path, is_wanted: &dyn Fn(&str) -> bool) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-        let path = entry.path();
-        if path.is_dir() {
-            found.extend(files(&path, is_wanted));
-        } else if is_wanted(&entry.file_name().to_string_lossy()) {
-            found.push(path);
-        }
-    }
-    found
-}
-
-fn position_in(path: &Path, marker: &str) -> Option<usize> {
-    let bytes = std::fs::read(path).unwrap_or_default();
-    bytes.windows(marker.len()).position(|found| found == marker.as_bytes())
-}
-
-/// Returns the segment file that contains `marker`.
-pub(super) fn segment_with(trial: &Trial<'_>, marker: &str) -> PathBuf {
-    let data = trial.broker.folder().join("data");
-    let mut segments = files(&data, &|name| name.ends_with(".log")).into_iter();
-    let found = segments.find(|path| position_in(path, marker).is_some());
-    found.expect("the record is in a segment")
+/// Returns the segment file that contains `marker`, and the position of the marker.
+pub(super) fn segment_with(trial: &Trial<'_>, marker: &str) -> (PathBuf, usize) {
+    find_record(&trial.broker.folder().join("data"), marker).expect("the record is in a segment")
 }
 
 fn journals(trial: &Trial<'_>) -> Vec<PathBuf> {
-    let journals = files(&trial.broker.folder().join("data"), &|name| name.starts_with("journal-"));
+    let mut journals = files_below(&trial.broker.folder().join("data"));
+    journals.retain(|path| path.file_name().unwrap().to_string_lossy().starts_with("journal-"));
     assert!(!journals.is_empty(), "there are journals");
     journals
 }
@@ -96,7 +70,7 @@ fn journals(trial: &Trial<'_>) -> Vec<PathBuf> {
 /// Whether the records of an append are in the journal when the response arrives.
 pub(super) fn journalled(trial: &Trial<'_>) -> String {
     let marker = append_marker(trial);
-    journals(trial).iter().any(|path| position_in(path, &marker).is_some()).to_string()
+    journals(trial).iter().any(|path| position_of(&marker, path).is_some()).to_string()
 }
 
 pub(super) fn set_aside_item(trial: &Trial<'_>) -> String {
@@ -116,11 +90,8 @@ pub(super) fn journal_file_mib(trial: &Trial<'_>) -> String {
 /// Whether the broker detects a changed byte on the disk by itself.
 pub(super) fn corrupt_byte(trial: &Trial<'_>) -> String {
     let marker = append_marker(trial);
-    let path = segment_with(trial, &marker);
-    let position = position_in(&path, &marker).expect("it was just found");
-    let mut file = std::fs::OpenOptions::new().write(true).open(path).unwrap();
-    file.seek(SeekFrom::Start(position as u64)).unwrap();
-    file.write_all(b"M").unwrap();
+    let (path, position) = segment_with(trial, &marker);
+    flip_bit(&path, position);
     let is_found = || {
         let (_, text) = http::get(trial.broker.http(), "/metrics");
         let mut lines = text.lines().filter(|line| line.starts_with("varve_crc_failures_total"));

@@ -5,8 +5,7 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use varve_harness::connection::{Connection, only_partition, produce_request};
-use varve_harness::http;
+use varve_harness::connection::{Connection, only_partition, produce_request, request_frame};
 use varve_protocol::messages::describe_configs::DescribeConfigsResource;
 use varve_protocol::messages::{DescribeConfigsRequest, DescribeGroupsRequest, ProduceRequest};
 
@@ -14,7 +13,6 @@ use super::connections::{fate, is_appended_before_the_response};
 use super::groups::{JOIN_VERSION, coordinator, join_request};
 use super::listeners::internal_address;
 use super::trial::{PATIENCE, Trial, append, call, describe, outcome, sized, topic, within};
-use crate::memory::frame;
 
 /// The resource type for brokers.
 const BROKER_RESOURCE: i8 = 4;
@@ -84,7 +82,8 @@ pub(super) fn client_that_reads_nothing(trial: &Trial<'_>) -> String {
         include_documentation: true,
     };
     let mut silent = trial.broker.connect();
-    silent.stream().write_all(&frame(4, &request).repeat(RESPONSES)).unwrap();
+    let frame = request_frame(4, 1, &request).unwrap();
+    silent.stream().write_all(&frame.repeat(RESPONSES)).unwrap();
     outcome(trial, Duration::from_secs(5), "disconnected", "waited for", || {
         describe(trial);
         has_disconnected_slow_clients(trial)
@@ -92,7 +91,7 @@ pub(super) fn client_that_reads_nothing(trial: &Trial<'_>) -> String {
 }
 
 fn has_disconnected_slow_clients(trial: &Trial<'_>) -> bool {
-    figure(trial, "varve_connections_rejected_total{reason=\"too_slow\"}") > 0
+    trial.broker.metric("varve_connections_rejected_total{reason=\"too_slow\"}") > 0
 }
 
 /// Returns what happens to a malformed request between brokers while the start of a large one uses
@@ -106,15 +105,7 @@ pub(super) fn beside_large_peer_request(trial: &Trial<'_>) -> String {
         stream
     };
     let _large = send(4 << 20, 20_000);
-    let is_held = || figure(trial, "varve_memory_bytes{part=\"replication\"}") >= 1 << 20;
+    let is_held = || trial.broker.metric("varve_memory_bytes{part=\"replication\"}") >= 1 << 20;
     assert!(within(PATIENCE, is_held), "the large request holds no memory");
     fate(trial, &mut send(99_996, 100_000))
-}
-
-/// The value of a metric of the whole broker, given with its labels.
-fn figure(trial: &Trial<'_>, series: &str) -> u64 {
-    let (_, text) = http::get(trial.broker.http(), "/metrics");
-    let line = text.lines().find(|line| line.starts_with(series));
-    let value = line.and_then(|line| line.rsplit(' ').next()?.parse().ok());
-    value.unwrap_or_else(|| panic!("no {series} in {text}"))
 }

@@ -227,7 +227,7 @@ fn index_bytes(trial: &Trial<'_>) -> String {
     for _ in 0..30 {
         put(&mut connection, trial, "key", Some(&[b'v'; 50_000]));
     }
-    let segment = segment_with(trial, &marker);
+    let (segment, _) = segment_with(trial, &marker);
     let size = wait_for("the index of a closed segment", PATIENCE, || {
         let index = std::fs::metadata(segment.with_extension("index")).ok()?;
         Some(index.len()).filter(|size| *size > 0)

@@ -1,9 +1,9 @@
 //! Observations of how topics are created and deleted.
 
-use varve_protocol::messages::create_topics::CreatableTopic;
+use varve_harness::connection::create_topic_request;
 use varve_protocol::messages::delete_topics::DeleteTopicState;
 use varve_protocol::messages::metadata::{MetadataRequestTopic, MetadataResponseTopic};
-use varve_protocol::messages::{CreateTopicsRequest, DeleteTopicsRequest, MetadataRequest};
+use varve_protocol::messages::{DeleteTopicsRequest, MetadataRequest};
 
 use super::trial::{QUIET, Trial, call, outcome, topic, word};
 
@@ -41,11 +41,7 @@ pub(super) fn five_partitions(trial: &Trial<'_>) -> String {
 
 /// Creates a topic. Returns the error code and the number of partitions.
 fn created(trial: &Trial<'_>, num_partitions: i32) -> (i16, i32) {
-    let name = trial.name.clone();
-    let topic =
-        CreatableTopic { name, num_partitions, replication_factor: 1, ..CreatableTopic::default() };
-    let request =
-        CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, validate_only: false };
+    let request = create_topic_request(&trial.name, num_partitions, 1);
     let result = call(trial, 5, &request).topics.remove(0);
     (result.error_code, result.num_partitions)
 }

@@ -3,26 +3,17 @@
 use std::time::Duration;
 
 use varve_harness::connection::Connection;
-use varve_protocol::messages::{
-    DescribeTransactionsRequest, FindCoordinatorRequest, InitProducerIdRequest,
-};
+use varve_protocol::messages::{DescribeTransactionsRequest, InitProducerIdRequest};
 
+use super::groups::find_coordinator;
 use super::topics::describe_topic;
-use super::trial::{PATIENCE, Trial, outcome, within};
+use super::trial::{Trial, outcome};
 
 const TRANSACTION_KEY: i8 = 1;
 
 /// A connection to the coordinator of all transactional ids.
 fn coordinator(trial: &Trial<'_>) -> Connection {
-    let mut connection = trial.broker.connect();
-    let request = FindCoordinatorRequest {
-        key: trial.name.clone(),
-        key_type: TRANSACTION_KEY,
-        ..FindCoordinatorRequest::default()
-    };
-    let is_found = || connection.call(3, &request).unwrap().error_code == 0;
-    assert!(within(PATIENCE, is_found), "there is no coordinator");
-    connection
+    find_coordinator(trial, TRANSACTION_KEY)
 }
 
 fn init(connection: &mut Connection, transactional_id: &str) -> String {
