@@ -35,6 +35,14 @@ async fn receive_all(consumer: &mut Consumer, count: usize) -> Vec<ConsumerRecor
     records
 }
 
+async fn poll_and_mark(consumer: &mut Consumer) -> Vec<ConsumerRecord> {
+    let batch = consumer.recv_batch(1000, Duration::from_millis(20)).await.unwrap().unwrap();
+    for record in &batch {
+        consumer.mark(record);
+    }
+    batch
+}
+
 fn values(records: &[ConsumerRecord]) -> BTreeSet<i32> {
     records.iter().map(|record| record.value_str().unwrap().parse().unwrap()).collect()
 }
@@ -60,12 +68,7 @@ async fn balance(consumers: &mut [&mut Consumer], partitions: usize) -> Vec<Cons
                 return;
             }
             for consumer in consumers.iter_mut() {
-                let batch =
-                    consumer.recv_batch(1000, Duration::from_millis(20)).await.unwrap().unwrap();
-                for record in &batch {
-                    consumer.mark(record);
-                }
-                records.extend(batch);
+                records.extend(poll_and_mark(consumer).await);
             }
         }
     };
@@ -215,21 +218,13 @@ async fn members_share_partitions_with_every_strategy() {
         one.close().await.unwrap();
         let alone = async {
             while two.assignment().len() < 6 {
-                let batch = two.recv_batch(1000, Duration::from_millis(20)).await.unwrap().unwrap();
-                for record in &batch {
-                    two.mark(record);
-                }
-                records.extend(batch);
+                records.extend(poll_and_mark(&mut two).await);
             }
         };
         tokio::time::timeout(3 * PATIENCE, alone).await.unwrap();
         let rest = async {
             while values(&records).len() < 600 {
-                let batch = two.recv_batch(1000, Duration::from_millis(20)).await.unwrap().unwrap();
-                for record in &batch {
-                    two.mark(record);
-                }
-                records.extend(batch);
+                records.extend(poll_and_mark(&mut two).await);
             }
         };
         tokio::time::timeout(PATIENCE, rest).await.expect("every record arrives");

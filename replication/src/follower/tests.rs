@@ -37,6 +37,11 @@ fn check(
     follower
 }
 
+fn records(high_watermark: i64, log_start: i64) -> LeaderResponse {
+    let (high_watermark, log_start) = (Offset(high_watermark), Offset(log_start));
+    LeaderResponse::Records { epoch_start: Offset(0), high_watermark, log_start }
+}
+
 fn diverging(epoch: i32, end: i64) -> LeaderResponse {
     LeaderResponse::Diverging { epoch: LeaderEpoch(epoch), end_offset: Offset(end) }
 }
@@ -76,12 +81,8 @@ fn it_resets_to_the_leaders_log_start() {
 #[test]
 fn a_log_before_the_leaders_start_is_reset() {
     let log = Log { start: 0, epochs: vec![(1, 14)] };
-    let records = |start| LeaderResponse::Records {
-        epoch_start: Offset(0),
-        high_watermark: Offset(23),
-        log_start: Offset(start),
-    };
-    let mut follower = check(&log, records(14), Ok(FollowerStep::ResetTo(Offset(14))));
+
+    let mut follower = check(&log, records(23, 14), Ok(FollowerStep::ResetTo(Offset(14))));
     assert_eq!(follower.positions().high_watermark, Offset(0));
     assert!(!follower.is_reconciled());
     // The fetch offset is the same as before, and the leader may have no records to return.
@@ -89,10 +90,10 @@ fn a_log_before_the_leaders_start_is_reset() {
     assert!(follower.is_reconciled());
     assert_eq!(*follower.positions(), Positions::recovered(Offset(14), Offset(14), Offset(14)));
     // The leader still has a part of this log.
-    check(&log, records(13), Ok(FollowerStep::Append));
+    check(&log, records(23, 13), Ok(FollowerStep::Append));
     // An empty log is not dropped.
     let empty = Log { start: 14, epochs: Vec::new() };
-    check(&empty, records(14), Ok(FollowerStep::Append));
+    check(&empty, records(23, 14), Ok(FollowerStep::Append));
 }
 
 /// A broker led without appending records. As a follower it drops that epoch, which removes no
@@ -101,12 +102,7 @@ fn a_log_before_the_leaders_start_is_reset() {
 #[test]
 fn a_truncation_without_effect_keeps_the_leaders_positions() {
     let log = Log { start: 0, epochs: Vec::new() };
-    let records = LeaderResponse::Records {
-        epoch_start: Offset(0),
-        high_watermark: Offset(43),
-        log_start: Offset(0),
-    };
-    let mut follower = check(&log, records, Ok(FollowerStep::Append));
+    let mut follower = check(&log, records(43, 0), Ok(FollowerStep::Append));
     follower.on_truncated(Offset(0));
     follower.on_appended(Offset(43));
     follower.on_durable(Offset(43));
@@ -117,11 +113,7 @@ fn a_truncation_without_effect_keeps_the_leaders_positions() {
 fn other_epochs_and_positions_change_nothing() {
     let log = Log { start: 0, epochs: vec![(1, 10)] };
     let mut follower = follower(&log, 0);
-    let response = LeaderResponse::Records {
-        epoch_start: Offset(0),
-        high_watermark: Offset(10),
-        log_start: Offset(0),
-    };
+    let response = records(10, 0);
     let rejected = follower.on_leader_response(LeaderEpoch(8), Offset(10), response, |_| None);
     assert!(matches!(rejected, Err(LeaderResponseError::EpochMismatch { .. })));
     let rejected = follower.on_leader_response(LeaderEpoch(9), Offset(9), response, |_| None);
@@ -134,12 +126,8 @@ fn other_epochs_and_positions_change_nothing() {
 fn the_high_watermark_is_the_leaders_as_far_as_it_is_durable_here() {
     let log = Log { start: 0, epochs: vec![(1, 10)] };
     let mut follower = follower(&log, 4);
-    let response = |high_watermark, log_start| LeaderResponse::Records {
-        epoch_start: Offset(0),
-        high_watermark: Offset(high_watermark),
-        log_start: Offset(log_start),
-    };
-    follower.on_leader_response(LeaderEpoch(9), Offset(10), response(15, 0), |_| None).unwrap();
+
+    follower.on_leader_response(LeaderEpoch(9), Offset(10), records(15, 0), |_| None).unwrap();
     assert!(follower.is_reconciled());
     assert_eq!(follower.poll_high_watermark(), Some(Offset(10)));
     follower.on_appended(Offset(20));
@@ -150,9 +138,9 @@ fn the_high_watermark_is_the_leaders_as_far_as_it_is_durable_here() {
     assert_eq!(follower.poll_high_watermark(), Some(Offset(15)));
     // A new leader with a lower high watermark does not lower the follower's. A higher log start
     // raises it.
-    follower.on_leader_response(LeaderEpoch(9), Offset(20), response(3, 0), |_| None).unwrap();
+    follower.on_leader_response(LeaderEpoch(9), Offset(20), records(3, 0), |_| None).unwrap();
     assert_eq!(follower.poll_high_watermark(), None);
-    follower.on_leader_response(LeaderEpoch(9), Offset(20), response(3, 18), |_| None).unwrap();
+    follower.on_leader_response(LeaderEpoch(9), Offset(20), records(3, 18), |_| None).unwrap();
     assert_eq!(follower.poll_high_watermark(), Some(Offset(18)));
     follower.on_log_start(Offset(18));
     follower.on_truncated(Offset(18));

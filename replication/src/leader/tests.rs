@@ -22,13 +22,18 @@ fn assignment(replicas: &[i32], isr: &[i32], partition_epoch: i32, rule: AckRule
 }
 
 fn leader(replicas: &[i32], isr: &[i32], durability: Durability) -> LeaderReplica {
-    let assignment = assignment(replicas, isr, 10, AckRule::default());
+    leader_at(assignment(replicas, isr, 10, AckRule::default()), durability, 0, 0)
+}
+
+fn leader_at(
+    assignment: Assignment,
+    durability: Durability,
+    high_watermark: i64,
+    log_end: i64,
+) -> LeaderReplica {
     let options = LeaderOptions { broker: BrokerId(1), assignment, durability, lag_ms_max: 100 };
-    LeaderReplica::new(
-        options,
-        Positions::recovered(Offset(0), Offset(0), Offset(0)),
-        MonotonicMs(0),
-    )
+    let positions = Positions::recovered(Offset(0), Offset(high_watermark), Offset(log_end));
+    LeaderReplica::new(options, positions, MonotonicMs(0))
 }
 
 /// Applies one input:
@@ -78,6 +83,13 @@ fn step(leader: &mut LeaderReplica, input: &str, now: &mut i64) -> Result<(), St
     Ok(())
 }
 
+/// Applies several inputs at time 0.
+fn steps_at_start(leader: &mut LeaderReplica, inputs: &str) {
+    for input in inputs.split_whitespace() {
+        step(leader, input, &mut 0).unwrap();
+    }
+}
+
 fn drain(leader: &mut LeaderReplica) -> String {
     let mut out = Vec::new();
     while let Some(effect) = leader.poll_effect() {
@@ -123,28 +135,18 @@ fn the_high_watermark_of_a_sole_replica_is_its_durable_end() {
 #[test]
 fn a_log_start_is_replicated_to_the_maximal_isr() {
     let mut leader = leader(&[1, 2, 3], &[1, 2], Durability::Disk);
-    let mut now = 0;
-    let mut after = |inputs: &str| {
-        for input in inputs.split_whitespace() {
-            step(&mut leader, input, &mut now).unwrap();
-        }
+    let after = |leader: &mut LeaderReplica, inputs: &str| {
+        steps_at_start(leader, inputs);
         leader.is_log_start_replicated(Offset(4))
     };
-    assert!(!after("a5 d5 f2:5/5"), "its own is lower");
-    let own = |leader: &mut LeaderReplica| leader.on_log_start(Offset(4));
-    own(&mut leader);
-    let mut after = |inputs: &str| {
-        for input in inputs.split_whitespace() {
-            step(&mut leader, input, &mut now).unwrap();
-        }
-        leader.is_log_start_replicated(Offset(4))
-    };
-    assert!(!after("f2:5/5^3"));
-    assert!(after("f2:5/5^4"), "3 is out of sync");
-    assert!(after("f2:5/5^3"), "that was said earlier");
-    assert!(!after("c1,2,3@11 f3:5/5^0"), "3 is in sync from here on");
-    assert!(after("f3:5/5^4"));
-    assert!(!after("f2e1:5/5^0"), "another run, with another disk perhaps");
+    assert!(!after(&mut leader, "a5 d5 f2:5/5"), "its own is lower");
+    leader.on_log_start(Offset(4));
+    assert!(!after(&mut leader, "f2:5/5^3"));
+    assert!(after(&mut leader, "f2:5/5^4"), "3 is out of sync");
+    assert!(after(&mut leader, "f2:5/5^3"), "that was said earlier");
+    assert!(!after(&mut leader, "c1,2,3@11 f3:5/5^0"), "3 is in sync from here on");
+    assert!(after(&mut leader, "f3:5/5^4"));
+    assert!(!after(&mut leader, "f2e1:5/5^0"), "another run, with another disk perhaps");
 }
 
 /// If the ISR is too small to commit, a replica that has left it may be elected, and its log may
@@ -152,19 +154,10 @@ fn a_log_start_is_replicated_to_the_maximal_isr() {
 #[test]
 fn no_log_start_is_replicated_below_min_isr() {
     let rule = AckRule { replicas_min: 2, ..AckRule::default() };
-    let assignment = assignment(&[1, 2, 3], &[1], 10, rule);
-    let durability = Durability::Disk;
-    let options = LeaderOptions { broker: BrokerId(1), assignment, durability, lag_ms_max: 100 };
-    let mut leader = LeaderReplica::new(
-        options,
-        Positions::recovered(Offset(0), Offset(5), Offset(5)),
-        MonotonicMs(0),
-    );
+    let mut leader = leader_at(assignment(&[1, 2, 3], &[1], 10, rule), Durability::Disk, 5, 5);
     leader.on_log_start(Offset(4));
     assert!(!leader.is_log_start_replicated(Offset(4)));
-    for input in ["f2:5/5^4", "c1,2@11"] {
-        step(&mut leader, input, &mut 0).unwrap();
-    }
+    steps_at_start(&mut leader, "f2:5/5^4 c1,2@11");
     assert!(leader.is_log_start_replicated(Offset(4)));
 }
 
@@ -173,9 +166,7 @@ fn no_log_start_is_replicated_below_min_isr() {
 #[test]
 fn a_follower_with_deleted_records_does_not_join() {
     let mut leader = leader(&[1, 2], &[1], Durability::Disk);
-    for input in ["a5", "d5"] {
-        step(&mut leader, input, &mut 0).unwrap();
-    }
+    steps_at_start(&mut leader, "a5 d5");
     leader.on_log_start(Offset(4));
     check(
         leader,
@@ -348,19 +339,10 @@ fn progress_of_an_earlier_broker_epoch_is_ignored() {
 
 #[test]
 fn nobody_joins_on_records_before_the_epoch() {
-    let options = LeaderOptions {
-        broker: BrokerId(1),
-        assignment: assignment(&[1, 2, 3], &[1, 3], 10, AckRule::default()),
-        durability: Durability::Disk,
-        lag_ms_max: 100,
-    };
+    let assignment = assignment(&[1, 2, 3], &[1, 3], 10, AckRule::default());
     // Records up to offset 4 are known to be committed. An earlier leader has written those up to
     // 8.
-    let mut leader = LeaderReplica::new(
-        options,
-        Positions::recovered(Offset(0), Offset(4), Offset(8)),
-        MonotonicMs(0),
-    );
+    let mut leader = leader_at(assignment, Durability::Disk, 4, 8);
     leader.on_epoch_confirmed();
     assert!(!leader.is_high_watermark_current());
     check(

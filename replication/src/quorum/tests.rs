@@ -150,6 +150,32 @@ impl Cluster {
         self.wire.retain(|(from, to, _)| (*from != id || self.keeps_messages) && *to != id);
     }
 
+    fn lose_disk(&mut self, id: BrokerId) {
+        self.crash(id);
+        self.disks.insert(id, Disk::default());
+    }
+
+    fn start_stopped_voters(&mut self) {
+        for id in self.voters.clone() {
+            if !self.running.contains_key(&id) {
+                self.start(id);
+            }
+        }
+    }
+
+    fn isolate(&mut self, id: BrokerId) {
+        for other in self.voters.clone() {
+            self.cut.extend([(id, other), (other, id)]);
+        }
+    }
+
+    fn lose_peer(&mut self, id: BrokerId, peer: BrokerId) {
+        if let Some((quorum, _)) = self.running.get_mut(&id) {
+            quorum.on_peer_lost(peer);
+        }
+        self.drain(id, true);
+    }
+
     /// Runs all steps of a broker. If `is_durable` is false, it crashes at the first step that
     /// has data to persist.
     fn drain(&mut self, id: BrokerId, is_durable: bool) {
@@ -228,6 +254,13 @@ impl Cluster {
         }
     }
 
+    fn turn(&mut self, ticks: usize) {
+        for _ in 0..ticks {
+            self.tick();
+            self.deliver_all();
+        }
+    }
+
     fn tick_until_led(&mut self) -> BrokerId {
         for _ in 0..200 {
             self.tick();
@@ -252,6 +285,26 @@ impl Cluster {
         proposed
     }
 
+    /// Waits for a leader, proposes an entry there, and runs for `ticks`. Returns the leader.
+    fn elect_and_propose(&mut self, text: &str, ticks: usize) -> BrokerId {
+        let leader = self.tick_until_led();
+        self.propose(leader, text).unwrap();
+        self.turn(ticks);
+        leader
+    }
+
+    fn propose_each(&mut self, leader: BrokerId, texts: &[&str]) {
+        for text in texts {
+            self.propose(leader, text).unwrap();
+            self.deliver_all();
+        }
+    }
+
+    fn propose_membership(&mut self, leader: BrokerId, change: MembershipChange) {
+        self.running.get_mut(&leader).unwrap().0.propose_membership(change).unwrap();
+        self.drain(leader, true);
+    }
+
     fn take_snapshot(&mut self, id: BrokerId) {
         let (quorum, state) = self.running.get_mut(&id).unwrap();
         let snapshot = quorum.snapshot(Bytes::from(state.clone()));
@@ -270,10 +323,7 @@ fn three_elect_one_and_apply_the_same() {
     for seed in 0..20 {
         let mut cluster = Cluster::new(&[0, 1, 2], seed);
         let leader = cluster.tick_until_led();
-        for text in ["a", "b", "c"] {
-            cluster.propose(leader, text).unwrap();
-            cluster.deliver_all();
-        }
+        cluster.propose_each(leader, &["a", "b", "c"]);
         cluster.tick();
         cluster.tick();
         cluster.deliver_all();
@@ -321,10 +371,7 @@ fn a_leader_that_is_known_to_be_dead_is_replaced_at_once() {
         cluster.deliver_all();
         cluster.crash(dead);
         for id in cluster.voters.clone() {
-            if let Some((quorum, _)) = cluster.running.get_mut(&id) {
-                quorum.on_peer_lost(dead);
-            }
-            cluster.drain(id, true);
+            cluster.lose_peer(id, dead);
         }
         let mut ticks = 0;
         while cluster.leader().is_none() {
@@ -352,10 +399,7 @@ fn messages_wait_until_the_state_is_durable() {
     cluster.deliver_all();
     assert_eq!(cluster.state(leader), "");
     cluster.start(others[0]);
-    for _ in 0..30 {
-        cluster.tick();
-        cluster.deliver_all();
-    }
+    cluster.turn(30);
     assert!(cluster.voters.clone().into_iter().all(|id| cluster.state(id) == "a"));
 }
 
@@ -365,16 +409,10 @@ fn a_follower_that_is_far_behind_gets_the_snapshot() {
     let leader = cluster.tick_until_led();
     let late = cluster.voters.iter().copied().find(|id| *id != leader).unwrap();
     cluster.crash(late);
-    for text in ["a", "b", "c", "d"] {
-        cluster.propose(leader, text).unwrap();
-        cluster.deliver_all();
-    }
+    cluster.propose_each(leader, &["a", "b", "c", "d"]);
     cluster.take_snapshot(leader);
     cluster.start(late);
-    for _ in 0..30 {
-        cluster.tick();
-        cluster.deliver_all();
-    }
+    cluster.turn(30);
     assert_eq!(cluster.state(late), "abcd");
     assert!(cluster.disks[&late].snapshot.is_some());
     cluster.crash(late);
@@ -392,19 +430,13 @@ fn a_follower_accepts_entries_that_its_snapshot_covers() {
     cluster.turn(6);
     let follower = cluster.voters.iter().copied().find(|id| *id != leader).unwrap();
     cluster.cut.insert((follower, leader));
-    for text in ["a", "b", "c"] {
-        cluster.propose(leader, text).unwrap();
-        cluster.deliver_all();
-    }
+    cluster.propose_each(leader, &["a", "b", "c"]);
     assert_eq!(cluster.state(follower), "abc");
     cluster.take_snapshot(follower);
     cluster.cut.clear();
     cluster.running.get_mut(&leader).unwrap().0.on_peer_lost(follower);
     cluster.propose(leader, "d").unwrap();
-    for _ in 0..5 {
-        cluster.tick();
-        cluster.deliver_all();
-    }
+    cluster.turn(5);
     assert_eq!(cluster.state(follower), "abcd");
 }
 
@@ -421,10 +453,7 @@ fn members_come_and_go_one_at_a_time() {
     cluster.drain(leader, true);
     cluster.deliver_all();
     cluster.propose(leader, "a").unwrap();
-    for _ in 0..10 {
-        cluster.tick();
-        cluster.deliver_all();
-    }
+    cluster.turn(10);
     assert_eq!(cluster.state(BrokerId(9)), "a");
     let expected = Membership {
         voters: vec![BrokerId(1), BrokerId(2), BrokerId(3)],
@@ -514,10 +543,7 @@ fn run_random_steps(cluster: &mut Cluster, steps: u32) -> u64 {
             _ => {
                 let id = cluster.voters[random(cluster.voters.len() as u64) as usize];
                 let lost = cluster.voters[random(cluster.voters.len() as u64) as usize];
-                if let Some((quorum, _)) = cluster.running.get_mut(&id) {
-                    quorum.on_peer_lost(lost);
-                }
-                cluster.drain(id, true);
+                cluster.lose_peer(id, lost);
             }
         }
         trace =
@@ -534,17 +560,8 @@ fn random_faults_lose_no_committed_entry_and_runs_are_reproducible() {
             let trace = run_random_steps(&mut cluster, 1_500);
             // After the partition is healed, the quorum makes progress again.
             cluster.cut.clear();
-            for id in cluster.voters.clone() {
-                if !cluster.running.contains_key(&id) {
-                    cluster.start(id);
-                }
-            }
-            let leader = cluster.tick_until_led();
-            cluster.propose(leader, "end").unwrap();
-            for _ in 0..30 {
-                cluster.tick();
-                cluster.deliver_all();
-            }
+            cluster.start_stopped_voters();
+            cluster.elect_and_propose("end", 30);
             for id in cluster.voters.clone() {
                 assert!(cluster.state(id).ends_with("end"), "seed {seed}, broker {id}");
                 assert_eq!(cluster.state(id).as_bytes(), cluster.longest_state);

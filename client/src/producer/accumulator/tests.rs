@@ -100,10 +100,9 @@ fn a_timed_out_record_reports_whether_it_may_be_written() {
     let sent = append(&mut accumulator, 1, "b", start).delivery;
     let due = check_drain(&mut accumulator, true, start, "2: 1×1");
     let _ = accumulator.drain(false, |_| true, late);
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let error = runtime.block_on(never_sent).unwrap_err();
+    let error = failure(never_sent);
     assert!(matches!(error, ProduceError::TimedOut { possibly_written: false, .. }), "{error}");
-    let error = runtime.block_on(sent).unwrap_err();
+    let error = failure(sent);
     assert!(matches!(error, ProduceError::TimedOut { possibly_written: true, .. }), "{error}");
     // Its response releases the memory, and nothing is counted twice.
     let acknowledged = SendResult::Acknowledged { base_offset: 0, append_time_ms: None, size: 9 };
@@ -122,12 +121,9 @@ fn give_up_after(code: ErrorCode) -> (bool, Option<i32>) {
     let mut accumulator = accumulator(&config);
     let delivery = append(&mut accumulator, 0, "a", start).delivery;
     let due = check_drain(&mut accumulator, true, start, "1: 0×1").pop().unwrap();
-    let bytes = due.outgoing.build().unwrap();
-    let rejected = SendResult::Rejected { code, message: None, names_leader: false, bytes };
-    accumulator.on_response(&due.reference, rejected, Jitter::NONE, start);
+    respond(&mut accumulator, due, code, start);
     check_drain(&mut accumulator, true, late, "");
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let error = runtime.block_on(delivery).unwrap_err();
+    let error = failure(delivery);
     append(&mut accumulator, 0, "b", late);
     let due = check_drain(&mut accumulator, true, late, "1: 0×1").pop().unwrap();
     let header = BatchHeader::parse(&due.outgoing.build().unwrap()).unwrap();
@@ -175,13 +171,7 @@ fn a_fenced_producer_fails_everything_and_takes_nothing() {
     append(&mut accumulator, 0, "b", now);
     let mut due = check_drain(&mut accumulator, true, now, "1: 0×1");
     let due = due.pop().unwrap();
-    let bytes = due.outgoing.build().unwrap();
-    let rejected = SendResult::Rejected {
-        code: ErrorCode::ProducerFenced,
-        message: None,
-        names_leader: false,
-        bytes,
-    };
+    let rejected = rejected(ErrorCode::ProducerFenced, due.outgoing.build().unwrap());
     let follow_up = accumulator.on_response(&due.reference, rejected, Jitter::NONE, now);
     assert!(follow_up.released_bytes > 0 && accumulator.is_empty());
     let record = ProducerRecord::new("t", "c").partition(0);
@@ -198,8 +188,7 @@ fn a_fenced_producer_retries_nothing() {
     respond(&mut accumulator, due.pop().unwrap(), ErrorCode::ProducerFenced, now);
     respond(&mut accumulator, due.pop().unwrap(), ErrorCode::NotLeaderOrFollower, now);
     assert!(accumulator.is_empty());
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    assert!(runtime.block_on(delivery).unwrap_err().is_fatal());
+    assert!(failure(delivery).is_fatal());
 }
 
 /// Kafka accepts any first sequence, so a second batch could overtake a rejected first one.
@@ -231,13 +220,22 @@ fn an_expired_batch_is_not_split() {
     assert_eq!(accumulator.signal.outstanding.load(Ordering::Relaxed), 0);
 }
 
+fn rejected(code: ErrorCode, bytes: bytes::Bytes) -> SendResult {
+    SendResult::Rejected { code, message: None, names_leader: false, bytes }
+}
+
+fn failure(delivery: Delivery) -> ProduceError {
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    runtime.block_on(delivery).unwrap_err()
+}
+
 fn respond(accumulator: &mut Accumulator, due: ReadyBatch, code: ErrorCode, now: Instant) {
     let bytes = due.outgoing.build().unwrap();
     let response = match code {
         ErrorCode::None => {
             SendResult::Acknowledged { base_offset: 0, append_time_ms: None, size: bytes.len() }
         }
-        code => SendResult::Rejected { code, message: None, names_leader: false, bytes },
+        code => rejected(code, bytes),
     };
     accumulator.on_response(&due.reference, response, Jitter::NONE, now);
 }
@@ -283,8 +281,7 @@ fn an_overtaken_batch_that_is_rejected_as_out_of_order_may_be_written() {
     respond(&mut accumulator, new, ErrorCode::None, now);
     respond(&mut accumulator, old, ErrorCode::OutOfOrderSequenceNumber, now);
     assert!(accumulator.is_empty());
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    assert!(runtime.block_on(delivery).unwrap_err().possibly_written());
+    assert!(failure(delivery).possibly_written());
 }
 
 /// A connection broke with two batches on it, and the first one failed. A broker that misses the first may still have
@@ -309,9 +306,8 @@ fn a_possibly_written_batch_is_not_sent_under_another_epoch() {
     let due = check_drain(&mut accumulator, true, late, "1: 0×1").pop().unwrap();
     respond(&mut accumulator, due, ErrorCode::OutOfOrderSequenceNumber, late);
     assert!(accumulator.is_empty());
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     for delivery in [lost, held] {
-        assert!(runtime.block_on(delivery).unwrap_err().possibly_written());
+        assert!(failure(delivery).possibly_written());
     }
 }
 
@@ -336,9 +332,7 @@ fn sequences_restart_under_a_new_producer_id_in_a_recreated_topic() {
         assert!(accumulator.drain(true, |_| true, now).needs_producer_id);
         let codes = [ErrorCode::UnknownTopicId, ErrorCode::RequestTimedOut];
         for (due, code) in due.into_iter().zip(codes) {
-            let bytes = due.outgoing.build().unwrap();
-            let rejected = SendResult::Rejected { code, message: None, names_leader: false, bytes };
-            accumulator.on_response(&due.reference, rejected, Jitter::NONE, now);
+            respond(&mut accumulator, due, code, now);
         }
         let later = now + Duration::from_secs(1);
         check_drain(&mut accumulator, true, later, "");
@@ -346,7 +340,6 @@ fn sequences_restart_under_a_new_producer_id_in_a_recreated_topic() {
         let due = check_drain(&mut accumulator, true, later, "1: 0×1").remove(0);
         let header = BatchHeader::parse(&due.outgoing.build().unwrap()).unwrap();
         assert_eq!((header.producer_id.0, header.base_sequence), (next_id, 0));
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        assert!(runtime.block_on(lost).unwrap_err().possibly_written());
+        assert!(failure(lost).possibly_written());
     }
 }

@@ -10,11 +10,6 @@ impl Cluster {
         self.drain(id, true);
         self.wire.len() - before
     }
-
-    fn cut_off(&mut self, id: BrokerId) {
-        let others = self.voters.iter().filter(|other| **other != id);
-        self.cut.extend(others.flat_map(|other| [(id, *other), (*other, id)]));
-    }
 }
 
 #[test]
@@ -62,11 +57,8 @@ fn a_leader_that_was_cut_off_is_not_confirmed() {
         cluster.deliver_all();
         assert_eq!(cluster.confirmed.get(&leader), None);
         cluster.wire.extend(asked);
-        cluster.cut_off(leader);
-        for _ in 0..30 {
-            cluster.tick();
-            cluster.deliver_all();
-        }
+        cluster.isolate(leader);
+        cluster.turn(30);
         assert!(cluster.leader().is_some_and(|other| other != leader), "another one is elected");
         assert_eq!(cluster.confirmed.get(&leader), None);
     }

@@ -8,19 +8,11 @@ impl Cluster {
         disk.hard_state.get_or_insert_default().doubt = Some(QuorumDoubt::Restored);
     }
 
-    fn isolate(&mut self, id: BrokerId) {
-        for other in self.voters.clone() {
-            self.cut.extend([(id, other), (other, id)]);
-        }
-    }
-
     /// All three brokers are down. Only the first two have the last committed entry "b", and the
     /// second one has been replaced by a copy from before that entry.
     fn with_old_copy(seed: u64) -> (Self, BrokerId, BrokerId, BrokerId) {
         let mut cluster = Self::new(&[1, 2, 3], seed);
-        let first = cluster.tick_until_led();
-        cluster.propose(first, "a").unwrap();
-        cluster.turn(3);
+        let first = cluster.elect_and_propose("a", 3);
         let mut others = cluster.voters.clone().into_iter().filter(|id| *id != first);
         let (old, behind) = (others.next().unwrap(), others.next().unwrap());
         cluster.crash(behind);
@@ -33,9 +25,7 @@ impl Cluster {
         }
         cluster.deliver_all();
         cluster.crash(behind);
-        let leader = cluster.tick_until_led();
-        cluster.propose(leader, "b").unwrap();
-        cluster.turn(8);
+        cluster.elect_and_propose("b", 8);
         cluster.crash(first);
         cluster.crash(old);
         cluster.disks.insert(old, copy);
@@ -60,12 +50,9 @@ fn a_voter_in_doubt_does_not_count_for_a_former_leader() {
     let former = cluster.tick_until_led();
     cluster.turn(3);
     let paused = cluster.running.remove(&former).unwrap();
-    let leader = cluster.tick_until_led();
-    cluster.propose(leader, "new").unwrap();
-    cluster.turn(3);
+    let leader = cluster.elect_and_propose("new", 3);
     let lost = cluster.voters.iter().copied().find(|id| ![former, leader].contains(id)).unwrap();
-    cluster.crash(lost);
-    cluster.disks.insert(lost, Disk::default());
+    cluster.lose_disk(lost);
     cluster.isolate(leader);
     cluster.running.insert(former, paused);
     cluster.start(lost);
@@ -242,9 +229,7 @@ fn a_broker_with_replaced_entries_does_not_overrule_the_majority() {
         disk.hard_state = Some(HardState { term: 1 << 20, ..HardState::default() });
         cluster.start(old);
         cluster.start(behind);
-        let leader = cluster.tick_until_led();
-        cluster.propose(leader, "c").unwrap();
-        cluster.turn(3);
+        cluster.elect_and_propose("c", 3);
         cluster.start(intact);
         cluster.check_all_reach("ac");
     }
@@ -288,11 +273,8 @@ fn uncommitted_entries_of_a_dead_voter_block_no_election() {
 #[test]
 fn one_of_two_voters_can_lose_its_disk() {
     let mut cluster = Cluster::new(&[1, 2], 7);
-    let lost = cluster.tick_until_led();
-    cluster.propose(lost, "a").unwrap();
-    cluster.turn(3);
-    cluster.crash(lost);
-    cluster.disks.insert(lost, Disk::default());
+    let lost = cluster.elect_and_propose("a", 3);
+    cluster.lose_disk(lost);
     cluster.start(lost);
     cluster.check_all_reach("a");
 }
@@ -472,15 +454,9 @@ fn random_damage_to_one_disk_at_a_time_loses_no_committed_entry() {
         cluster.keeps_messages = true;
         damaged += run_with_damage(&mut cluster, 800);
         cluster.cut.clear();
-        for id in cluster.voters.clone() {
-            if !cluster.running.contains_key(&id) {
-                cluster.start(id);
-            }
-        }
+        cluster.start_stopped_voters();
         cluster.turn(100);
-        let leader = cluster.tick_until_led();
-        cluster.propose(leader, "end").unwrap();
-        cluster.turn(3);
+        cluster.elect_and_propose("end", 3);
         let expected = String::from_utf8(cluster.longest_state.clone()).unwrap();
         assert!(expected.ends_with("end"), "seed {seed}");
         cluster.check_all_reach(&expected);

@@ -41,22 +41,13 @@ impl Cluster {
     /// the leader, the follower with the whole log, and the follower that is behind.
     pub(super) fn with_one_behind(seed: u64) -> (Self, BrokerId, BrokerId, BrokerId) {
         let mut cluster = Self::new(&[1, 2, 3], seed);
-        let leader = cluster.tick_until_led();
-        cluster.propose(leader, "a").unwrap();
-        cluster.turn(3);
+        let leader = cluster.elect_and_propose("a", 3);
         let mut others = cluster.voters.clone().into_iter().filter(|id| *id != leader);
         let (whole, behind) = (others.next().unwrap(), others.next().unwrap());
         cluster.crash(behind);
         cluster.propose(leader, "b").unwrap();
         cluster.turn(3);
         (cluster, leader, whole, behind)
-    }
-
-    pub(super) fn turn(&mut self, ticks: usize) {
-        for _ in 0..ticks {
-            self.tick();
-            self.deliver_all();
-        }
     }
 }
 
@@ -68,8 +59,7 @@ fn a_voter_that_lost_its_disk_elects_no_shorter_log() {
     let (mut cluster, leader, lost, behind) = Cluster::with_one_behind(7);
     assert_eq!(cluster.state(leader), "ab");
     cluster.crash(leader);
-    cluster.crash(lost);
-    cluster.disks.insert(lost, Disk::default());
+    cluster.lose_disk(lost);
     cluster.start(behind);
     cluster.start(lost);
     cluster.connect(behind, lost);
@@ -90,12 +80,9 @@ fn a_voter_that_lost_its_disk_elects_no_shorter_log() {
 #[test]
 fn a_follower_that_lost_its_disk_is_restored() {
     let mut cluster = Cluster::new(&[1, 2, 3], 8);
-    let leader = cluster.tick_until_led();
-    cluster.propose(leader, "a").unwrap();
-    cluster.turn(3);
+    let leader = cluster.elect_and_propose("a", 3);
     let lost = cluster.voters.iter().copied().find(|id| *id != leader).unwrap();
-    cluster.crash(lost);
-    cluster.disks.insert(lost, Disk::default());
+    cluster.lose_disk(lost);
     cluster.start_unconnected(lost);
     cluster.turn(10);
     assert_eq!(cluster.state(lost), "a");
@@ -109,9 +96,7 @@ fn brokers_that_never_had_anything_elect_each_other() {
     for (one, other) in [(1, 2), (2, 3), (1, 3)] {
         cluster.connect(BrokerId(one), BrokerId(other));
     }
-    let leader = cluster.tick_until_led();
-    cluster.propose(leader, "a").unwrap();
-    cluster.turn(3);
+    cluster.elect_and_propose("a", 3);
     assert!(cluster.voters.clone().into_iter().all(|id| cluster.state(id) == "a"));
 }
 
@@ -134,12 +119,9 @@ fn the_first_election_waits_until_no_voter_is_in_doubt() {
         }
     }
     assert_eq!(cluster.disks[&lost].hard_state, Some(HardState::default()));
-    cluster.crash(lost);
-    cluster.disks.insert(lost, Disk::default());
+    cluster.lose_disk(lost);
     cluster.start(lost);
-    let leader = cluster.tick_until_led();
-    cluster.propose(leader, "a").unwrap();
-    cluster.turn(10);
+    cluster.elect_and_propose("a", 10);
     assert!(cluster.voters.iter().all(|id| cluster.state(*id) == "a"));
 }
 
@@ -148,17 +130,13 @@ fn the_first_election_waits_until_no_voter_is_in_doubt() {
 #[test]
 fn a_new_member_receives_a_snapshot_that_includes_it() {
     let mut cluster = Cluster::new(&[1, 2, 3], 10);
-    let leader = cluster.tick_until_led();
-    cluster.propose(leader, "a").unwrap();
-    cluster.turn(3);
+    let leader = cluster.elect_and_propose("a", 3);
     cluster.take_snapshot(leader);
     let newcomer = BrokerId(9);
     cluster.disks.insert(newcomer, Disk::default());
     cluster.start(newcomer);
     cluster.connect(leader, newcomer);
-    let (quorum, _) = cluster.running.get_mut(&leader).unwrap();
-    quorum.propose_membership(MembershipChange::AddLearner(newcomer)).unwrap();
-    cluster.drain(leader, true);
+    cluster.propose_membership(leader, MembershipChange::AddLearner(newcomer));
     for _ in 0..20 {
         cluster.turn(1);
         if cluster.running[&leader].0.is_snapshot_wanted() {
@@ -182,9 +160,7 @@ fn a_new_member_adopts_the_first_voters() {
     cluster.voters = voters.clone();
     let (quorum, _) = cluster.running.get_mut(&newcomer).unwrap();
     assert_eq!(quorum.adopt_voters(voters.clone()).doubt, Some(QuorumDoubt::Lost));
-    let (quorum, _) = cluster.running.get_mut(&leader).unwrap();
-    quorum.propose_membership(MembershipChange::AddLearner(newcomer)).unwrap();
-    cluster.drain(leader, true);
+    cluster.propose_membership(leader, MembershipChange::AddLearner(newcomer));
     cluster.turn(5);
     let expected = Membership { voters, learners: vec![newcomer] };
     assert_eq!(cluster.running[&newcomer].0.membership(), expected);
@@ -195,9 +171,7 @@ fn a_new_member_adopts_the_first_voters() {
 #[test]
 fn voters_that_lost_their_disks_form_no_second_cluster() {
     let mut cluster = Cluster::new(&[1, 2, 3], 12);
-    let kept = cluster.tick_until_led();
-    cluster.propose(kept, "a").unwrap();
-    cluster.turn(3);
+    let kept = cluster.elect_and_propose("a", 3);
     let lost: Vec<BrokerId> = cluster.voters.iter().copied().filter(|id| *id != kept).collect();
     for id in [kept, lost[0], lost[1]] {
         cluster.crash(id);
@@ -230,8 +204,7 @@ fn voters_that_lost_their_disks_form_no_second_cluster() {
 #[test]
 fn a_partly_restored_voter_still_abstains() {
     let (mut cluster, leader, lost, behind) = Cluster::with_one_behind(13);
-    cluster.crash(lost);
-    cluster.disks.insert(lost, Disk::default());
+    cluster.lose_disk(lost);
     cluster.start(lost);
     cluster.fill_by_one(lost);
     cluster.crash(leader);

@@ -5,13 +5,8 @@ use super::*;
 impl Cluster {
     pub(super) fn change(&mut self, change: MembershipChange) {
         let leader = self.tick_until_led();
-        let (quorum, _) = self.running.get_mut(&leader).unwrap();
-        quorum.propose_membership(change).unwrap();
-        self.drain(leader, true);
-        for _ in 0..10 {
-            self.tick();
-            self.deliver_all();
-        }
+        self.propose_membership(leader, change);
+        self.turn(10);
     }
 
     pub(super) fn join(&mut self, id: BrokerId) {
@@ -31,12 +26,7 @@ fn one_voter_becomes_five_and_five_become_one() {
         let leader = cluster.tick_until_led();
         assert_eq!(cluster.running[&leader].0.membership().voters, ids[..=count]);
     }
-    let leader = cluster.tick_until_led();
-    cluster.propose(leader, "a").unwrap();
-    for _ in 0..10 {
-        cluster.tick();
-        cluster.deliver_all();
-    }
+    cluster.elect_and_propose("a", 10);
     // After a restart, all of them know the current voters.
     for id in &ids {
         cluster.crash(*id);
@@ -50,12 +40,7 @@ fn one_voter_becomes_five_and_five_become_one() {
     for id in &others {
         cluster.crash(*id);
     }
-    let leader = cluster.tick_until_led();
-    cluster.propose(leader, "b").unwrap();
-    for _ in 0..10 {
-        cluster.tick();
-        cluster.deliver_all();
-    }
+    let leader = cluster.elect_and_propose("b", 10);
     assert_eq!(cluster.state(leader), "ab");
     for id in &others {
         cluster.start(*id);
@@ -70,10 +55,7 @@ fn one_voter_becomes_five_and_five_become_one() {
     let membership = cluster.running[&leader].0.membership();
     assert_eq!(membership, Membership { voters: vec![leader], learners: others.clone() });
     cluster.propose(leader, "c").unwrap();
-    for _ in 0..10 {
-        cluster.tick();
-        cluster.deliver_all();
-    }
+    cluster.turn(10);
     assert!(ids.iter().all(|id| cluster.state(*id) == "abc"));
 }
 
@@ -104,10 +86,7 @@ fn elections_after_a_restart_use_the_current_voters() {
     for id in all.iter().take(2) {
         cluster.start(*id);
     }
-    for _ in 0..100 {
-        cluster.tick();
-        cluster.deliver_all();
-    }
+    cluster.turn(100);
     assert_eq!(cluster.leader(), None, "two of five elected somebody");
     for id in all.iter().skip(2) {
         cluster.start(*id);
@@ -116,10 +95,7 @@ fn elections_after_a_restart_use_the_current_voters() {
     let membership = cluster.running[&leader].0.membership();
     assert_eq!(membership.voters, all[2..]);
     assert_eq!(membership.learners, all[..2]);
-    for _ in 0..30 {
-        cluster.tick();
-        cluster.deliver_all();
-    }
+    cluster.turn(30);
     let leader = cluster.leader().unwrap();
     assert!(all[2..].contains(&leader), "{leader} leads and has no vote");
 }

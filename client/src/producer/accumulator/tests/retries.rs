@@ -69,18 +69,8 @@ fn fate(log: &mut Log, bytes: Bytes, fate: u8) -> SendResult {
             let _ = log.produce(&bytes);
             lost(bytes)
         }
-        2 => SendResult::Rejected {
-            code: ErrorCode::NotLeaderOrFollower,
-            message: None,
-            names_leader: false,
-            bytes,
-        },
-        3 if header.record_count > 1 && !is_known => SendResult::Rejected {
-            code: ErrorCode::MessageTooLarge,
-            message: None,
-            names_leader: false,
-            bytes,
-        },
+        2 => rejected(ErrorCode::NotLeaderOrFollower, bytes),
+        3 if header.record_count > 1 && !is_known => rejected(ErrorCode::MessageTooLarge, bytes),
         4 => SendResult::Failed {
             error: Arc::new(RequestError::Connect(ConnectError::UnknownBroker { broker: 1 })),
             bytes: Some(bytes),
@@ -89,7 +79,7 @@ fn fate(log: &mut Log, bytes: Bytes, fate: u8) -> SendResult {
             Ok(base_offset) => {
                 SendResult::Acknowledged { base_offset, append_time_ms: None, size: bytes.len() }
             }
-            Err(code) => SendResult::Rejected { code, message: None, names_leader: false, bytes },
+            Err(code) => rejected(code, bytes),
         },
     }
 }
@@ -132,9 +122,7 @@ proptest! {
                     if fate_drawn >= 230 && pace.is_some() {
                         // The response of the previous leader is lost.
                         if let Some((_, response, bytes)) = in_flight[leader].back_mut() {
-                            let (code, bytes) = (ErrorCode::NotLeaderOrFollower, bytes.clone());
-                            *response =
-                                SendResult::Rejected { code, message: None, names_leader: false, bytes };
+                            *response = rejected(ErrorCode::NotLeaderOrFollower, bytes.clone());
                         }
                         leader = 1 - leader;
                         let leads = Some(leader as i32 + 1);

@@ -22,11 +22,6 @@ fn send_header(accumulator: &mut Accumulator, now: Instant) -> BatchHeader {
     BatchHeader::parse(&due.outgoing.build().unwrap()).unwrap()
 }
 
-fn failure(delivery: Delivery) -> ProduceError {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    runtime.block_on(delivery).unwrap_err()
-}
-
 #[test]
 fn records_need_an_open_transaction() {
     let now = clock::now();
