@@ -25,7 +25,7 @@ fn seeds_pass() {
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     let run = |seed| {
-        let outcome = simulate(seed, RunOptions { is_read: true, ..RunOptions::default() });
+        let outcome = simulate(seed, RunOptions { keeps_lines: true, ..RunOptions::default() });
         (outcome.hash, outcome.events, outcome.lines)
     };
     let first = run(3);
