@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! on_command(Append) ─► log append ─► partition.on_appended ──┐
-//! poll_flush ─► FlushJob ─► on_flushed ─► on_durable ─────┴─► high watermark ─► responses
+//! poll_flush ─► FlushJob ─► on_flushed ─► on_durable ─────────┴─► high watermark ─► responses
 //! ```
 
 mod cleaning;

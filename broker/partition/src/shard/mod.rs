@@ -8,9 +8,9 @@
 //! - `queue_capacity`: limits the record bytes from clients that wait for a shard.
 //!
 //! ```text
-//! handlers ── bounded queue ──► shard thread ── FlushJob ──► sync thread
+//! handlers ── bounded queue ──► shard thread ── FlushJob ───► sync thread
 //!     ▲                            │   ▲                           │
-//!     └── oneshot, high watermark ─┘   └──────── FlushDone ───────┘
+//!     └── oneshot, high watermark ─┘   └──────── FlushDone ────────┘
 //! ```
 
 mod append;
