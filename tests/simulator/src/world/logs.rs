@@ -4,14 +4,17 @@ use std::io;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tracing::Level;
-use tracing::subscriber::DefaultGuard;
+use tracing::subscriber::{DefaultGuard, NoSubscriber};
+use tracing::{Dispatch, Level};
 
 /// Receives the messages of this thread until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Logs {
     text: Text,
     _subscribed: DefaultGuard,
+    /// While only one subscriber exists, `tracing` asks the thread that first reaches a message, and
+    /// caches the result for all threads. A thread without a subscriber would disable the message.
+    _second: Dispatch,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -24,7 +27,8 @@ impl Logs {
         let subscriber = tracing_subscriber::fmt().with_writer(move || writer.clone());
         let subscriber = subscriber.with_max_level(Level::DEBUG).without_time().with_ansi(false);
         let subscriber = subscriber.with_target(false).finish();
-        Self { text, _subscribed: tracing::subscriber::set_default(subscriber) }
+        let _second = Dispatch::new(NoSubscriber::new());
+        Self { text, _subscribed: tracing::subscriber::set_default(subscriber), _second }
     }
 
     /// The messages since the last call, one in each line.
