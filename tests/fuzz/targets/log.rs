@@ -3,7 +3,7 @@
 #![no_main]
 
 #[path = "../../../storage/tests/storage/fixture/mod.rs"]
-#[allow(dead_code, reason = "the tests use more of it")]
+#[allow(dead_code, unused_imports, reason = "the tests use more of it")]
 mod fixture;
 
 use fixture::{Choices, Fixture, run, tiny_options};
