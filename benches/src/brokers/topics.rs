@@ -37,7 +37,7 @@ pub fn create(
 /// Deletes topics.
 ///
 /// # Errors
-/// The brokers reject to delete one of them.
+/// The brokers reject the deletion of one of them.
 pub fn delete(bootstrap: &str, topics: &[String]) -> Result<(), Failure> {
     let admin: AdminClient<DefaultClientContext> =
         ClientConfig::new().set("bootstrap.servers", bootstrap).create()?;

@@ -160,7 +160,7 @@ fn split_unit(text: &str) -> Option<(&str, &str)> {
     (!number.is_empty()).then(|| (number, unit.trim()))
 }
 
-/// Returns `number * factor` without rounding errors. `number` may have up to nine decimal locations.
+/// Returns `number * factor` without rounding errors. `number` may have up to nine decimal places.
 fn scaled(number: &str, factor: u64) -> Option<u64> {
     let number = number.replace('_', "");
     let (whole, fraction) = number.split_once('.').unwrap_or((&number, ""));

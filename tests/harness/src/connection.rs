@@ -59,7 +59,7 @@ impl Connection {
     /// Connects.
     ///
     /// # Errors
-    /// Socket errors.
+    /// The socket fails or times out.
     pub fn open(address: SocketAddr) -> io::Result<Self> {
         let stream = TcpStream::connect_timeout(&address, Duration::from_secs(5))?;
         stream.set_nodelay(true)?;
@@ -76,7 +76,7 @@ impl Connection {
     /// Sends a request and returns its correlation id.
     ///
     /// # Errors
-    /// Socket errors.
+    /// The socket fails or times out.
     pub fn send<R: Request>(&mut self, version: i16, request: &R) -> io::Result<i32> {
         let correlation_id = self.next_correlation_id;
         self.next_correlation_id += 1;
@@ -102,7 +102,7 @@ impl Connection {
     /// Reads the next frame and returns it without its length prefix.
     ///
     /// # Errors
-    /// Socket errors.
+    /// The socket fails or times out.
     pub fn receive_frame(&mut self) -> io::Result<Bytes> {
         read_frame(&mut self.stream)
     }
@@ -263,7 +263,7 @@ pub fn request_frame<R: Request>(version: i16, id: i32, request: &R) -> io::Resu
 /// Reads the next frame and returns it without its length prefix.
 ///
 /// # Errors
-/// Socket errors.
+/// The socket fails or times out.
 pub fn read_frame(stream: &mut TcpStream) -> io::Result<Bytes> {
     let mut size = [0; 4];
     stream.read_exact(&mut size)?;

@@ -269,7 +269,7 @@ impl StartingBroker {
     /// # Panics
     /// If it serves, or does not end in time.
     pub fn wait_rejected(mut self) -> String {
-        let status = wait_for_exit(self.spawned.child(), "a broker that is rejected to end");
+        let status = wait_for_exit(self.spawned.child(), "the exit of a rejected broker");
         assert!(!status.success() && status.signal().is_none(), "it ended with {status}");
         tail(&self.folder.join("broker.log"))
     }

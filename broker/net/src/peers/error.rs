@@ -1,4 +1,4 @@
-//! Why a request to another broker was not responded.
+//! Why a request to another broker got no response.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use thiserror::Error;
 use varve_protocol::vocabulary::BrokerId;
 use varve_protocol::wire::{DecodeError, EncodeError};
 
-/// Why a request to another broker was not responded. Whether the other broker acted on it is known
+/// Why a request to another broker got no response. Whether the other broker acted on it is known
 /// only where it was not sent.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum PeerError {

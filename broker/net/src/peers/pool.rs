@@ -165,7 +165,7 @@ impl Peers {
     }
 
     /// Whether another process with this broker number is connected. If so, the connection is
-    /// opened again, so that the next call gives the right response in case that process has died.
+    /// opened again, so that the next call gives the right result in case that process has died.
     #[must_use]
     pub fn has_other_incarnation(&self, broker: BrokerId, incarnation: IncarnationId) -> bool {
         let Some(link) = self.link(broker, Lane::Control) else { return false };

@@ -6,7 +6,7 @@
 //! TCP connections of a killed process are closed at once. So each QUIC connection has a *watch*: a
 //! TLS connection to the same port number that carries only a hello. When the watch closes, the
 //! QUIC connection and all its lanes are closed too. The next attempt to connect the watch is
-//! rejected, which shows that the peer's process has died, just as over TCP. The watch also resolves
+//! refused, which shows that the peer's process has died, just as over TCP. The watch also resolves
 //! the address for the datagrams, and shows whether the port is open before one is sent.
 
 use std::collections::BTreeMap;

@@ -247,7 +247,7 @@ impl State {
         let mut targets = Vec::with_capacity(self.session.ready_count());
         while let Some((slot, position, has_positions)) = self.session.take_ready() {
             let followed =
-                self.partitions[slot as usize].as_ref().expect("what is followed has a slot");
+                self.partitions[slot as usize].as_ref().expect("a followed partition has a slot");
             targets.push(Target { slot, handle: followed.handle.clone(), position, has_positions });
         }
         targets

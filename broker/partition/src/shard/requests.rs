@@ -1,4 +1,4 @@
-//! Append requests that the shard has received and not responded yet.
+//! Append requests that the shard has received and not yet responded to.
 
 use std::collections::BTreeMap;
 

@@ -32,7 +32,7 @@ pub enum ShardError {
     /// The logs of a shard failed to open.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The operating system rejected to start another thread.
+    /// The operating system failed to start another thread.
     #[error("failed to start a thread: {0}")]
     Thread(#[from] std::io::Error),
 }

@@ -26,7 +26,7 @@ const WAITING_LOG_INTERVAL_MS: i64 = 5_000;
 
 impl Membership {
     /// Registers this broker, and returns once its own metadata contains the registration. A broker
-    /// that does not vote receives the metadata only after that; any voter ca response whether the
+    /// that does not vote receives the metadata only after that; any voter can tell whether the
     /// registration is possible.
     pub(crate) async fn register(
         &self,

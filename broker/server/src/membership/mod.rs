@@ -5,7 +5,8 @@
 //!   request of `registration`.  `heartbeats`: sends
 //!   heartbeats. `host`: events from connections to other brokers.
 //! - `service`: handles the requests on the internal listener; `incoming`: such a request. `decide`: how the
-//!   controller responds to brokers. `transaction_requests`: how leaders and coordinators respond to each other.
+//!   controller responds to brokers. `transaction_requests`: the requests between leaders and
+//!   coordinators.
 //! - `controller`: sends the requests of partition leaders to the controller.
 //!
 //! | task | what it does | ends |

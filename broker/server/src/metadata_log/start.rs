@@ -72,7 +72,7 @@ pub struct MetadataOptions {
     pub settings: PlanSettings,
     /// The settings of the quorum.
     pub quorum: QuorumOptions,
-    /// The configured cluster id. A new cluster gets it; the broker rejects to join another one.
+    /// The configured cluster id. A new cluster gets it; the broker does not join another one.
     pub cluster_id: Option<String>,
     /// The configuration has no other voters: this broker is a cluster by itself.
     pub is_alone: bool,

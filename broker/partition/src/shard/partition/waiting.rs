@@ -19,7 +19,7 @@ pub(crate) struct WaitingAppend {
 
 /// Waiting batches, in the order of their offsets.
 ///
-/// Bounded by the requests that the shard has received and not responded yet.
+/// Bounded by the requests that the shard has received and not yet responded to.
 #[derive(Debug, Default)]
 pub(crate) struct Waiting {
     /// Invariant: `until` never decreases from front to back.
