@@ -45,7 +45,7 @@ const SIZE_BYTES: usize = 4;
 /// A request and the memory that it holds.
 #[derive(Debug)]
 pub struct Frame {
-    /// The frame without its size field. For frames above [`TINY_BYTES`], the memory returns to the
+    /// The frame without its size field. For frames that are not tiny, the memory returns to the
     /// budget when the last slice is dropped.
     pub bytes: Bytes,
     /// The memory for handling the request, and for the frame itself if it is tiny.
