@@ -282,6 +282,20 @@ fn an_old_or_restored_copy_is_in_doubt() {
     }
 }
 
+/// Regression: a start rebuilt such a log from the journal, and trusted it without its last batch.
+#[test]
+fn a_new_log_that_has_lost_its_directory_is_in_doubt() {
+    let mut fixture = Fixture::with_log(3);
+    fixture.shard().close().unwrap();
+    fixture.create(1).unwrap();
+    fixture.write(1, 2, 150, None);
+    fixture.write(1, 2, tiny_options().journal_append_bytes_max, None);
+    let (intact, damaged) = (fixture.disk.after_kill(), fixture.disk.after_kill());
+    damaged.lose_file(&format!("p/{:032x}-{}", partition(1).topic_id.0, partition(1).partition));
+    assert_eq!(state(&open(&intact), 1), (2, None));
+    assert_eq!(state(&open(&damaged), 1), (1, Some(Doubt::TornEnd)));
+}
+
 #[test]
 fn a_lost_state_file_is_replaced_by_the_epochs_of_the_batches() {
     let mut fixture = Fixture::with_log(5);

@@ -76,9 +76,10 @@ impl<'a, D: Disk> LogDir<'a, D> {
         let is_damaged = self.disk().list(&self.path).is_err_and(|error| is_unreadable(&error));
         if is_damaged {
             self.set_aside(&self.path)?;
-        } else if !exists && is_checkpointed {
+        } else if !exists {
             // A power failure can only remove the directory of a log that no checkpoint contains.
-            self.raise_doubt(Doubt::Damaged)?;
+            // Damage looks the same then, and the journal lacks the large appends.
+            self.raise_doubt(if is_checkpointed { Doubt::Damaged } else { Doubt::TornEnd })?;
         }
         with_reserve(self.disk(), || self.disk().create_dir(&self.path))?;
         Ok(is_damaged || !exists)
