@@ -11,7 +11,7 @@ use crate::disk::{
     AnyDisk, Disk, RESERVE_FILE, RealDisk, is_full, is_unreadable, read_file, replace_file,
 };
 use crate::format::layout::{
-    FORMAT_FILE, LOCK_FILE, PARTITIONS_DIR, SET_ASIDE_DIR, parse_shard_dir,
+    FORMAT_FILE, LOCK_FILE, PARTITIONS_DIR, RESTORED_FILE, SET_ASIDE_DIR, parse_shard_dir,
 };
 use crate::journal::checkpoint::Checkpoint;
 use crate::set_aside::renew_dir;
@@ -231,7 +231,8 @@ fn read_format(disk: &impl Disk, path: &Path) -> Result<Option<(u32, bool)>, Dat
     let metadata = disk.list("metadata").unwrap_or_default();
     let has_metadata =
         has("metadata.synced") || metadata.iter().any(|it| it.name.starts_with("entries-"));
-    let is_ours = has(FORMAT_FILE) || has_metadata || has_only(disk, &[RESERVE_FILE, "metadata"]);
+    let own_names = [RESERVE_FILE, "metadata", PARTITIONS_DIR, RESTORED_FILE, SET_ASIDE_DIR];
+    let is_ours = has(FORMAT_FILE) || has_metadata || has_only(disk, &own_names);
     match shard_count {
         None if !is_ours => Err(DataDirError::Foreign { path: path.to_owned() }),
         found => Ok(found.map(|shard_count| (shard_count, false))),
@@ -319,9 +320,10 @@ mod tests {
     }
 
     #[test]
-    fn the_root_of_a_new_file_system_counts_as_empty() {
+    fn a_new_file_system_and_data_that_was_set_aside_count_as_empty() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("lost+found")).unwrap();
+        std::fs::create_dir(dir.path().join(SET_ASIDE_DIR)).unwrap();
         assert_eq!(DataDir::lock(dir.path(), 2).unwrap().shard_count(), 2);
     }
 
