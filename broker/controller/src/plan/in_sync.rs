@@ -8,7 +8,7 @@ use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, LeaderEpoch, TopicIdPart
 use varve_replication::sabotage::{self, Sabotage};
 
 use super::partition_changes::{
-    BrokerState, PartitionChangePlanner, TopicRule, change, finish_reassignment,
+    BrokerState, PartitionChangePlanner, TopicRule, change, effective_min_isr, finish_reassignment,
     starts_leader_epoch,
 };
 
@@ -88,8 +88,8 @@ pub fn plan_alter_partition(
 
 /// A replica with unreadable records leaves the in-sync set. If it was the leader, another in-sync
 /// replica leads. A new leader epoch starts in any case, so that the leader forgets the progress of
-/// the replica. The last in-sync replica stays, unless an eligible replica is alive: then both
-/// report their logs for an election.
+/// the replica. The last in-sync replica leaves only if an election from reported logs can follow:
+/// an eligible replica is alive, or all replicas are and it cannot commit by itself.
 fn plan_withdrawal(
     planner: &PartitionChangePlanner<'_>,
     rule: TopicRule,
@@ -114,7 +114,8 @@ fn plan_withdrawal(
         planner.elect(&mut next);
     }
     let is_alive = |id: &BrokerId| planner.broker_state(*id) > BrokerState::Unavailable;
-    if next.leader.is_none() && !old.elr.iter().any(is_alive) {
+    let is_stuck = effective_min_isr(rule, old) > 1 && old.replicas.iter().all(is_alive);
+    if next.leader.is_none() && !old.elr.iter().any(is_alive) && !is_stuck {
         return Err(ErrorCode::IneligibleReplica);
     }
     let altered = AlteredPartition {

@@ -138,7 +138,7 @@ impl<'a> PartitionChangePlanner<'a> {
 }
 
 /// As `Assignment::effective_min_isr` of the leader: so many in-sync replicas commit by themselves.
-fn effective_min_isr(rule: TopicRule, partition: &PartitionImage) -> usize {
+pub(super) fn effective_min_isr(rule: TopicRule, partition: &PartitionImage) -> usize {
     rule.min_in_sync.replicas(partition.replication_factor()).min(partition.replicas.len()).max(1)
 }
 

@@ -166,3 +166,16 @@ fn an_operator_elects_the_best_reported_log() {
     apply(&mut image, &records);
     check(&image, 0, "2@2 2/1,3");
 }
+
+/// Regression: it had to stay, so no follower caught up, and the partition never committed again.
+#[test]
+fn a_leader_with_unreadable_records_hands_over_although_no_replica_is_eligible() {
+    let mut controller = Controller::after_power_failure(&[("write.caching", "true")], &[1, 2, 3]);
+    controller.report(2, LogState::Intact, 5, "-@1 /");
+    controller.report(3, LogState::Intact, 5, "-@1 /");
+    controller.report(1, LogState::Intact, 9, "1@2 1/");
+    assert_eq!(alter(&mut controller.image, 0, &[]), Ok(()));
+    controller.report(1, LogState::Damaged, 4, "-@3 /1");
+    controller.report(2, LogState::Intact, 5, "-@3 /1");
+    controller.report(3, LogState::Intact, 5, "2@4 2/");
+}
