@@ -380,11 +380,7 @@ fn rejected_hellos(scene: &Scene, address: SocketAddr) {
             ErrorCode::InconsistentClusterId,
             "belongs to cluster AAAAAAAAAAAAAAAAAAAAAg".to_owned(),
         ),
-        (
-            says(living),
-            ErrorCode::DuplicateBrokerRegistration,
-            format!("two processes have the same node.id {living}"),
-        ),
+        (says(living), ErrorCode::BrokerNotAvailable, "is still connected".to_owned()),
         (
             says(scene.leader),
             ErrorCode::DuplicateBrokerRegistration,

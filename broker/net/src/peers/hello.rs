@@ -40,6 +40,9 @@ pub enum HelloError {
          when its previous process has ended"
     )]
     SameId(BrokerId),
+    /// Usually the broker has restarted, and a later attempt succeeds.
+    #[error("the previous process of this broker is still connected")]
+    StillConnected,
     #[error(
         "broker {0} uses a copy of broker {1}'s data directory; give the new broker an empty data \
          directory"
@@ -119,6 +122,7 @@ impl HelloError {
             Self::OtherCluster { .. } => ErrorCode::InconsistentClusterId,
             Self::OtherVoters { .. } => ErrorCode::InvalidConfig,
             Self::SameId(_) | Self::CopiedDirectory(..) => ErrorCode::DuplicateBrokerRegistration,
+            Self::StillConnected => ErrorCode::BrokerNotAvailable,
             Self::StaleEpoch { .. } => ErrorCode::StaleBrokerEpoch,
             Self::OtherCertificate { .. } | Self::Untrusted { .. } => {
                 ErrorCode::ClusterAuthorizationFailed
@@ -204,6 +208,9 @@ impl LocalIdentity {
         expected: BrokerId,
         response: PeerHelloResponse,
     ) -> Result<LogExtent, HelloError> {
+        if response.error_code == HelloError::StillConnected.code().code() {
+            return Err(HelloError::StillConnected);
+        }
         if response.error_code != 0 {
             let code = ErrorCode::from_code(response.error_code);
             let words = response.error_message.unwrap_or_else(|| code.message().to_owned());

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_metadata::MetadataImage;
-use varve_protocol::vocabulary::{BrokerId, IncarnationId};
+use varve_protocol::vocabulary::BrokerId;
 
+use super::hello::{HelloError, PeerIdentity};
 use super::identity::LogExtent;
 
 /// What the connections need from the broker, and the events that they report to it.
@@ -39,8 +40,11 @@ pub trait PeerHost: std::fmt::Debug + Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Whether another process with this broker number is connected.
-    fn has_other_incarnation(&self, _: BrokerId, _: IncarnationId) -> bool {
-        false
+    /// Checks that no other process with the peer's broker ID is connected.
+    ///
+    /// # Errors
+    /// The reason for rejecting the peer.
+    fn check_incarnation(&self, _: &PeerIdentity) -> Result<(), HelloError> {
+        Ok(())
     }
 }

@@ -57,6 +57,17 @@ struct Outgoing {
     responder: Option<(i32, oneshot::Sender<Bytes>)>,
 }
 
+/// The processes that have the ID of the peer. Each is zero if there is none.
+#[derive(Debug, Default)]
+struct Incarnations {
+    /// The process that was connected last, until an attempt shows that it has ended.
+    connected: IncarnationId,
+    /// The last other process that has sent a hello.
+    claimant: IncarnationId,
+    /// The claimant when the last successful attempt began. Both processes were running then.
+    duplicate: IncarnationId,
+}
+
 /// The handle of a link's task. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct LinkHandle {
@@ -64,9 +75,8 @@ pub(super) struct LinkHandle {
     queue: mpsc::Sender<Outgoing>,
     correlation: Arc<AtomicI32>,
     state: watch::Receiver<LinkState>,
-    /// The process of the peer that was connected last, until an attempt shows that it has ended; 0
-    /// for none. Guarded for a copy.
-    connected_incarnation: Arc<Mutex<IncarnationId>>,
+    /// Guarded for a comparison.
+    incarnations: Arc<Mutex<Incarnations>>,
     addresses: Arc<watch::Sender<Vec<String>>>,
     redial: Arc<Notify>,
 }
@@ -80,16 +90,19 @@ impl LinkHandle {
         *self.state.borrow()
     }
 
-    /// Whether another process of the peer is connected, as far as is known. If so, the connection
-    /// is opened again to find out whether that process still runs.
-    pub(super) fn has_other_incarnation(&self, incarnation: IncarnationId) -> bool {
-        let connected_incarnation = *self.connected_incarnation.lock();
-        let has_other_incarnation =
-            connected_incarnation != IncarnationId::ZERO && connected_incarnation != incarnation;
-        if has_other_incarnation {
-            self.redial.notify_one();
+    /// Rejects a process of the peer while another one is connected. The connection is then opened
+    /// again, to find out whether the other one still runs.
+    pub(super) fn check_incarnation(&self, incarnation: IncarnationId) -> Result<(), HelloError> {
+        let mut known = self.incarnations.lock();
+        if known.connected == IncarnationId::ZERO || known.connected == incarnation {
+            return Ok(());
         }
-        has_other_incarnation
+        known.claimant = incarnation;
+        self.redial.notify_one();
+        match known.duplicate == incarnation {
+            true => Err(HelloError::SameId(self.peer)),
+            false => Err(HelloError::StillConnected),
+        }
     }
 
     /// Sets the possible addresses of the peer, the most likely one first. An open connection is
@@ -168,7 +181,7 @@ pub(super) struct Link {
     lane: Lane,
     queue: mpsc::Receiver<Outgoing>,
     state: watch::Sender<LinkState>,
-    connected_incarnation: Arc<Mutex<IncarnationId>>,
+    incarnations: Arc<Mutex<Incarnations>>,
     addresses: watch::Receiver<Vec<String>>,
     redial: Arc<Notify>,
     stop: watch::Receiver<bool>,
@@ -184,7 +197,7 @@ impl Link {
     ) -> (Link, LinkHandle) {
         let (sender, queue) = mpsc::channel(QUEUE_FRAMES_MAX);
         let (state, stands) = watch::channel(LinkState::default());
-        let connected_incarnation = Arc::new(Mutex::new(IncarnationId::ZERO));
+        let incarnations = Arc::default();
         let redial = Arc::new(Notify::new());
         let (addresses, known) = watch::channel(addresses);
         let handle = LinkHandle {
@@ -193,22 +206,12 @@ impl Link {
             // Zero marks frames without a response.
             correlation: Arc::new(AtomicI32::new(1)),
             state: stands,
-            connected_incarnation: Arc::clone(&connected_incarnation),
+            incarnations: Arc::clone(&incarnations),
             addresses: Arc::new(addresses),
             redial: Arc::clone(&redial),
         };
         (
-            Link {
-                dialer,
-                peer,
-                lane,
-                queue,
-                state,
-                connected_incarnation,
-                addresses: known,
-                redial,
-                stop,
-            },
+            Link { dialer, peer, lane, queue, state, incarnations, addresses: known, redial, stop },
             handle,
         )
     }
@@ -224,6 +227,7 @@ impl Link {
                 return;
             }
             let addresses = self.addresses.borrow_and_update().clone();
+            let claimant = self.incarnations.lock().claimant;
             let mut failures = Vec::with_capacity(addresses.len());
             let on_failed = |address: &str, error: &DialError| {
                 tracing::debug!(
@@ -232,7 +236,7 @@ impl Link {
                 );
                 failures.push(Failure::of(address, error));
                 if address == last_connected_address {
-                    *self.connected_incarnation.lock() = IncarnationId::ZERO;
+                    self.incarnations.lock().connected = IncarnationId::ZERO;
                     if error.is_refused() && reconnect.on_refused() && self.lane == Lane::Control {
                         tracing::warn!(
                             broker = %self.peer, address,
@@ -251,13 +255,14 @@ impl Link {
                     broker = %self.peer, address, lane = ?self.lane,
                     "connected to broker"
                 );
-                *self.connected_incarnation.lock() = incarnation;
+                self.incarnations.lock().connected = incarnation;
+                self.incarnations.lock().duplicate = claimant;
                 self.dialer.shared.host.on_peer_address(self.peer, &address);
                 last_connected_address = address;
                 self.exchange(incoming, outgoing).await;
                 continue;
             }
-            *self.connected_incarnation.lock() = IncarnationId::ZERO;
+            self.incarnations.lock().connected = IncarnationId::ZERO;
             let backoff = reconnect.on_failed();
             if !reconnect.is_recently_broken() {
                 self.state

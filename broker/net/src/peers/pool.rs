@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use varve_config::Voter;
 use varve_metadata::MetadataImage;
 use varve_protocol::messages::QuorumMessagesRequest;
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, IncarnationId};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_protocol::wire::Request;
 use varve_runtime::memory::MemoryBudget;
 use varve_runtime::metrics::Counter;
@@ -20,7 +20,7 @@ use super::addresses::AddressBook;
 use super::connector::PeerTransport;
 use super::dial::Dialer;
 use super::error::PeerError;
-use super::hello::HelloError;
+use super::hello::{HelloError, PeerIdentity};
 use super::host::PeerHost;
 use super::identity::{Lane, LocalIdentity};
 use super::link::{Link, LinkHandle, LinkState};
@@ -164,12 +164,14 @@ impl Peers {
         self.link(broker, Lane::Control).is_some_and(|link| link.is_connected())
     }
 
-    /// Whether another process with this broker number is connected. If so, the connection is
-    /// opened again, so that the next call gives the right result in case that process has died.
-    #[must_use]
-    pub fn has_other_incarnation(&self, broker: BrokerId, incarnation: IncarnationId) -> bool {
-        let Some(link) = self.link(broker, Lane::Control) else { return false };
-        link.has_other_incarnation(incarnation)
+    /// Checks that no other process with this broker ID is connected.
+    ///
+    /// # Errors
+    /// [`HelloError::StillConnected`] until a new connection shows whether the other process runs,
+    /// and [`HelloError::SameId`] if it does.
+    pub fn check_incarnation(&self, peer: &PeerIdentity) -> Result<(), HelloError> {
+        let link = self.link(peer.broker, Lane::Control);
+        link.map_or(Ok(()), |link| link.check_incarnation(peer.incarnation))
     }
 
     /// How many brokers are connected.

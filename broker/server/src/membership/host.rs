@@ -4,8 +4,8 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use varve_metadata::MetadataImage;
-use varve_net::peers::{LogExtent, PeerHost, Peers};
-use varve_protocol::vocabulary::{BrokerId, IncarnationId};
+use varve_net::peers::{HelloError, LogExtent, PeerHost, PeerIdentity, Peers};
+use varve_protocol::vocabulary::BrokerId;
 
 use crate::metadata_log::{MetadataHandle, QuorumTransport};
 
@@ -72,7 +72,7 @@ impl PeerHost for Host {
         self.peers().map(|peers| peers.learned_addresses()).unwrap_or_default()
     }
 
-    fn has_other_incarnation(&self, broker: BrokerId, incarnation: IncarnationId) -> bool {
-        self.peers().is_some_and(|peers| peers.has_other_incarnation(broker, incarnation))
+    fn check_incarnation(&self, peer: &PeerIdentity) -> Result<(), HelloError> {
+        self.peers().map_or(Ok(()), |peers| peers.check_incarnation(peer))
     }
 }

@@ -14,12 +14,12 @@ use crate::start_error::JoinError;
 
 /// The backoff before another attempt to register.
 const REGISTER_BACKOFF: Duration = Duration::from_millis(50);
-/// The start fails if other brokers reject this one for this long, and none is connected. A shorter
-/// rejection can come from a broker that is still connected to the previous process.
-const REJECTED_MS_MAX: i64 = 3_000;
-/// The start fails if the controller reports a duplicate for this long. A new controller cannot
-/// distinguish a running process from a dead one before it has missed its heartbeats.
-const DUPLICATE_MS_MAX: i64 = 10_000;
+/// The start fails if other brokers reject this one in so many attempts in a row, and none is
+/// connected. Attempts are counted and not timed, because this process may be paused.
+const REJECTED_ATTEMPTS_MAX: u32 = 60;
+/// The start fails if the controller reports a duplicate so many times in a row. A new controller
+/// cannot distinguish a running process from a dead one before it has missed its heartbeats.
+const DUPLICATE_ATTEMPTS_MAX: u32 = 200;
 
 /// How often the log reports what the start waits for.
 const WAITING_LOG_INTERVAL_MS: i64 = 5_000;
@@ -34,8 +34,7 @@ impl Membership {
     ) -> Result<(), JoinError> {
         let began_at = clock::monotonic();
         let mut logged_ms = 0;
-        let mut duplicate_since_ms = None;
-        let mut rejected_since_ms = None;
+        let (mut duplicates, mut rejections) = (0, 0);
         loop {
             let waited_ms = clock::monotonic() - began_at;
             if waited_ms > logged_ms + WAITING_LOG_INTERVAL_MS {
@@ -44,10 +43,8 @@ impl Membership {
             }
             let rejection = self.peers.rejections().into_iter().next();
             let rejection = rejection.filter(|_| self.peers.connected_count() == 0);
-            rejected_since_ms = rejection.as_ref().map(|_| rejected_since_ms.unwrap_or(waited_ms));
-            if let Some((rejection, since_ms)) = rejection.zip(rejected_since_ms)
-                && waited_ms - since_ms > REJECTED_MS_MAX
-            {
+            rejections = if rejection.is_some() { rejections + 1 } else { 0 };
+            if let Some(rejection) = rejection.filter(|_| rejections > REJECTED_ATTEMPTS_MAX) {
                 return Err(JoinError::Rejected(rejection.to_string()));
             }
             let Some(cluster_id) = self.cluster_id() else {
@@ -58,11 +55,9 @@ impl Membership {
             let response = ask_registration(&self.metadata, &self.peers, &request).await;
             let code = response.as_ref().map(|response| ErrorCode::from_code(response.error_code));
             let is_duplicate = code == Some(ErrorCode::DuplicateBrokerRegistration);
-            duplicate_since_ms = is_duplicate.then(|| duplicate_since_ms.unwrap_or(waited_ms));
+            duplicates = if is_duplicate { duplicates + 1 } else { 0 };
             match (code, response) {
-                _ if duplicate_since_ms
-                    .is_some_and(|since| waited_ms - since < DUPLICATE_MS_MAX) =>
-                {
+                _ if is_duplicate && duplicates < DUPLICATE_ATTEMPTS_MAX => {
                     tokio::time::sleep(REGISTER_BACKOFF).await;
                 }
                 (Some(ErrorCode::None), Some(response)) => {

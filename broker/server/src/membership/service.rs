@@ -178,13 +178,8 @@ impl InternalService {
         let checked = self
             .check_certificate(&hello, session)
             .and_then(|()| self.identity.check_hello(&image, &log, &hello));
-        let checked = checked.and_then(|peer| {
-            // Two processes with the same number would vote twice.
-            match self.host.has_other_incarnation(peer.broker, peer.incarnation) {
-                true => Err(HelloError::SameId(peer.broker)),
-                false => Ok(peer),
-            }
-        });
+        // Two processes with the same ID would vote twice.
+        let checked = checked.and_then(|peer| self.host.check_incarnation(&peer).map(|()| peer));
         let mut response = self.identity.respond(&image, &log, checked.as_ref().err());
         match checked {
             Ok(peer) => {
@@ -207,7 +202,8 @@ impl InternalService {
                 session.is_rejected = true;
                 // This broker tried an address that used to belong to another one, and reached
                 // itself.
-                if hello.incarnation != self.identity.incarnation {
+                let is_own = hello.incarnation == self.identity.incarnation;
+                if !is_own && rejected != HelloError::StillConnected {
                     self.log_rejection(remote, &rejected);
                 }
             }
