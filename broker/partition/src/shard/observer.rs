@@ -16,8 +16,8 @@ pub trait ShardObserver: Debug + Send + Sync {
     /// Replicas may have changed, and the shard now lets other tasks run.
     fn on_step(&self, shard: usize, replicas: Replicas<'_>);
 
-    /// Called before and after these partitions receive their roles. A change of the role hides what
-    /// happened earlier in the same step.
+    /// Called before and after these partitions receive their roles, and before they are deleted.
+    /// Both hide what happened earlier in the same step.
     fn on_roles(&self, shard: usize, replicas: Replicas<'_>, partitions: &[TopicIdPartition]);
 }
 

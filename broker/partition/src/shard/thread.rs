@@ -152,6 +152,9 @@ impl ShardThread {
             self.core.on_command(command, now);
             return observer.on_roles(self.number, Replicas(&self.core), &partitions);
         }
+        if let (Some(observer), Command::Delete { partitions, .. }) = (&self.observer, &command) {
+            observer.on_roles(self.number, Replicas(&self.core), partitions);
+        }
         if !matches!(command, Command::ReplicaAppend { .. }) {
             return self.core.on_command(command, now);
         }

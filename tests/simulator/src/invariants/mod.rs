@@ -37,6 +37,7 @@ mod violation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use varve_partition::shard::ReplicaRole;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition};
 use varve_replication::quorum::QuorumStatus;
 use varve_storage::{Disk, SimDisk};
@@ -262,6 +263,13 @@ impl Invariants {
         records: Records<'_>,
         coverage: &mut Coverage,
     ) -> CheckResult {
+        if view.role.name == ReplicaRole::Leader
+            && view.log.0.0 > self.committed.end(tp)
+            && self.replicas.get(tp, seen.id).is_some_and(|log| log.run == seen.run)
+        {
+            // One step can commit records and delete them.
+            self.committed.on_view(seen, tp, view, &mut self.replicas)?;
+        }
         let changed = self.replicas.on_view(
             replica,
             records,
@@ -321,10 +329,12 @@ impl Invariants {
         strong_isr::has_all(self.replicas.get(tp, id), &self.committed, tp)
     }
 
-    /// Whether a broker's metadata log has all committed entries.
+    /// Whether a broker can show all committed entries of the metadata log to a voter.
     #[must_use]
     pub fn has_all_metadata(&self, id: BrokerId) -> bool {
-        self.durable_logs.get(&id).is_some_and(|durable_log| self.quorum.has_all(durable_log))
+        let status = self.last_seen.get(&id).and_then(|seen| seen.status.as_deref());
+        let known = status.zip(self.durable_logs.get(&id));
+        known.is_some_and(|(status, durable_log)| self.quorum.has_all(id, status, durable_log))
     }
 
     /// Returns a leader that lacks committed records, or that has records which no replica can read.

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use varve_protocol::vocabulary::BrokerId;
+use varve_replication::quorum::QuorumStatus;
 
 use super::{CheckResult, Seen, violated};
 use crate::coverage::{Branch, Coverage};
@@ -21,6 +22,9 @@ pub(super) struct QuorumCommit {
     commit: u64,
     /// The voters at that time. They also commit the entry that replaces them.
     voters: Vec<BrokerId>,
+    /// The voters that each broker has applied. A leader may commit an entry with them before it
+    /// learns that the next change of the voters is committed.
+    applied_voters: BTreeMap<BrokerId, Vec<BrokerId>>,
     /// The last term in which each broker led.
     led: BTreeMap<BrokerId, u64>,
     /// The logs that brokers had before they restarted with a damaged disk. A leader may still
@@ -29,10 +33,17 @@ pub(super) struct QuorumCommit {
 }
 
 impl QuorumCommit {
-    /// Whether a log has all committed entries.
-    pub(super) fn has_all(&self, durable_log: &DurableLogState) -> bool {
-        let mut committed = self.committed.range(durable_log.snapshot_index + 1..);
-        committed.all(|(index, entry)| durable_log.entries.get(index) == Some(entry))
+    /// Whether a log has all committed entries. Those of a learner count only if it reports them as
+    /// committed: no election can require entries that every voter may lack.
+    pub(super) fn has_all(
+        &self,
+        id: BrokerId,
+        status: &QuorumStatus,
+        log: &DurableLogState,
+    ) -> bool {
+        let mut committed = self.committed.range(log.snapshot_index + 1..);
+        (self.voters.contains(&id) || status.commit >= self.commit)
+            && committed.all(|(index, entry)| log.entries.get(index) == Some(entry))
     }
 
     /// Checks the log of a member after a change.
@@ -97,6 +108,7 @@ impl QuorumCommit {
         if status.commit > self.commit {
             self.on_commit(seen, own, durable_logs)?;
         }
+        self.applied_voters.entry(seen.id).or_default().clone_from(&status.membership.voters);
         let (term, is_leader) = (status.role.term, status.role.is_leader);
         if is_leader && self.led.insert(seen.id, term) != Some(term) {
             for (index, entry) in self.committed.range(own.snapshot_index + 1..) {
@@ -132,7 +144,8 @@ impl QuorumCommit {
                 })
             };
             let holders = voters.iter().filter(holds).count();
-            let had_majority = self.voters.iter().filter(holds).count() * 2 > self.voters.len();
+            let mut earlier = self.applied_voters.get(&seen.id).into_iter().chain([&self.voters]);
+            let had_majority = earlier.any(|it| it.iter().filter(holds).count() * 2 > it.len());
             if holders * 2 <= voters.len() && !had_majority {
                 let what = format!(
                     "broker {} reports entry {index} as committed, but {holders} of {} have it",

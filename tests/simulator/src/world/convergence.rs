@@ -7,6 +7,7 @@ use crate::coverage::Branch;
 use crate::invariants::CheckResult;
 use crate::world::workloads::applications::ApplicationEvent;
 use crate::world::workloads::clients::{ClientEvent, PRODUCERS};
+use crate::world::workloads::operations::CACHED_TOPIC;
 use crate::world::{Convergence, Event, World, index_of, stuck};
 
 /// The time limit.
@@ -41,6 +42,7 @@ impl World {
             self.after(CHECK_INTERVAL_US, Event::CheckConvergence);
             return Ok(());
         }
+        self.give_up_lost_cached_records();
         let is_filling = self.full_disks.is_under_way();
         let why_not_converged = if is_filling { None } else { self.why_not_converged() };
         if why_not_converged.is_none() && !self.fill_disks()? {
@@ -81,6 +83,22 @@ impl World {
                 self.after(CHECK_INTERVAL_US, Event::CheckConvergence);
                 Ok(())
             }
+        }
+    }
+
+    /// With `write.caching`, a power failure can leave only a corrupt copy of some records. Followers
+    /// cannot pass them until an operator deletes them, as docs/operations.md advises.
+    fn give_up_lost_cached_records(&mut self) {
+        let lost = self.invariants.newest.image.topic(CACHED_TOPIC).and_then(|topic| {
+            let tp = topic.topic_id_partitions().next()?;
+            let machine = &self.machines[index_of(topic.partition(tp.partition)?.leader?)];
+            let is_late = self.now_us > self.convergence.healed_us + STOP_US;
+            let leader = machine.broker.as_ref().filter(|_| is_late && machine.was_damaged)?;
+            let view = leader.replica(&tp)?;
+            leader.records(&tp, view.log.0).is_none().then_some((tp, view.positions.high_watermark))
+        });
+        if let Some((tp, high_watermark)) = lost {
+            self.request_deletion(tp, high_watermark.0);
         }
     }
 

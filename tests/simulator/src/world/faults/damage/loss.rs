@@ -94,8 +94,10 @@ impl World {
 
     fn why_records_are_lost(&self) -> Option<Branch> {
         let (tp, leader) = self.invariants.incomplete_leader()?;
-        let damage = self.damages.disks.get(&index_of(leader));
-        let is_hidden = damage.is_some_and(|damage| damage.may_hide_records);
+        // An old copy that is the only candidate gives way to any better log, also an incomplete one.
+        let elr = self.invariants.newest.image.partition(&tp).into_iter().flat_map(|it| &it.elr);
+        let hides = |it: &usize| self.damages.disks.get(it).is_some_and(|it| it.may_hide_records);
+        let hidden = [leader].iter().chain(elr).copied().map(index_of).find(hides);
         // Two damaged candidates suffice for an election, unless both know of their damage.
         let has_accomplice = self.damages.disks.len() > 1
             && self.damages.disks.values().any(|it| !it.is_recognisable);
@@ -103,7 +105,7 @@ impl World {
             return Some(Branch::LossBeyondPromise);
         }
         let has_all = |id| self.invariants.has_all_records(tp, id);
-        let is_excused = is_hidden && !self.is_reachable_from(index_of(leader), has_all);
+        let is_excused = hidden.is_some_and(|index| !self.is_reachable_from(index, has_all));
         is_excused.then_some(Branch::UnrecognisedCopy)
     }
 

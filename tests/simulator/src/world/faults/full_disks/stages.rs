@@ -191,7 +191,10 @@ impl World {
         self.request(Route::to(index_of(leader)), &request, move |world, response| {
             match response.as_ref().map(produced) {
                 Some(Ok(_)) => world.full_disks.accepted.insert(tp),
-                Some(Err(ErrorCode::KafkaStorageError)) => world.full_disks.rejected.insert(tp),
+                // Followers with a full disk leave the in-sync set.
+                Some(Err(ErrorCode::KafkaStorageError | ErrorCode::NotEnoughReplicas)) => {
+                    world.full_disks.rejected.insert(tp)
+                }
                 _ => false,
             };
             Ok(())

@@ -4,15 +4,18 @@
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use varve_client::{AssignmentStrategy, CommitPolicy, ConsumeError, Event, OffsetReset};
+use varve_client::{
+    AssignmentStrategy, CommitPolicy, ConsumeError, ErrorContext, Event, OffsetReset,
+};
 use varve_protocol::messages::offset_commit::OffsetCommitRequest;
+use varve_protocol::vocabulary::BrokerId;
 
 use super::{ApplicationEvent, Report};
 use crate::coverage::Branch;
 use crate::invariants::{CheckResult, Consumed, violated};
 use crate::spawn;
-use crate::world::World;
 use crate::world::workloads::administrator::TOPIC;
+use crate::world::{World, index_of};
 
 const GROUP: &str = "application";
 /// The maximum number of records that an application takes at once.
@@ -77,6 +80,20 @@ impl World {
         Ok(())
     }
 
+    /// Whether the broker of an error has a damaged disk, and may have had no other replica in sync.
+    fn was_last_in_sync_and_damaged(&self, error: &ErrorContext) -> bool {
+        /// The longest time from a response to the application's next call.
+        const DELAY_US_MAX: u64 = 2_000_000;
+        let partition = error.partition.and_then(|index| usize::try_from(index).ok());
+        let tp = partition.and_then(|index| self.clients.tps().get(index).copied());
+        let Some((tp, id)) = tp.zip(error.broker.map(BrokerId)) else { return false };
+        let machine = &self.machines[index_of(id)];
+        let changed_us = machine.roles_changed_us.get(&tp);
+        machine.was_damaged
+            && (self.invariants.newest.image.partition(&tp).is_some_and(|it| it.isr.len() <= 1)
+                || changed_us.is_some_and(|us| self.now_us < us + DELAY_US_MAX))
+    }
+
     /// Returns whether there was a record.
     fn receive_record(&mut self, index: usize) -> Result<bool, crate::invariants::Violation> {
         let (consumer, events) =
@@ -90,6 +107,11 @@ impl World {
             Poll::Ready(Ok(Some(record))) => record,
             // No replica may be left that can read the records.
             Poll::Ready(Err(ConsumeError::Corrupt { .. })) if self.may_stop() => return Ok(false),
+            Poll::Ready(Err(ConsumeError::Corrupt { context, .. }))
+                if self.was_last_in_sync_and_damaged(&context) =>
+            {
+                return Ok(false);
+            }
             ended => {
                 return violated(
                     "a consumer reports no error",
