@@ -11,6 +11,7 @@ use varve_protocol::vocabulary::BrokerId;
 
 use super::broker_state::plan_maintenance;
 use super::partition_changes::apply_topic_rules;
+use super::topics::{CLEANUP_POLICY, COMPACT};
 
 /// What a configuration value belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -104,6 +105,11 @@ pub fn plan_config_change(
             let edits = edits_of(&change.edits, &topic.configs);
             let layers = image.config_layers(None, fixed);
             let changes = alter_topic_configs(&topic.configs, &edits, &layers)?;
+            for (name, value) in changes.iter().filter(|_| topic.is_internal) {
+                if name == CLEANUP_POLICY && value.as_deref() != Some(COMPACT) {
+                    return Err(AlterError::NotCompacted.into());
+                }
+            }
             (ConfigTarget::Topic(topic.id), changes)
         }
         ConfigResource::Broker(id) => {

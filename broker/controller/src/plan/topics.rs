@@ -6,7 +6,7 @@ use std::sync::Arc;
 use varve_metadata::record::{
     ConfigRecord, ConfigTarget, MetadataRecord, RemoveTopicRecord, TopicRecord,
 };
-use varve_metadata::topic_config::{ConfigEdit, ConfigMap, alter_topic_configs};
+use varve_metadata::topic_config::{AlterError, ConfigEdit, ConfigMap, alter_topic_configs};
 use varve_metadata::{
     CLUSTER_METADATA, MetadataImage, TopicImage, check_topic_name, is_internal_topic,
 };
@@ -16,6 +16,10 @@ use varve_replication::{Candidate, choose_replicas};
 use super::super::placement::{candidates, registered};
 use super::error::TopicError;
 use super::{PlanSettings, partition_record};
+
+pub(super) const CLEANUP_POLICY: &str = "cleanup.policy";
+/// The policy of internal topics. Each has it as its own value, so that no default applies.
+pub(super) const COMPACT: &str = "compact";
 
 /// A request for a new topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,7 +87,11 @@ pub fn plan_create_topic(
     id: TopicId,
 ) -> Result<PlannedTopic, TopicError> {
     check_name(image, &request.name)?;
-    let configs = check_configs(image, settings, &request.configs)?;
+    let mut configs = check_configs(image, settings, &request.configs)?;
+    let is_internal = is_internal_topic(&request.name);
+    if is_internal && configs.entry(CLEANUP_POLICY.into()).or_insert(COMPACT.into()) != COMPACT {
+        return Err(TopicError::Config(AlterError::NotCompacted));
+    }
     let replicas = if request.assignments.is_empty() {
         automatic_replicas(image, settings, request)?
     } else {
@@ -97,7 +105,7 @@ pub fn plan_create_topic(
     records.push(MetadataRecord::Topic(TopicRecord {
         id,
         name: request.name.clone(),
-        is_internal: is_internal_topic(&request.name),
+        is_internal,
     }));
     let partitions = replicas.into_iter().enumerate();
     records.extend(partitions.map(|(index, replicas)| {

@@ -379,6 +379,23 @@ fn rules_of_the_whole_cluster_cannot_be_set_for_one_broker() {
     }
 }
 
+/// Regression: `cleanup.policy=delete` removed committed offsets.
+#[test]
+fn internal_topics_are_only_compacted() {
+    let name = "__consumer_offsets".to_owned();
+    let image = image_with(1, &[(&name, 1)]);
+    assert_eq!(image.topic(&name).unwrap().configs["cleanup.policy"], "compact");
+    for operation in [AlterOperation::Set, AlterOperation::Append, AlterOperation::Delete] {
+        let edit = ("cleanup.policy", operation, "delete");
+        let change = incremental(ConfigResource::Topic(name.clone()), &[edit]);
+        let error = plan_config_change(&image, &StaticConfig::default(), &change).unwrap_err();
+        assert_eq!(error.code(), ErrorCode::InvalidConfig);
+    }
+    let request = NewTopic { name, ..configured("cleanup.policy", Some("delete")) };
+    let message = "An internal topic needs cleanup.policy=compact, or coordinators lose state.";
+    check_rejected(&request, ErrorCode::InvalidConfig, message);
+}
+
 #[test]
 fn replacing_returns_the_rest_to_defaults() {
     let mut image = image_with(1, &[("a", 1)]);

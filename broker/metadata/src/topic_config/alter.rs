@@ -115,6 +115,9 @@ pub enum AlterError {
          remote log storage."
     )]
     NoTieredStorage,
+    /// Retention would delete the only record of a group or of a transactional ID.
+    #[error("An internal topic needs cleanup.policy=compact, or coordinators lose state.")]
+    NotCompacted,
     /// These keys can only be changed in the broker's configuration file.
     #[error("Cannot update these configs dynamically: [{0}]")]
     ReadOnly(String),
@@ -135,6 +138,7 @@ impl AlterError {
             | Self::InvalidTopicValue(_)
             | Self::TooLong
             | Self::Conflict(_)
+            | Self::NotCompacted
             | Self::NoTieredStorage => ErrorCode::InvalidConfig,
         }
     }

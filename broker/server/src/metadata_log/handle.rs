@@ -129,7 +129,6 @@ impl InternalTopic {
         let setting = |name: &str| layers.broker_integer(&format!("{prefix}.{name}"));
         let config = |name: &str, value: String| (name.to_owned(), Some(value));
         let configs = vec![
-            config("cleanup.policy", "compact".to_owned()),
             config("compression.type", "producer".to_owned()),
             config("segment.bytes", setting("segment.bytes").to_string()),
         ];
