@@ -5,7 +5,9 @@ use varve_metadata::topic_config::{
     AlterError, ConfigEdit, ConfigMap, ConfigScope, MAINTENANCE, MIN_INSYNC_REPLICAS, StaticConfig,
     alter_broker_configs, alter_topic_configs, broker_config,
 };
-use varve_metadata::{InvalidTopicName, MetadataImage, check_topic_name};
+use varve_metadata::{
+    CONSUMER_OFFSETS, InvalidTopicName, MetadataImage, TRANSACTION_STATE, check_topic_name,
+};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::BrokerId;
 
@@ -60,6 +62,9 @@ pub enum ConfigError {
     /// All brokers must use the same value.
     #[error("{0} cannot be set for one broker. Set it for all brokers.")]
     NotForOneBroker(String),
+    /// The setting applies only when an internal topic is created.
+    #[error("{0} cannot change: the topic already exists with {1} partition(s).")]
+    FixedPartitionCount(String, i32),
     /// An edit is rejected.
     #[error(transparent)]
     Rejected(#[from] AlterError),
@@ -78,6 +83,7 @@ impl ConfigError {
             Self::UnknownBroker(_)
             | Self::DefaultTopic
             | Self::MaintenanceOfAll
+            | Self::FixedPartitionCount(..)
             | Self::NotForOneBroker(_) => ErrorCode::InvalidRequest,
             Self::Rejected(error) => error.code(),
             Self::Unavailable(_) => ErrorCode::KafkaStorageError,
@@ -130,6 +136,7 @@ pub fn plan_config_change(
             if sets(&changes, MAINTENANCE) {
                 return Err(ConfigError::MaintenanceOfAll);
             }
+            check_partition_counts(image, &changes)?;
             (ConfigTarget::Cluster, changes)
         }
     };
@@ -179,6 +186,25 @@ pub fn plan_cluster_settings(image: &MetadataImage, fixed: &StaticConfig) -> Vec
 fn is_same_on_all_brokers(name: &str) -> bool {
     [MIN_INSYNC_REPLICAS, "min.insync.domains", "write.caching"].contains(&name)
         || broker_config(name).is_some_and(|definition| definition.scope == ConfigScope::Cluster)
+}
+
+fn check_partition_counts(
+    image: &MetadataImage,
+    changes: &[(String, Option<String>)],
+) -> Result<(), ConfigError> {
+    for (name, value) in changes {
+        let topic = match name.as_str() {
+            "offsets.topic.num.partitions" => image.topic(CONSUMER_OFFSETS),
+            "transaction.state.log.num.partitions" => image.topic(TRANSACTION_STATE),
+            _ => None,
+        };
+        if let Some((topic, value)) = topic.zip(value.as_ref())
+            && value.parse() != Ok(topic.partition_count())
+        {
+            return Err(ConfigError::FixedPartitionCount(name.clone(), topic.partition_count()));
+        }
+    }
+    Ok(())
 }
 
 fn sets(changes: &[(String, Option<String>)], wanted: &str) -> bool {

@@ -363,6 +363,19 @@ fn configs_of_resources_that_do_not_exist() {
     check(other, ErrorCode::InvalidRequest, "No broker with id 9 found.");
 }
 
+/// Regression: another count was accepted, but had no effect.
+#[test]
+fn the_partition_count_of_an_existing_internal_topic_is_fixed() {
+    let image = image_with(1, &[("__consumer_offsets", 2)]);
+    let is_accepted = |name, count| {
+        let change = incremental(ConfigResource::Cluster, &[(name, AlterOperation::Set, count)]);
+        plan_config_change(&image, &StaticConfig::default(), &change).is_ok()
+    };
+    assert!(!is_accepted("offsets.topic.num.partitions", "3"));
+    assert!(is_accepted("offsets.topic.num.partitions", "2"));
+    assert!(is_accepted("transaction.state.log.num.partitions", "3"));
+}
+
 #[test]
 fn rules_of_the_whole_cluster_cannot_be_set_for_one_broker() {
     let image = image_with(1, &[]);
