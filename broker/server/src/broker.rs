@@ -77,6 +77,13 @@ impl Broker {
         }
     }
 
+    /// Replaces an error of a coordinator with NOT_COORDINATOR if this broker has no lease. A
+    /// replaced coordinator decides on an old state, and its errors would stop a producer.
+    pub(crate) fn redirect_without_lease(&self, code: ErrorCode) -> ErrorCode {
+        let is_valid = code == ErrorCode::None || self.is_up_to_date();
+        if is_valid { code } else { ErrorCode::NotCoordinator }
+    }
+
     /// Runs a request that a coordinator may confirm from its memory. A replaced coordinator would
     /// take it for the retry of an earlier one.
     ///

@@ -15,8 +15,8 @@ use varve_harness::connection::{
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use varve_protocol::messages::{
-    CreateTopicsRequest, DeleteTopicsRequest, FetchRequest, ListOffsetsRequest,
-    OffsetFetchResponse, ProduceRequest,
+    CreateTopicsRequest, DeleteTopicsRequest, FetchRequest, InitProducerIdRequest,
+    ListOffsetsRequest, OffsetFetchResponse, ProduceRequest, TxnOffsetCommitRequest,
 };
 
 use super::coordinator::coordinator;
@@ -176,6 +176,37 @@ fn an_isolated_coordinator_closes_connections() {
         let mut connection = connect_to(&cluster, coordinator(&cluster, group, None));
         let response = connection.call(5, &offset_fetch_request(group, TOPIC, 1)).ok()?;
         (found(&response) == (0, 7)).then_some(())
+    });
+}
+
+/// Regression: a replaced coordinator did not know the latest partitions of a transaction, and
+/// returned an error that stops the producer.
+#[test]
+fn an_isolated_coordinator_returns_no_fatal_error() {
+    let mut cluster = Cluster::temporary(3, &[]);
+    create(&cluster, TOPIC, 3, &[]);
+    let lonely = coordinator(&cluster, "still", None);
+    let mut connection = connect_to(&cluster, lonely);
+    let mut request = TxnOffsetCommitRequest { group_id: "still".to_owned(), ..Default::default() };
+    request.topics.push(Default::default());
+    request.topics[0].name = TOPIC.to_owned();
+    request.topics[0].partitions.push(Default::default());
+    let mut commit = |id: &String| {
+        request.transactional_id.clone_from(id);
+        let response = connection.call(3, &request).unwrap();
+        ErrorCode::from_code(response.topics[0].partitions[0].error_code)
+    };
+    let mut ids = (0..).map(|number| format!("still-{number}"));
+    let id = wait_for("a transactional ID of this coordinator", PATIENCE, || {
+        let transactional_id = ids.next();
+        let init = InitProducerIdRequest { transactional_id, ..Default::default() };
+        let init = InitProducerIdRequest { transaction_timeout_ms: 1_000, ..init };
+        let code = connect_to(&cluster, lonely).call(3, &init).unwrap().error_code;
+        init.transactional_id.filter(|_| code == 0)
+    });
+    (1..=3).filter(|id| *id != lonely).for_each(|id| cluster.broker(id).pause());
+    wait_for("a redirection", PATIENCE, || {
+        (commit(&id) == ErrorCode::NotCoordinator).then_some(())
     });
 }
 

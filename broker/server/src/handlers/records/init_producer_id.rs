@@ -69,5 +69,6 @@ async fn init(
     broker.transactions.ensure().await?;
     let fresh = broker.transactions.allocate_producer_id().await?;
     let timeout_ms = request.transaction_timeout_ms;
-    broker.transactions.init(transactional_id, timeout_ms, expected, fresh).await
+    let result = broker.transactions.init(transactional_id, timeout_ms, expected, fresh).await;
+    result.map_err(|code| broker.redirect_without_lease(code))
 }

@@ -206,6 +206,10 @@ impl StartedProduce {
                         ))) if !broker.is_up_to_date() || handle.leader_epoch() != epoch => {
                             result = Err(NotAppended::Failed(ProduceError::NotLeader));
                         }
+                        // This broker may have asked a former coordinator.
+                        Err(NotAppended::Unverified(_)) if !broker.is_up_to_date() => {
+                            result = Err(NotAppended::Failed(ProduceError::NotLeader));
+                        }
                         Err(NotAppended::Failed(ProduceError::Append(
                             AppendError::DiskFull | AppendError::SpaceLow,
                         ))) => broker.metrics.storage.disk_full.increment(),

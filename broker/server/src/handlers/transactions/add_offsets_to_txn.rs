@@ -27,7 +27,8 @@ impl Handler for AddOffsetsToTxnRequest {
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
         let added = context.remotely(add(broker, &self)).await;
-        let error = client_error(added.err().unwrap_or(ErrorCode::None), context.api_version);
+        let error = broker.redirect_without_lease(added.err().unwrap_or(ErrorCode::None));
+        let error = client_error(error, context.api_version);
         context.note_error_or_none(error);
         AddOffsetsToTxnResponse { error_code: error.code(), ..AddOffsetsToTxnResponse::default() }
     }

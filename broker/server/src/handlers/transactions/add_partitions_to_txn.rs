@@ -41,6 +41,7 @@ impl Handler for AddPartitionsToTxnRequest {
                 );
                 let added = broker.transactions.add_partitions(id, producer, partitions.clone());
                 let error = context.remotely(added).await.err().unwrap_or(ErrorCode::None);
+                let error = broker.redirect_without_lease(error);
                 with_code(partitions, client_error(error, context.api_version))
             }
         };

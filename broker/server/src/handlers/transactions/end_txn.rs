@@ -33,6 +33,7 @@ impl Handler for EndTxnRequest {
                 ..EndTxnResponse::default()
             },
             Err(error) => {
+                let error = broker.redirect_without_lease(error);
                 let error = fencing_error(error, context.api_version, FENCED_VERSION_MIN);
                 context.note_error(error);
                 EndTxnResponse { error_code: error.code(), ..EndTxnResponse::default() }

@@ -106,7 +106,10 @@ pub(crate) async fn check_locally(
         let added = broker.transactions.add_partitions(&id, producer, partitions.clone()).await;
         added.map(|()| with_code(partitions.clone(), ErrorCode::None))
     };
-    let results = results.unwrap_or_else(|error| with_code(partitions, error));
+    let mut results = results.unwrap_or_else(|error| with_code(partitions, error));
+    for (_, code) in &mut results {
+        *code = broker.redirect_without_lease(*code);
+    }
     AddPartitionsToTxnResult { transactional_id: id, topic_results: results_by_topic(results) }
 }
 

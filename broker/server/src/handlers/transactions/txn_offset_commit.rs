@@ -60,7 +60,8 @@ impl Handler for TxnOffsetCommitRequest {
             ErrorCode::None
         } else {
             let committed = context.remotely(commit(broker, context.api_version, self, offsets));
-            client_error(committed.await.err().unwrap_or(ErrorCode::None), context.api_version)
+            let code = committed.await.err().unwrap_or(ErrorCode::None);
+            client_error(broker.redirect_without_lease(code), context.api_version)
         };
         // All offsets that were accepted share the result of the commit.
         let topic = |(name, partitions): (String, Vec<(i32, Option<ErrorCode>)>)| {
