@@ -1,16 +1,21 @@
 //! Requests to the controller to change the metadata.
 //!
-//! A request can hold any number of items. Items are checked one by one and made durable together.
+//! [`check_item_count`] limits the items of a request. Items are checked one by one and made
+//! durable together.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
+use varve_metadata::MetadataImage;
 use varve_protocol::codec::EncodeError;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::TopicId;
 use varve_replication::quorum::ProposeError;
 
 use super::planning::Planning;
+
+/// The topics, partitions or resources in one request of a client, as in Kafka.
+const ITEMS_MAX: usize = 10_000;
 
 /// A request to change the metadata.
 pub trait Change: Debug + Send + 'static {
@@ -27,6 +32,15 @@ pub trait Change: Debug + Send + 'static {
     /// Corrects the outcome after this broker failed to create logs. Only for changes that create
     /// partitions.
     fn report_failed_logs(_outcome: &mut Self::Outcome, _failed: &FailedLogs) {}
+}
+
+/// Limits the work for one request, because the controller sends no heartbeats while it plans.
+///
+/// # Errors
+/// [`ChangeError::TooManyItems`] above `ITEMS_MAX`, unless the cluster has as many partitions.
+pub fn check_item_count(image: &MetadataImage, count: usize) -> Result<(), ChangeError> {
+    let count_max = image.partition_count().max(ITEMS_MAX);
+    if count > count_max { Err(ChangeError::TooManyItems(count_max)) } else { Ok(()) }
 }
 
 /// The topics of which this broker failed to create a log, and why.
@@ -58,6 +72,8 @@ pub enum ChangeError {
     /// A name or a value does not fit into a record. Nothing has changed.
     #[error("failed to change the metadata: {0}")]
     TooLong(EncodeError),
+    #[error("the request has more than {0} items; split it into smaller requests")]
+    TooManyItems(usize),
     /// There are no producer ids left.
     #[error("all producer ids have been allocated")]
     ProducerIdsExhausted,
@@ -77,6 +93,15 @@ impl From<ProposeError> for ChangeError {
 }
 
 impl ChangeError {
+    /// The Kafka error code for each topic or resource of the request.
+    #[must_use]
+    pub fn item_code(&self) -> ErrorCode {
+        match self {
+            Self::TooManyItems(_) => self.code(),
+            _ => ErrorCode::KafkaStorageError,
+        }
+    }
+
     /// The Kafka error code.
     #[must_use]
     pub fn code(&self) -> ErrorCode {
@@ -88,6 +113,7 @@ impl ChangeError {
             Self::ShuttingDown => ErrorCode::CoordinatorNotAvailable,
             Self::NotController => ErrorCode::NotController,
             Self::TooLong(_) => ErrorCode::InvalidRequest,
+            Self::TooManyItems(_) => ErrorCode::PolicyViolation,
             Self::ProducerIdsExhausted => ErrorCode::UnknownServerError,
         }
     }

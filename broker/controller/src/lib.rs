@@ -23,7 +23,7 @@ mod reports;
 mod tests;
 mod voters;
 
-pub use change::{Change, ChangeError, FailedLogs};
+pub use change::{Change, ChangeError, FailedLogs, check_item_count};
 pub use changes::{
     AllocateProducerIds, AlterConfigs, AlterPartitions, CreatePartitions, CreateTopics,
     CreatedTopic, DeleteTopics, ElectLeaders, EnsureClusterId, Fencing, GrowInternalTopics,

@@ -6,10 +6,10 @@ use varve_metadata::TopicImage;
 use varve_metadata::topic_config::ConfigMap;
 use varve_protocol::vocabulary::TopicId;
 
-use crate::change::{Change, ChangeError, FailedLogs};
+use crate::change::{Change, ChangeError, FailedLogs, check_item_count};
 use crate::plan::{
-    NewPartitions, NewTopic, PlanSettings, TopicError, TopicSelector, plan_create_partitions,
-    plan_create_topic, plan_delete_topic,
+    NewPartitions, NewTopic, TopicError, TopicSelector, plan_create_partitions, plan_create_topic,
+    plan_delete_topic,
 };
 use crate::planning::Planning;
 
@@ -38,11 +38,14 @@ impl Change for CreateTopics {
     type Outcome = Vec<Result<CreatedTopic, TopicError>>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
-        let mut new_partitions = NewPartitionCount::new(planning.settings);
+        check_item_count(planning.image, self.topics.len())?;
+        // Each topic reduces the limit for the next ones, even if it is only validated.
+        let mut settings = planning.settings.clone();
         let mut create = |request: &NewTopic| {
             let id = planning.fresh_id();
-            let planned = plan_create_topic(planning.image, planning.settings, request, id)?;
-            new_partitions.add(usize::try_from(planned.partition_count).unwrap_or(0))?;
+            let planned = plan_create_topic(planning.image, &settings, request, id)?;
+            settings.limits.new_partitions_max -=
+                usize::try_from(planned.partition_count).unwrap_or(0);
             if !self.validate_only {
                 planning.apply(planned.records);
             }
@@ -69,6 +72,7 @@ impl Change for DeleteTopics {
     type Outcome = Vec<Result<Arc<TopicImage>, TopicError>>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        check_item_count(planning.image, self.0.len())?;
         let mut delete = |selector: &TopicSelector| {
             let (removal, topic) = plan_delete_topic(planning.image, selector)?;
             planning.apply(removal);
@@ -91,10 +95,11 @@ impl Change for CreatePartitions {
     type Outcome = Vec<Result<TopicId, TopicError>>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
-        let mut new_partitions = NewPartitionCount::new(planning.settings);
+        check_item_count(planning.image, self.topics.len())?;
+        let mut settings = planning.settings.clone();
         let mut create = |request: &NewPartitions| {
-            let planned = plan_create_partitions(planning.image, planning.settings, request)?;
-            new_partitions.add(planned.len())?;
+            let planned = plan_create_partitions(planning.image, &settings, request)?;
+            settings.limits.new_partitions_max -= planned.len();
             if !self.validate_only {
                 planning.apply(planned);
             }
@@ -118,26 +123,5 @@ fn report_failed_logs<T>(
         if let Some(reason) = reason {
             *result = Err(TopicError::Storage(reason.clone()));
         }
-    }
-}
-
-/// Bounds the partitions that one request creates, as Kafka does. This includes requests that are
-/// only validated, because their responses are as long.
-struct NewPartitionCount {
-    count: usize,
-    count_max: usize,
-}
-
-impl NewPartitionCount {
-    fn new(settings: &PlanSettings) -> Self {
-        Self { count: 0, count_max: settings.limits.new_partitions_max }
-    }
-
-    fn add(&mut self, count: usize) -> Result<(), TopicError> {
-        if self.count + count > self.count_max {
-            return Err(TopicError::TooManyNewPartitions);
-        }
-        self.count += count;
-        Ok(())
     }
 }

@@ -69,8 +69,8 @@ pub enum ConfigError {
     #[error(transparent)]
     Rejected(#[from] AlterError),
     /// The metadata log did not take the change.
-    #[error("{0}")]
-    Unavailable(String),
+    #[error("{1}")]
+    Unavailable(ErrorCode, String),
 }
 
 impl ConfigError {
@@ -86,7 +86,7 @@ impl ConfigError {
             | Self::FixedPartitionCount(..)
             | Self::NotForOneBroker(_) => ErrorCode::InvalidRequest,
             Self::Rejected(error) => error.code(),
-            Self::Unavailable(_) => ErrorCode::KafkaStorageError,
+            Self::Unavailable(code, _) => *code,
         }
     }
 }

@@ -149,8 +149,8 @@ pub enum TopicError {
     #[error("Failed to create the log of a new partition, retrying: {0}")]
     Storage(String),
     /// The metadata log did not take the change.
-    #[error("{0}")]
-    Unavailable(String),
+    #[error("{1}")]
+    Unavailable(ErrorCode, String),
     /// The controller, another broker, rejected it.
     #[error("{message}")]
     ByController {
@@ -197,8 +197,8 @@ impl TopicError {
             Self::Config(error) => error.code(),
             Self::UnknownTopic => ErrorCode::UnknownTopicOrPartition,
             Self::UnknownTopicId => ErrorCode::UnknownTopicId,
-            Self::Storage(_) | Self::Unavailable(_) => ErrorCode::KafkaStorageError,
-            Self::ByController { code, .. } => *code,
+            Self::Storage(_) => ErrorCode::KafkaStorageError,
+            Self::Unavailable(code, _) | Self::ByController { code, .. } => *code,
             Self::TimedOut => ErrorCode::RequestTimedOut,
         }
     }

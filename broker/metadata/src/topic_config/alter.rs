@@ -1,6 +1,8 @@
 //! Applies changes to the configuration of one resource. Validates all changes, then returns the
 //! differences.
 
+use std::collections::BTreeSet;
+
 use varve_protocol::error_code::ErrorCode;
 
 use super::ConfigMap;
@@ -250,12 +252,10 @@ fn edited_value(
     let mut items = list_items(effective(definition).as_deref().unwrap_or_default());
     let operands = list_items(value);
     if edit.operation == AlterOperation::Append {
-        for operand in operands {
-            if !items.contains(&operand) {
-                items.push(operand);
-            }
-        }
+        let mut known: BTreeSet<_> = items.iter().cloned().collect();
+        items.extend(operands.into_iter().filter(|operand| known.insert(operand.clone())));
     } else {
+        let operands = BTreeSet::from_iter(operands);
         items.retain(|item| !operands.contains(item));
     }
     let value = items.join(",");
@@ -271,7 +271,7 @@ fn list_items(text: &str) -> Vec<String> {
 }
 
 fn reject_duplicates(edits: &[ConfigEdit]) -> Result<(), AlterError> {
-    let mut names = std::collections::BTreeSet::new();
+    let mut names = BTreeSet::new();
     if edits.iter().all(|edit| names.insert(edit.name.as_str())) {
         Ok(())
     } else {

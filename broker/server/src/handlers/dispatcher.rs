@@ -30,6 +30,9 @@ const HANDLED_FACTOR: u64 = 4;
 /// Less memory than this is not counted separately from the request.
 const DECODED_BYTES_FREE: u64 = 2 << 10;
 
+/// The size of a request that changes the metadata. It is enough to reassign 100,000 partitions.
+const CHANGE_BYTES_MAX: usize = 4 << 20;
+
 /// How long a request that only reads waits for a controller that does not respond. Later requests of the same
 /// connection wait as long.
 const CONTROLLER_READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -117,6 +120,10 @@ impl Dispatcher {
         let Some(route) = route(api) else {
             return Handled::Close(format!("{} is not supported", api.name()));
         };
+        if route.handled_by == HandledBy::Controller && size > CHANGE_BYTES_MAX {
+            let api = api.name();
+            return Handled::Close(format!("{api} has more than {CHANGE_BYTES_MAX} bytes"));
+        }
         let forwarder = self.broker.forwarder.as_ref();
         let forwarder = forwarder.filter(|_| session.is_some() && self.must_forward(route));
         let forwarded = forwarder.map(|forwarder| (forwarder, client_id.clone()));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use varve_controller::{Reassign, Reassignment, ReassignmentError};
+use varve_controller::{ChangeError, Reassign, Reassignment, ReassignmentError, check_item_count};
 use varve_protocol::messages::alter_partition_reassignments::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
     ReassignablePartitionResponse, ReassignableTopicResponse,
@@ -35,6 +35,19 @@ pub(crate) async fn respond(
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
     let allow_replication_factor_change = request.allow_replication_factor_change;
+    let empty = AlterPartitionReassignmentsResponse {
+        allow_replication_factor_change,
+        ..AlterPartitionReassignmentsResponse::default()
+    };
+    let rejected = |error: ChangeError| AlterPartitionReassignmentsResponse {
+        error_code: error.code().code(),
+        error_message: Some(error.to_string()),
+        ..empty.clone()
+    };
+    let count = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+    if let Err(error) = check_item_count(&metadata.image(), count) {
+        return rejected(error);
+    }
     let mut reassignments = Vec::new();
     for topic in request.topics {
         reassignments.extend(topic.partitions.into_iter().map(|partition| Reassignment {
@@ -48,22 +61,12 @@ pub(crate) async fn respond(
         .iter()
         .map(|reassignment| (reassignment.topic.clone(), reassignment.partition))
         .collect();
-    let empty = AlterPartitionReassignmentsResponse {
-        allow_replication_factor_change,
-        ..AlterPartitionReassignmentsResponse::default()
-    };
     if names.is_empty() {
         return empty;
     }
     let outcomes = match metadata.submit(Reassign(reassignments)).await {
         Ok(outcomes) => outcomes,
-        Err(error) => {
-            return AlterPartitionReassignmentsResponse {
-                error_code: error.code().code(),
-                error_message: Some(error.to_string()),
-                ..empty
-            };
-        }
+        Err(error) => return rejected(error),
     };
     let mut responses: Vec<ReassignableTopicResponse> = Vec::new();
     for ((name, partition), outcome) in names.into_iter().zip(outcomes) {

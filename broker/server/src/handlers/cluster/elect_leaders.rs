@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use varve_controller::{ChangeError, ElectLeaders, Election, ElectionError};
+use varve_controller::{ChangeError, ElectLeaders, Election, ElectionError, check_item_count};
 use varve_metadata::{MetadataImage, TopicImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::elect_leaders::{
@@ -69,6 +69,7 @@ async fn elect(
     wanted: Vec<(String, Vec<i32>)>,
     is_of_all: bool,
 ) -> Result<ElectLeadersResponse, ChangeError> {
+    check_item_count(image, wanted.iter().map(|(_, partitions)| partitions.len()).sum())?;
     let name_of = |topic: &str, partition: i32| {
         let topic = image.topic(topic)?;
         let partition = PartitionIndex(partition);

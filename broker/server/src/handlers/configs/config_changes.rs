@@ -61,9 +61,10 @@ pub(crate) async fn apply_changes(
     }
     let results = match metadata.submit(AlterConfigs { changes, validate_only }).await {
         Ok(results) => results,
-        Err(error) => {
-            indexes.iter().map(|_| Err(ConfigError::Unavailable(error.to_string()))).collect()
-        }
+        Err(error) => indexes
+            .iter()
+            .map(|_| Err(ConfigError::Unavailable(error.item_code(), error.to_string())))
+            .collect(),
     };
     for (index, result) in indexes.into_iter().zip(results) {
         if let Err(error) = result {

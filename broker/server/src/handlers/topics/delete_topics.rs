@@ -102,7 +102,8 @@ pub(crate) async fn respond(
         match metadata.submit(DeleteTopics(selectors.clone())).await {
             Ok(results) => results,
             Err(error) => {
-                let rejected = |_| Err(TopicError::Unavailable(error.to_string()));
+                let rejected =
+                    |_| Err(TopicError::Unavailable(error.item_code(), error.to_string()));
                 selectors.iter().map(rejected).collect()
             }
         }

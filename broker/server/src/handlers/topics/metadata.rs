@@ -74,6 +74,8 @@ const TOPIC_ID_VERSION_MIN: i16 = 12;
 /// Responses with fewer partitions are not cached, because a lookup would take longer than creating
 /// the response.
 const CACHED_PARTITIONS_MIN: usize = 100;
+/// The topics that one request creates. The client's next request creates more.
+const CREATED_TOPICS_MAX: usize = 1_000;
 
 pub(super) async fn respond_cached(
     metadata: &MetadataHandle,
@@ -165,7 +167,7 @@ async fn create_missing(
         let names = names.filter_map(|topic| topic.name.as_deref());
         let is_missing =
             |name: &&str| check_topic_name(name).is_ok() && image.topic(name).is_none();
-        names.filter(is_missing).map(str::to_owned).collect()
+        names.filter(is_missing).take(CREATED_TOPICS_MAX).map(str::to_owned).collect()
     };
     let mut errors = Vec::new();
     if missing.is_empty() {

@@ -82,6 +82,21 @@ fn creation_errors_are_reported_per_topic() {
     });
 }
 
+/// Regression: the controller planned any number of topics, and sent no heartbeats meanwhile.
+#[test]
+fn requests_for_too_many_topics_are_rejected() {
+    with_topic(async |handle| {
+        for (count, partitions, accepted) in [(10_001, 1, 0), (10_000, 10_000, 1)] {
+            let topics = (0..count).map(|index| creatable(&format!("t{index}"), partitions, 1));
+            let request = create_request(topics.collect());
+            let request = CreateTopicsRequest { validate_only: true, ..request };
+            let response = create_topics::respond(&handle, request).await;
+            let rejected = response.topics.iter().filter(|topic| topic.error_code == 44);
+            assert_eq!(rejected.count(), count - accepted);
+        }
+    });
+}
+
 #[test]
 fn topics_are_deleted_once() {
     with_topic(async |handle| {
