@@ -17,11 +17,15 @@
 /// Fields are encoded in their order. Tagged ones (KIP-482) are written only when they
 /// differ from their default. A field that a version lacks is left out when written and has its
 /// default when read. Bounds of versions that lie outside the struct's own are never reached.
+///
+/// A field named `error_message` can quote a request, so it is cut to the longest string.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! declare_message {
     (@throttle throttle_time_ms, $($assignment:tt)*) => { $($assignment)* };
     (@throttle $($other_field:tt)*) => {};
+    (@encoded error_message, $value:expr) => { &$crate::codec::fit_string($value) };
+    (@encoded $other_field:ident, $value:expr) => { $value };
     ($(
         $(#[$doc:meta])*
         pub struct $name:ident, versions $versions:expr, flexible $flexible:tt {
@@ -78,14 +82,16 @@ macro_rules! declare_message {
                 flexible: bool,
             ) -> Result<(), $crate::codec::EncodeError> {
                 $(if ($range).contains(&version) {
-                    $crate::codec::Field::encode(&self.$field, writer, version, flexible)?;
+                    let value = $crate::codec::message!(@encoded $field, &self.$field);
+                    $crate::codec::Field::encode(value, writer, version, flexible)?;
                 })*
                 if flexible {
                     let mut count = 0;
                     let mut tagged = $crate::codec::Writer::new();
                     $($(if ($tagged_range).contains(&version) && self.$tagged != $tagged_default {
                         let mut content = $crate::codec::Writer::new();
-                        $crate::codec::Field::encode(&self.$tagged, &mut content, version, flexible)?;
+                        let value = $crate::codec::message!(@encoded $tagged, &self.$tagged);
+                        $crate::codec::Field::encode(value, &mut content, version, flexible)?;
                         tagged.unsigned_varint($tag);
                         tagged.unsigned_varint(content.len() as u32);
                         tagged.append(content);

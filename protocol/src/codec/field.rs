@@ -49,6 +49,13 @@ pub trait FieldValues {
     fn length(&mut self, name: FieldName) -> Option<usize>;
 }
 
+/// The start of a text that can be encoded as a string.
+#[doc(hidden)]
+#[must_use]
+pub fn fit_string(text: &Option<String>) -> Option<String> {
+    text.as_ref().map(|text| text[..text.floor_char_boundary(STRING_BYTES_MAX)].to_owned())
+}
+
 /// A type that can be null.
 pub(crate) trait Nullable: Field {
     fn decode_nullable(

@@ -19,7 +19,7 @@ mod record_set;
 mod writer;
 
 pub use error::{DecodeError, EncodeError};
-pub use field::{Field, FieldName, FieldValues, Float64};
+pub use field::{Field, FieldName, FieldValues, Float64, fit_string};
 pub use message::{Message, NEVER};
 pub use reader::Reader;
 pub use record_set::{FramePiece, RecordPiece, RecordSet, RecordSource};

@@ -50,7 +50,8 @@ fn group_protocols_and_features_are_rejected_by_name() {
     assert_eq!(response.error_code, ErrorCode::UnsupportedVersion.code());
 
     let update = FeatureUpdate {
-        feature: "nonsense".to_owned(),
+        // The error message quotes the name, and must still fit into a string.
+        feature: "x".repeat(32_767),
         max_version_level: 1,
         ..FeatureUpdate::default()
     };

@@ -5,7 +5,7 @@ use std::fmt::Display;
 /// The maximum length in bytes. Some errors contain text that a client sent, which can be long.
 const MESSAGE_BYTES_MAX: usize = 2_000;
 
-/// Returns the text of an error, limited so that it fits into every version of every response.
+/// Returns the text of an error, limited because a response can repeat it for each partition.
 pub(crate) fn message(error: &impl Display) -> Option<String> {
     let mut text = error.to_string();
     if text.len() > MESSAGE_BYTES_MAX {
