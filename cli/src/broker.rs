@@ -163,7 +163,10 @@ fn start_failed(error: StartError) -> CliError {
                 .to_owned()
         }
         StartError::Thread(_) => "raise the limits of processes and open files".to_owned(),
-        _ => "check the data directory without changing it: varve storage check DIR".to_owned(),
+        _ if error.is_storage_fault() => {
+            "check the data directory without changing it: varve storage check DIR".to_owned()
+        }
+        _ => return CliError::failed(error),
     };
     CliError::failed(error).help(help)
 }

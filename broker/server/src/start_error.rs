@@ -7,7 +7,7 @@ use varve_controller::ChangeError;
 use varve_net::listener;
 use varve_net::peers::TrustError;
 use varve_partition::shard::ShardError;
-use varve_storage::DataDirError;
+use varve_storage::{DataDirError, EntryLogError};
 
 use crate::metadata_log::{OpenError, ReconcileError};
 
@@ -56,6 +56,25 @@ pub enum StartError {
     /// The system cannot start another thread or runtime.
     #[error("failed to start a thread: {0}")]
     Thread(#[from] std::io::Error),
+}
+
+impl StartError {
+    /// Whether files in the data directory may be damaged or missing.
+    #[must_use]
+    pub fn is_storage_fault(&self) -> bool {
+        use OpenError::{Log, NotAlone, OtherBroker, OtherCluster};
+        use varve_storage::OpenError::{DirectoryFailed, Io};
+        match self {
+            Self::Metadata(
+                OtherBroker { .. }
+                | OtherCluster { .. }
+                | NotAlone { .. }
+                | Log(EntryLogError::Version { .. }),
+            ) => false,
+            Self::Metadata(_) | Self::Reconcile(_) => true,
+            _ => matches!(self, Self::Shards(ShardError::Open(Io { .. } | DirectoryFailed(_)))),
+        }
+    }
 }
 
 /// Why a broker could not join its cluster.

@@ -114,6 +114,7 @@ fn unknown_brokers_are_rejected_by_name() {
     // The id of a running broker.
     let message = cluster.begin_join(3, "double", &[]).wait_rejected();
     assert!(message.contains("two processes have the same node.id 3"), "{message}");
+    assert!(!message.contains("storage check"), "{message}");
 
     // A copy of a data directory: first with the same id while the original is running, and then
     // with another id.
