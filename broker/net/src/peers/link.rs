@@ -289,7 +289,9 @@ impl Link {
         if !is_config_error {
             return;
         }
-        if rejections.is_multiple_of(REJECTIONS_LOGGED_EVERY) {
+        // A peer that starts or exits can miss one QUIC handshake. That is no fault of the network.
+        let first_logged = u32::from(rejection.is_none());
+        if *rejections % REJECTIONS_LOGGED_EVERY == first_logged {
             for Failure { address, error, .. } in failures {
                 tracing::error!(broker = %self.peer, address, error, "failed to connect to broker");
             }
