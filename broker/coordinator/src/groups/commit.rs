@@ -9,6 +9,11 @@ use super::offsets::{Committed, Positions};
 use super::step::Step;
 use super::subscription;
 
+/// The size of one commit. It becomes one batch, in which each record repeats the group ID.
+const COMMIT_BYTES_MAX: usize = 8 << 20;
+/// The size of an offset's record without its texts, rounded up.
+const OFFSET_BYTES: usize = 64;
+
 /// An OffsetCommit request. The caller has already rejected unknown topics and texts that are too
 /// long.
 #[derive(Clone, Debug)]
@@ -54,6 +59,13 @@ pub struct CommitOffset {
 }
 
 impl Commit {
+    /// Rejects a commit that is too large, before its records are built.
+    pub(super) fn validate_size(&self) -> Result<(), ErrorCode> {
+        let texts = self.offsets.iter().map(|offset| offset.topic.len() + offset.metadata.len());
+        let size: usize = texts.map(|texts| OFFSET_BYTES + self.group_id.len() + texts).sum();
+        if size > COMMIT_BYTES_MAX { Err(ErrorCode::InvalidCommitOffsetSize) } else { Ok(()) }
+    }
+
     /// Whether the request names a member or a generation.
     fn has_member(&self) -> bool {
         self.generation >= 0 || !self.member_id.is_empty() || self.instance_id.is_some()

@@ -52,6 +52,7 @@ impl Coordinator {
         if commit.group_id.len() > TEXT_BYTES_MAX {
             return Err(ErrorCode::InvalidGroupId);
         }
+        commit.validate_size()?;
         match self.groups.get_mut(commit.group_id.as_str()) {
             Some(group) => {
                 group.validate_commit(commit)?;

@@ -55,6 +55,7 @@ impl Coordinator {
         if commit.group_id.is_empty() || commit.group_id.len() > TEXT_BYTES_MAX {
             return Err(ErrorCode::InvalidGroupId);
         }
+        commit.validate_size()?;
         match self.groups.get(commit.group_id.as_str()) {
             Some(group) => group.validate_transactional_commit(commit)?,
             None if commit.generation >= 0 => return Err(ErrorCode::IllegalGeneration),

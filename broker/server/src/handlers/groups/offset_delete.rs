@@ -69,6 +69,9 @@ async fn delete(
         let partitions = partitions.collect();
         results.push(OffsetDeleteResponseTopic { name: topic.name, partitions });
     }
+    // Otherwise each repetition of a partition would become a record.
+    to_delete.sort_unstable();
+    to_delete.dedup();
     broker.groups.delete_offsets(group_id, to_delete).await?;
     Ok(results)
 }
