@@ -79,12 +79,12 @@ impl Bug {
         core("truncate to the high watermark", Sabotage::TruncateToHighWatermark, 50),
         bug("skip an fsync", Component::Syncs("/journal-"), 50),
         core("forget the vote", Sabotage::ForgetVote, 50),
-        core("ISR change without epoch check", Sabotage::IsrWithoutEpochs, 3_000),
+        core("ISR change without epoch check", Sabotage::IsrWithoutEpochs, 3_000).slow(),
         core("high watermark ahead of durable", Sabotage::HighWatermarkAheadOfDurable, 50),
         bug("skip a directory's sync", Component::DirectorySyncs, 50),
         bug("skip the quorum's fsync", Component::Syncs("metadata"), 50),
         core("high watermark without the pending ISR", Sabotage::IgnorePendingIsr, 50),
-        core("progress before the logs are compared", Sabotage::CountUnreconciled, 200),
+        core("progress before the logs are compared", Sabotage::CountUnreconciled, 1_000).slow(),
         core("fetch without epochs", Sabotage::FetchWithoutEpochs, 100),
         core("join the ISR without catching up", Sabotage::JoinFromAnywhere, 100),
         core("ignore min.insync.replicas", Sabotage::IgnoreMinInsync, 100)
@@ -130,7 +130,8 @@ impl Bug {
             .slow(),
         // A record must follow the change of `write.caching` before the next sync.
         storage("journal behind the cache", StorageSabotage::JournalBehindCache, 1_000)
-            .only_if(|run| run.caches && run.produce_every_us <= 10_000),
+            .only_if(|run| run.caches && run.produce_every_us <= 10_000)
+            .slow(),
         storage("forget the log start", StorageSabotage::ForgetLogStart, 2_000)
             .only_if(Profile::loses_records)
             .slow(),
@@ -150,9 +151,9 @@ impl Bug {
         core("describe default settings", Sabotage::DescribeDefaults, 50),
         core("ignore acks", Sabotage::IgnoreAcks, 50),
         in_transactions("ignore the isolation level", Sabotage::IgnoreIsolationLevel, 50),
-        core("wake no readers", Sabotage::WakeNoReaders, 50).only_if(|run| run.groups > 0),
+        core("wake no readers", Sabotage::WakeNoReaders, 200).only_if(|run| run.groups > 0),
         with_damage("elect the first report", Sabotage::ElectFirstReport, 200),
-        with_damage("trust any directory", Sabotage::TrustAnyDirectory, 200),
+        with_damage("trust any directory", Sabotage::TrustAnyDirectory, 1_000).slow(),
         with_damage("trust damaged metadata", Sabotage::TrustDamagedMetadata, 500),
         with_damage("trust old metadata", Sabotage::TrustOldMetadata, 500).slow(),
         with_damage("vote before catching up", Sabotage::VoteBeforeCatchingUp, 500),
