@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use varve_harness::batches::idempotent_batch;
+use varve_harness::batches::{batch_of, idempotent_batch};
 use varve_harness::clock::{now, sleep, wait_for, wall_ms};
 use varve_harness::cluster::{Cluster, PATIENCE};
 use varve_harness::connection::{
@@ -211,9 +211,9 @@ fn an_isolated_coordinator_returns_no_fatal_error() {
 }
 
 /// Regression: a replaced leader reported a gap in the sequences, which stops a producer, although
-/// its successor had all batches.
+/// its successor had all batches. It also acknowledged records with `acks=1` without end.
 #[test]
-fn an_isolated_leader_reports_no_gap_in_sequences() {
+fn an_isolated_leader_reports_no_gap_in_sequences_and_acknowledges_nothing() {
     let mut cluster = Cluster::temporary(3, &[]);
     create(&cluster, TOPIC, 3, &[]);
     let lonely = cluster.leader(TOPIC, 0);
@@ -226,6 +226,10 @@ fn an_isolated_leader_reports_no_gap_in_sequences() {
     wait_for("the gap", PATIENCE, || (!is_redirected()).then_some(()));
     (1..=3).filter(|id| *id != lonely).for_each(|id| cluster.broker(id).pause());
     wait_for("the end of the lease", PATIENCE, || is_redirected().then_some(()));
+    let request = produce_request(TOPIC, 0, batch_of("lost"));
+    let request = ProduceRequest { acks: 1, timeout_ms: 200, ..request };
+    let response = only_partition(connection.call(PRODUCE_VERSION, &request).unwrap());
+    assert_eq!(response.unwrap().error_code, ErrorCode::RequestTimedOut.code());
 }
 
 /// Regression: the response waited behind an earlier request. By then the replaced leader had a

@@ -154,6 +154,8 @@ pub(crate) fn start(
     let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
     let acks = match acks.unwrap_or(Acks::All) {
         Acks::All if sabotage::is_on(Sabotage::IgnoreAcks) => Acks::Leader,
+        // A replaced leader would acknowledge records without end, and all of them would be lost.
+        Acks::Leader if !broker.is_up_to_date() => Acks::All,
         acks => acks,
     };
     let batches = batches.start(transactional_id, acks, timeout);
