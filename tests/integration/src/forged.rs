@@ -92,8 +92,13 @@ impl Scene {
         let mut connection = cluster.process(leader).connect();
         let request =
             ProduceRequest { acks: 1, ..produce_request(TOPIC, 0, batch_of("not acknowledged")) };
-        let response = connection.call(PRODUCE_VERSION, &request).unwrap();
-        assert_eq!(response.responses[0].partition_responses[0].error_code, 0);
+        // If the dead broker was the controller, the leader rejects the record until it has a lease.
+        let code = wait_for("a lease", PATIENCE, || {
+            let response = connection.call(PRODUCE_VERSION, &request).unwrap();
+            let code = response.responses[0].partition_responses[0].error_code;
+            (code != ErrorCode::NotEnoughReplicas.code()).then_some(code)
+        });
+        assert_eq!(code, 0);
         let topic_id = TopicId::parse(&connection.topic_id(TOPIC).unwrap()).unwrap();
         let scene = Scene { cluster, leader, dead, state, topic_id, log_end: 1 };
         scene.assert_unchanged();
@@ -402,7 +407,9 @@ fn rejected_hellos(scene: &Scene, address: SocketAddr) {
         let words = response.error_message.unwrap_or_default();
         assert_eq!(ErrorCode::from_code(response.error_code), code, "{words}");
         assert!(words.contains(&sentence), "{words}");
-        assert!(!scene.lines(scene.leader, &sentence).is_empty(), "{sentence}");
+        // Every quick restart finds its previous process connected, so the broker does not log that.
+        let is_logged = !scene.lines(scene.leader, &sentence).is_empty();
+        assert_eq!(is_logged, code != ErrorCode::BrokerNotAvailable, "{sentence}");
         // The broker does not accept a second hello.
         connection.send(0, &nobody).unwrap();
         assert!(connection.receive_frame().is_err(), "{sentence}");
