@@ -2,7 +2,7 @@
 //! `storage/tests/storage/fixture`.
 #![no_main]
 
-#[path = "../../../storage/tests/storage/fixture/mod.rs"]
+#[path = "../../../../storage/tests/storage/fixture/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the tests use more of it")]
 mod fixture;
 
