@@ -270,8 +270,7 @@ impl<D: Disk> LogShard<D> {
         Ok(self.logs.get_mut(&tp).expect("it was just added"))
     }
 
-    /// Deletes a log. The deletion is durable on return. The files are removed later, when no
-    /// reader uses them.
+    /// Deletes a log. The deletion is durable on return. Maintenance removes the files.
     ///
     /// # Errors
     /// [`LogSetError::Unknown`]. [`LogSetError::DiskFull`] if even the reserve is used up: the log

@@ -1,4 +1,4 @@
-//! Files that are removed once no reader uses them.
+//! The removal of deleted logs and of discarded segments.
 
 use std::sync::Arc;
 
@@ -6,20 +6,20 @@ use super::job::Work;
 use crate::disk::{Disk, with_reserve};
 use crate::format::layout::{DELETED_SUFFIX, PARTITIONS_DIR};
 use crate::log::{Discarded, Log};
-use crate::segment::Segment;
 
 /// Deleted logs wait for the next turn once a turn removes this many paths. Freeing a file can take
 /// milliseconds.
 const REMOVALS_MAX: usize = 256;
 
-/// A deleted log. Its files are removed once no reader uses them, and its directory after the next
-/// checkpoint.
+/// A deleted log. Its files are removed at once, and its directory after the next checkpoint.
+///
+/// Readers do not delay this, because they can be kept for any time. The segments are retired, so
+/// nobody opens their files again.
 #[derive(Debug)]
-struct DeletedLog<D: Disk> {
+struct DeletedLog {
     path: String,
     /// The former name of its directory, if a full disk prevented the rename.
     former_path: Option<String>,
-    segments: Vec<Arc<Segment<D>>>,
     /// Its files were removed.
     is_emptied: bool,
     /// The checkpoint that must be durable before the directory is removed. Until then the journal
@@ -28,8 +28,8 @@ struct DeletedLog<D: Disk> {
     after_checkpoint: u64,
 }
 
-impl<D: Disk> DeletedLog<D> {
-    fn rename(&mut self, disk: &D) -> std::io::Result<()> {
+impl DeletedLog {
+    fn rename(&mut self, disk: &impl Disk) -> std::io::Result<()> {
         if let Some(former_path) = &self.former_path {
             with_reserve(disk, || disk.rename(former_path, &self.path))?;
             self.former_path = None;
@@ -41,7 +41,7 @@ impl<D: Disk> DeletedLog<D> {
 /// What a shard has to remove.
 #[derive(Debug)]
 pub(super) struct Removals<D: Disk> {
-    logs: Vec<DeletedLog<D>>,
+    logs: Vec<DeletedLog>,
     segments: Vec<Discarded<D>>,
     /// Files that jobs created for logs that were deleted in the meantime.
     files: Vec<String>,
@@ -64,7 +64,6 @@ impl<D: Disk> Removals<D> {
         let mut deleted = DeletedLog {
             path: format!("{dir}{DELETED_SUFFIX}-{generation}"),
             former_path: Some(dir.to_owned()),
-            segments: log.segments().to_vec(),
             is_emptied: false,
             after_checkpoint,
         };
@@ -79,7 +78,6 @@ impl<D: Disk> Removals<D> {
         self.logs.extend(paths.into_iter().map(|path| DeletedLog {
             path,
             former_path: None,
-            segments: Vec::new(),
             is_emptied: false,
             after_checkpoint,
         }));
@@ -98,25 +96,23 @@ impl<D: Disk> Removals<D> {
         self.logs.iter().any(|deleted| deleted.former_path.as_deref() == Some(dir))
     }
 
-    /// Removes what no reader uses any more. A deleted log's directory waits for a checkpoint, but
-    /// its files do not: a full disk may have no space for the checkpoint before they are removed.
+    /// Removes the segments that no reader uses, and deleted logs. A directory waits for a checkpoint,
+    /// but its files do not: a full disk may have no space for the checkpoint before they are removed.
     pub(super) fn take_unused(&mut self, disk: &D, checkpoints_done: u64) -> Option<Work<D>> {
         for deleted in self.logs.iter_mut().filter(|deleted| deleted.former_path.is_some()) {
             // If there is no space yet, the next turn tries again. A failed sync closes the latch.
             let _ = deleted.rename(disk).and_then(|()| disk.sync_dir(PARTITIONS_DIR));
         }
         let (mut paths, mut emptied) = (std::mem::take(&mut self.files), Vec::new());
-        let is_free = |segment: &Arc<Segment<D>>| Arc::strong_count(segment) == 1;
         self.segments.retain(|discarded| {
-            let is_free = is_free(&discarded.segment);
+            let is_free = Arc::strong_count(&discarded.segment) == 1;
             if is_free {
                 paths.push(discarded.path.clone());
             }
             !is_free
         });
         self.logs.retain_mut(|deleted| {
-            let may_go = deleted.former_path.is_none() && deleted.segments.iter().all(is_free);
-            if !may_go || paths.len() + emptied.len() >= REMOVALS_MAX {
+            if deleted.former_path.is_some() || paths.len() + emptied.len() >= REMOVALS_MAX {
                 return true;
             }
             if deleted.after_checkpoint <= checkpoints_done {
@@ -124,8 +120,6 @@ impl<D: Disk> Removals<D> {
                 return false;
             }
             if !std::mem::replace(&mut deleted.is_emptied, true) {
-                // Closes the files: until then they keep their space.
-                deleted.segments.clear();
                 emptied.push(deleted.path.clone());
             }
             true

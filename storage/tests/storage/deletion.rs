@@ -111,3 +111,14 @@ fn jobs_for_a_deleted_log_do_not_reach_the_next_one() {
         fixture.check_duplicates("after a power cut");
     }
 }
+
+/// Regression: a reader that outlived its log kept all files of a deleted topic on the disk.
+#[test]
+fn a_reader_does_not_keep_the_files_of_a_deleted_log() {
+    let mut fixture = Fixture::filled();
+    let reader = fixture.reader(0);
+    fixture.delete(0).unwrap();
+    (0..3).for_each(|_| fixture.maintain(60_000).unwrap());
+    assert_eq!(fixture.disk.list("p").unwrap().len(), 0);
+    assert!(reader.read(reader.log_start(), 1 << 20, reader.log_end(), true).is_err());
+}
