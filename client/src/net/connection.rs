@@ -9,7 +9,7 @@ mod frames;
 mod shared;
 
 use super::address::Address;
-use super::transport::{Reading, Writing};
+use super::transport::Halves;
 use super::versions::{BrokerVersions, highest_version};
 use crate::clock::{self, Instant};
 use crate::config::ClientConfig;
@@ -63,17 +63,17 @@ pub(crate) struct PendingWrite {
 }
 
 impl Connection {
-    /// A connection over these streams. The versions are not negotiated yet: see [`Self::open`].
+    /// A connection over this stream. The versions are not negotiated yet: see [`Self::open`].
     pub(super) fn new(
-        (reading, writing): (Reading, Writing),
+        halves: Halves,
         address: &Address,
         broker: Option<i32>,
         config: &ClientConfig,
     ) -> Self {
         let shared = Arc::new(SharedConnection::new(address.clone()));
         let (outgoing, queue) = mpsc::unbounded_channel();
-        spawn(write_frames(writing, queue, Arc::clone(&shared)));
-        spawn(read_frames(reading, Arc::clone(&shared), config.response_bytes_max));
+        spawn(write_frames(halves.writing, queue, Arc::clone(&shared)));
+        spawn(read_frames(halves.reading, Arc::clone(&shared), config.response_bytes_max));
         Connection {
             shared,
             outgoing,

@@ -3,7 +3,7 @@
 use super::address::Address;
 use super::dial::{Dial, Stream};
 use super::socket_addresses::resolve;
-use super::transport::{Reading, Writing};
+use super::transport::{Halves, Writing};
 use crate::config::{ClientConfig, ConfigError, Transport};
 use crate::error::ConnectError;
 use std::fmt;
@@ -91,14 +91,14 @@ impl Connector {
         &self,
         address: &Address,
         endpoint: Endpoint,
-    ) -> Result<(Reading, Writing), ConnectError> {
+    ) -> Result<Halves, ConnectError> {
         match &self.transport_connector {
             TransportConnector::Tcp => {
                 if let Some(dial) = &self.dial {
                     return Ok(split(dialed(&**dial, address).await?));
                 }
                 let (reading, writing) = connect(address, endpoint).await?.into_split();
-                Ok((Box::new(reading), Writing::Tcp(writing)))
+                Ok(Halves { reading: Box::new(reading), writing: Writing::Tcp(writing) })
             }
             #[cfg(feature = "tls")]
             TransportConnector::Tls(connector) => {
@@ -126,9 +126,9 @@ impl fmt::Debug for Connector {
     }
 }
 
-fn split(stream: impl Stream + 'static) -> (Reading, Writing) {
+fn split(stream: impl Stream + 'static) -> Halves {
     let (reading, writing) = tokio::io::split(stream);
-    (Box::new(reading), Writing::Stream(Box::new(writing)))
+    Halves { reading: Box::new(reading), writing: Writing::Stream(Box::new(writing)) }
 }
 
 /// Converts an error of the TLS handshake. Errors of TLS itself have the kind `InvalidData`. Others

@@ -49,8 +49,8 @@ async fn open_endpoint(
     broker: Option<i32>,
     config: &ClientConfig,
 ) -> Result<Arc<Connection>, ConnectError> {
-    let streams = connector.open(address, endpoint).await?;
-    let mut connection = Connection::new(streams, address, broker, config);
+    let halves = connector.open(address, endpoint).await?;
+    let mut connection = Connection::new(halves, address, broker, config);
     let versions = negotiate(&connection).await?;
     connection.set_versions(versions);
     Ok(Arc::new(connection))

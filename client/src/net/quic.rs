@@ -13,7 +13,7 @@ use super::address::Address;
 use super::race::{ATTEMPT_DELAY, race};
 use super::socket_addresses::{combine_errors, resolve};
 use super::tls;
-use super::transport::{Reading, Writing};
+use super::transport::{Halves, Writing};
 use crate::config::{ConfigError, TlsConfig};
 use crate::error::ConnectError;
 use crate::spawn::spawn;
@@ -66,7 +66,7 @@ impl QuicLinks {
     }
 
     /// Opens a stream to a broker, over the open connection or a new one.
-    pub(super) async fn open(&self, address: &Address) -> Result<(Reading, Writing), ConnectError> {
+    pub(super) async fn open(&self, address: &Address) -> Result<Halves, ConnectError> {
         let slot = Arc::clone(self.links.lock().entry(address.clone()).or_default());
         let mut slot = slot.lock().await;
         let open = slot.upgrade().filter(|link| link.connection.close_reason().is_none());
@@ -81,7 +81,8 @@ impl QuicLinks {
         drop(slot);
         let (sending, receiving) =
             link.connection.open_bi().await.map_err(|error| connect_error(address, error))?;
-        Ok((Box::new(receiving), Writing::Quic(Sending { stream: sending, _link: link })))
+        let writing = Writing::Quic(Sending { stream: sending, _link: link });
+        Ok(Halves { reading: Box::new(receiving), writing })
     }
 
     async fn connect(&self, address: &Address) -> Result<Link, ConnectError> {

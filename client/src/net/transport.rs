@@ -15,6 +15,12 @@ pub(super) const WRITE_SLICES_MAX: usize = 64;
 /// broker does not read.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// A byte stream to a broker, split so that two tasks can use it.
+pub(super) struct Halves {
+    pub(super) reading: Reading,
+    pub(super) writing: Writing,
+}
+
 /// The receiving half.
 pub(super) type Reading = Box<dyn AsyncRead + Send + Unpin>;
 

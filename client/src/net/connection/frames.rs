@@ -232,18 +232,22 @@ mod tests {
     use crate::clock;
     use crate::config::ClientConfig;
     use crate::net::address::Address;
+    use crate::net::transport::Halves;
     use std::io::Read;
     use std::time::Duration;
     use tokio::net::{TcpListener, TcpStream};
     use varve_protocol::messages::ApiVersionsRequest;
 
+    fn connection(reading: Reading, writing: Writing) -> Connection {
+        let address = Address { host: "broker".to_owned(), port: 9092 };
+        Connection::new(Halves { reading, writing }, &address, None, &ClientConfig::default())
+    }
+
     /// A connection to a broker that accepts requests and does not respond.
     fn silent() -> (Connection, tokio::io::DuplexStream) {
         let (near, far) = tokio::io::duplex(1 << 10);
         let (reading, writing) = tokio::io::split(near);
-        let streams = (Box::new(reading) as Reading, Writing::Stream(Box::new(writing)));
-        let address = Address { host: "broker".to_owned(), port: 9092 };
-        (Connection::new(streams, &address, None, &ClientConfig::default()), far)
+        (connection(Box::new(reading), Writing::Stream(Box::new(writing))), far)
     }
 
     /// A connection over TCP, and the broker's end of it.
@@ -251,10 +255,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (reading, writing) = near.into_split();
-        let streams = (Box::new(reading) as Reading, Writing::Tcp(writing));
-        let address = Address { host: "broker".to_owned(), port: 9092 };
-        let connection = Connection::new(streams, &address, None, &ClientConfig::default());
-        (connection, listener.accept().await.unwrap().0)
+        (connection(Box::new(reading), Writing::Tcp(writing)), listener.accept().await.unwrap().0)
     }
 
     #[tokio::test]
