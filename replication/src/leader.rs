@@ -186,12 +186,6 @@ impl LeaderReplica {
         &self.isr
     }
 
-    /// When records count as durable.
-    #[must_use]
-    pub fn durability(&self) -> Durability {
-        self.options.durability
-    }
-
     #[must_use]
     pub fn progress(&self, follower: BrokerId) -> Option<&Progress> {
         self.followers.get(&follower)

@@ -206,11 +206,6 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// The number of records so far.
-    pub const fn record_count(&self) -> i32 {
-        self.header.record_count
-    }
-
     /// Whether the batch has no records.
     pub const fn is_empty(&self) -> bool {
         self.header.record_count == 0
