@@ -1,9 +1,5 @@
 //! Transactions: what consumers of committed records receive, also after timeouts and crashes.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
-mod common;
-
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -13,7 +9,7 @@ use varve_client::{
 };
 use varve_test::{BrokerId, LostMessage, TestCluster};
 
-use common::{reader, seeds, send};
+use crate::{for_each_seed, reader, seeds, send};
 
 /// When no record has arrived for this time, there are no more.
 const QUIET: Duration = Duration::from_secs(10);
@@ -348,13 +344,6 @@ async fn process_through_outage(cluster: &TestCluster, outage: Outage) -> usize 
     tokio::time::timeout(Duration::from_secs(600), both).await.unwrap().unwrap();
     assert_eq!(receive_all(committed_reader(&client, "bills").await).await, ["0", "1"]);
     processed.get()
-}
-
-fn for_each_seed(test: impl AsyncFn(TestCluster)) {
-    for seed in seeds() {
-        println!("seed {seed}");
-        varve_test::run(async { test(TestCluster::start(seed).await).await });
-    }
 }
 
 async fn transactional_producer(client: &Client) -> Producer {

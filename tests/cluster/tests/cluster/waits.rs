@@ -2,10 +2,6 @@
 //!
 //! Each seed runs once with each kind of fault, so a third of all runs have a silent broker.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
-mod common;
-
 use std::cell::Cell;
 use std::error::Error;
 use std::time::Duration;
@@ -16,7 +12,7 @@ use varve_client::{
 use varve_test::TestCluster;
 use varve_test::simulation::Random;
 
-use common::{reader, seeds, send};
+use crate::{reader, seeds, send};
 
 /// A row of the table in `docs/client.md`, in seconds.
 #[derive(Clone, Copy)]

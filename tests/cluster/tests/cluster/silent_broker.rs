@@ -1,9 +1,5 @@
 //! Time limits of calls while a broker does not respond, or while the client has lost its network.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
-mod common;
-
 use std::time::Duration;
 
 use varve_client::{
@@ -12,7 +8,7 @@ use varve_client::{
 };
 use varve_test::{BrokerId, TestCluster};
 
-use common::{reader, seeds, send};
+use crate::{reader, seeds, send};
 
 /// After that a call counts as one that never returns.
 const PATIENCE: Duration = Duration::from_secs(600);

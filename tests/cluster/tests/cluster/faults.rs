@@ -1,9 +1,5 @@
 //! Clients of a simulated cluster during crashes, power failures and network partitions.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
-mod common;
-
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -12,7 +8,7 @@ use varve_client::{
 };
 use varve_test::{BrokerId, TestCluster};
 
-use common::{reader, seeds, send};
+use crate::{reader, seeds, send};
 
 #[tokio::test(start_paused = true)]
 async fn a_consumer_survives_a_crash() {

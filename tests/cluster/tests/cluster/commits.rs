@@ -1,10 +1,6 @@
 //! Records that a group has committed are not delivered again: when members join and leave, and
 //! after a long time without records.
 
-#![expect(clippy::unwrap_used, reason = "tests")]
-
-mod common;
-
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -16,7 +12,7 @@ use varve_client::{
 };
 use varve_test::TestCluster;
 
-use common::{reader, seeds, send};
+use crate::{reader, seeds, send};
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(5);
 const RECORDS: i32 = 350;

@@ -1,0 +1,38 @@
+//! Tests of the client crate against a simulated cluster. Their clients use the topic `orders`.
+
+#![expect(clippy::unwrap_used, reason = "tests")]
+
+mod commits;
+mod faults;
+mod silent_broker;
+mod transactions;
+mod waits;
+
+use std::ops::Range;
+
+use varve_client::{Client, CommitPolicy, Consumer, OffsetReset, Producer, ProducerRecord};
+use varve_test::TestCluster;
+
+/// A few seeds, or as many as `VARVE_TEST_SEEDS` says.
+fn seeds() -> Range<u64> {
+    let count = std::env::var("VARVE_TEST_SEEDS").ok();
+    1..1 + count.map_or(2, |count| count.parse::<u64>().unwrap())
+}
+
+fn for_each_seed(test: impl AsyncFn(TestCluster)) {
+    for seed in seeds() {
+        println!("seed {seed}");
+        varve_test::run(async { test(TestCluster::start(seed).await).await });
+    }
+}
+
+async fn reader(client: &Client, group: &str, commit: CommitPolicy) -> Consumer {
+    let consumer = client.consumer(group).subscribe(["orders"]).commit(commit);
+    consumer.auto_offset_reset(OffsetReset::Earliest).build().await.unwrap()
+}
+
+async fn send(producer: &Producer, numbers: Range<i32>) {
+    for number in numbers {
+        producer.send(ProducerRecord::new("orders", number.to_string())).await.unwrap();
+    }
+}
