@@ -12,7 +12,7 @@ use varve_client::{
 };
 use varve_test::TestCluster;
 
-use crate::{reader, seeds, send};
+use crate::{for_each_seed, reader, seeds, send};
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(5);
 const RECORDS: i32 = 350;
@@ -20,28 +20,23 @@ const PARTITIONS: i32 = 6;
 
 #[test]
 fn closing_commits_polled_records() {
-    for seed in seeds() {
-        varve_test::run(close_after_two_batches(seed));
-    }
-}
-
-async fn close_after_two_batches(seed: u64) {
-    let cluster = TestCluster::start(seed).await;
-    let client = cluster.client().await;
-    let producer = client.producer().build().await.unwrap();
-    send(&producer, 0..100).await;
-    let policy = CommitPolicy::Polled { every: COMMIT_INTERVAL };
-    let mut first = reader(&client, "billing", policy).await;
-    let mut count = 0;
-    while count < 100 {
-        let batch = first.recv_batch(50, Duration::from_secs(10)).await.unwrap().unwrap();
-        assert!(!batch.is_empty(), "no more than {count} records");
-        count += batch.len();
-    }
-    first.close().await.unwrap();
-    let mut second = reader(&client, "billing", policy).await;
-    let more = tokio::time::timeout(Duration::from_secs(10), second.recv()).await;
-    assert!(more.is_err(), "{more:?}");
+    for_each_seed(async |cluster| {
+        let client = cluster.client().await;
+        let producer = client.producer().build().await.unwrap();
+        send(&producer, 0..100).await;
+        let policy = CommitPolicy::Polled { every: COMMIT_INTERVAL };
+        let mut first = reader(&client, "billing", policy).await;
+        let mut count = 0;
+        while count < 100 {
+            let batch = first.recv_batch(50, Duration::from_secs(10)).await.unwrap().unwrap();
+            assert!(!batch.is_empty(), "no more than {count} records");
+            count += batch.len();
+        }
+        first.close().await.unwrap();
+        let mut second = reader(&client, "billing", policy).await;
+        let more = tokio::time::timeout(Duration::from_secs(10), second.recv()).await;
+        assert!(more.is_err(), "{more:?}");
+    });
 }
 
 /// Regression: commits left out offsets that had not changed, so the offsets of a running consumer

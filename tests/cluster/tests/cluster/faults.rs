@@ -8,7 +8,7 @@ use varve_client::{
 };
 use varve_test::{BrokerId, TestCluster};
 
-use crate::{reader, seeds, send};
+use crate::{for_each_seed, reader, seeds, send};
 
 #[tokio::test(start_paused = true)]
 async fn a_consumer_survives_a_crash() {
@@ -24,103 +24,89 @@ async fn a_consumer_survives_a_crash() {
 
 #[test]
 fn a_group_resumes_where_it_committed() {
-    for seed in seeds() {
-        varve_test::run(commit_and_resume(seed));
-    }
-}
-
-async fn commit_and_resume(seed: u64) {
-    let cluster = TestCluster::start(seed).await;
-    let client = cluster.client().await;
-    let producer = client.producer().build().await.unwrap();
-    send(&producer, 0..10).await;
-    let mut first = reader(&client, "billing", CommitPolicy::Manual).await;
-    for record in 0..10 {
-        let received = first.recv().await.unwrap().unwrap();
-        if record < 6 {
-            first.mark(&received);
+    for_each_seed(async |cluster| {
+        let client = cluster.client().await;
+        let producer = client.producer().build().await.unwrap();
+        send(&producer, 0..10).await;
+        let mut first = reader(&client, "billing", CommitPolicy::Manual).await;
+        for record in 0..10 {
+            let received = first.recv().await.unwrap().unwrap();
+            if record < 6 {
+                first.mark(&received);
+            }
         }
-    }
-    first.commit().await.unwrap();
-    drop(first);
+        first.commit().await.unwrap();
+        drop(first);
 
-    // The group's coordinator fails first, and then the leader of the partition.
-    let coordinator = cluster.coordinator_of("billing").unwrap();
-    cluster.crash(coordinator);
-    let mut second = reader(&client, "billing", CommitPolicy::Manual).await;
-    assert_eq!(receive(&mut second, 4).await, ["6", "7", "8", "9"]);
-    assert_ne!(cluster.coordinator_of("billing"), Some(coordinator));
-    second.close().await.unwrap();
-    cluster.restart(coordinator);
-    cluster.settled().await.unwrap();
-    cluster.power_cut(cluster.leader_of("orders", 0).unwrap());
-    let mut third = reader(&client, "billing", CommitPolicy::Manual).await;
-    assert_eq!(receive(&mut third, 4).await, ["6", "7", "8", "9"]);
+        // The group's coordinator fails first, and then the leader of the partition.
+        let coordinator = cluster.coordinator_of("billing").unwrap();
+        cluster.crash(coordinator);
+        let mut second = reader(&client, "billing", CommitPolicy::Manual).await;
+        assert_eq!(receive(&mut second, 4).await, ["6", "7", "8", "9"]);
+        assert_ne!(cluster.coordinator_of("billing"), Some(coordinator));
+        second.close().await.unwrap();
+        cluster.restart(coordinator);
+        cluster.settled().await.unwrap();
+        cluster.power_cut(cluster.leader_of("orders", 0).unwrap());
+        let mut third = reader(&client, "billing", CommitPolicy::Manual).await;
+        assert_eq!(receive(&mut third, 4).await, ["6", "7", "8", "9"]);
+    });
 }
 
 #[test]
 fn network_partitions_lose_and_duplicate_nothing() {
-    for seed in seeds() {
-        varve_test::run(produce_through_partitions(seed));
-    }
-}
-
-async fn produce_through_partitions(seed: u64) {
-    let cluster = TestCluster::start(seed).await;
-    let client = cluster.client().await;
-    let topic = NewTopic::new("orders").replication_factor(3).config("min.insync.replicas", "2");
-    client.admin().create_topic(topic).await.unwrap();
-    let producer = client.producer().linger(Duration::from_millis(2)).build().await.unwrap();
-    let mut deliveries = Vec::new();
-    for number in 0..400 {
-        let record = ProducerRecord::new("orders", number.to_string());
-        deliveries.push(producer.enqueue(record).await.unwrap());
-        tokio::time::sleep(Duration::from_millis(10)).await;
-        let leader = cluster.leader_of("orders", 0).unwrap();
-        match number {
-            100 | 200 => {
-                let others: Vec<_> =
-                    cluster.brokers().into_iter().filter(|id| *id != leader).collect();
-                cluster.partition(&[leader], &others);
+    for_each_seed(async |cluster| {
+        let client = cluster.client().await;
+        let topic =
+            NewTopic::new("orders").replication_factor(3).config("min.insync.replicas", "2");
+        client.admin().create_topic(topic).await.unwrap();
+        let producer = client.producer().linger(Duration::from_millis(2)).build().await.unwrap();
+        let mut deliveries = Vec::new();
+        for number in 0..400 {
+            let record = ProducerRecord::new("orders", number.to_string());
+            deliveries.push(producer.enqueue(record).await.unwrap());
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            let leader = cluster.leader_of("orders", 0).unwrap();
+            match number {
+                100 | 200 => {
+                    let others: Vec<_> =
+                        cluster.brokers().into_iter().filter(|id| *id != leader).collect();
+                    cluster.partition(&[leader], &others);
+                }
+                150 | 250 | 350 => cluster.heal(),
+                300 => cluster.isolate(leader),
+                _ => {}
             }
-            150 | 250 | 350 => cluster.heal(),
-            300 => cluster.isolate(leader),
-            _ => {}
         }
-    }
-    for delivery in deliveries {
-        delivery.await.unwrap();
-    }
-    let mut consumer = reader(&client, "billing", CommitPolicy::Manual).await;
-    let expected: Vec<_> = (0..400).map(|number| number.to_string()).collect();
-    assert_eq!(receive(&mut consumer, 400).await, expected);
-    let more = tokio::time::timeout(Duration::from_secs(10), consumer.recv()).await;
-    assert!(more.is_err(), "{more:?}");
+        for delivery in deliveries {
+            delivery.await.unwrap();
+        }
+        let mut consumer = reader(&client, "billing", CommitPolicy::Manual).await;
+        let expected: Vec<_> = (0..400).map(|number| number.to_string()).collect();
+        assert_eq!(receive(&mut consumer, 400).await, expected);
+        let more = tokio::time::timeout(Duration::from_secs(10), consumer.recv()).await;
+        assert!(more.is_err(), "{more:?}");
+    });
 }
 
 #[test]
 fn acknowledged_records_survive_a_power_cut_of_all_brokers() {
-    for seed in seeds() {
-        varve_test::run(produce_through_power_cuts(seed));
-    }
-}
-
-async fn produce_through_power_cuts(seed: u64) {
-    let cluster = TestCluster::start(seed).await;
-    let client = cluster.client().await;
-    let producer = client.producer().build().await.unwrap();
-    for round in 0..3 {
-        send(&producer, round * 5..round * 5 + 5).await;
-        for broker in cluster.brokers() {
-            cluster.power_cut(broker);
+    for_each_seed(async |cluster| {
+        let client = cluster.client().await;
+        let producer = client.producer().build().await.unwrap();
+        for round in 0..3 {
+            send(&producer, round * 5..round * 5 + 5).await;
+            for broker in cluster.brokers() {
+                cluster.power_cut(broker);
+            }
+            for broker in cluster.brokers() {
+                cluster.restart(broker);
+            }
         }
-        for broker in cluster.brokers() {
-            cluster.restart(broker);
-        }
-    }
-    let mut consumer = reader(&client, "billing", CommitPolicy::Manual).await;
-    let expected: Vec<_> = (0..15).map(|number| number.to_string()).collect();
-    assert_eq!(receive(&mut consumer, 15).await, expected);
+        let mut consumer = reader(&client, "billing", CommitPolicy::Manual).await;
+        let expected: Vec<_> = (0..15).map(|number| number.to_string()).collect();
+        assert_eq!(receive(&mut consumer, 15).await, expected);
+    });
 }
 
 #[tokio::test(start_paused = true)]

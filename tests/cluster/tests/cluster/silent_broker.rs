@@ -8,7 +8,7 @@ use varve_client::{
 };
 use varve_test::{BrokerId, TestCluster};
 
-use crate::{reader, seeds, send};
+use crate::{for_each_seed, reader, seeds, send};
 
 /// After that a call counts as one that never returns.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -211,54 +211,48 @@ fn offsets_of_a_missing_topic_are_rejected() {
 
 #[test]
 fn a_new_topic_is_read_within_five_seconds() {
-    for seed in seeds() {
-        varve_test::run(async {
-            let cluster = TestCluster::start(seed).await;
-            let client = cluster.client().await;
-            let producer = client.producer().build().await.unwrap();
-            let consumer = client.consumer("billing").subscribe(["payments"]);
-            let consumer = consumer.auto_offset_reset(OffsetReset::Earliest);
-            let consumer = consumer.property("allow.auto.create.topics", "false");
-            let mut consumer = consumer.build().await.unwrap();
-            tokio::time::sleep(Duration::from_secs(10)).await;
-            let reading = async {
-                client.admin().create_topic(NewTopic::new("payments")).await.unwrap();
-                producer.send(ProducerRecord::new("payments", "1")).await.unwrap();
-                consumer.recv().await.unwrap().unwrap();
-            };
-            within(&cluster, Duration::from_secs(5), reading).await;
-        });
-    }
+    for_each_seed(async |cluster| {
+        let client = cluster.client().await;
+        let producer = client.producer().build().await.unwrap();
+        let consumer = client.consumer("billing").subscribe(["payments"]);
+        let consumer = consumer.auto_offset_reset(OffsetReset::Earliest);
+        let consumer = consumer.property("allow.auto.create.topics", "false");
+        let mut consumer = consumer.build().await.unwrap();
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        let reading = async {
+            client.admin().create_topic(NewTopic::new("payments")).await.unwrap();
+            producer.send(ProducerRecord::new("payments", "1")).await.unwrap();
+            consumer.recv().await.unwrap().unwrap();
+        };
+        within(&cluster, Duration::from_secs(5), reading).await;
+    });
 }
 
 #[test]
 fn missing_topics_and_partitions_are_reported() {
-    for seed in seeds() {
-        varve_test::run(async {
-            let cluster = TestCluster::start(seed).await;
-            let client = connected_client(&cluster).await;
-            let report = |consumer: ConsumerBuilder| {
-                let consumer = consumer.property("allow.auto.create.topics", "false");
-                within(&cluster, Duration::from_secs(10), first_report(consumer))
+    for_each_seed(async |cluster| {
+        let client = connected_client(&cluster).await;
+        let report = |consumer: ConsumerBuilder| {
+            let consumer = consumer.property("allow.auto.create.topics", "false");
+            within(&cluster, Duration::from_secs(10), first_report(consumer))
+        };
+        let reported = report(client.consumer("").assign([("orders", 7)])).await;
+        assert!(
+            matches!(reported, Err(ConsumeError::PartitionMissing { partition_count: 3, .. })),
+            "{reported:?}"
+        );
+        let consumers = [
+            client.consumer("").assign([("payments", 0)]),
+            client.consumer("billing").subscribe(["payments"]),
+        ];
+        for consumer in consumers {
+            let reported = report(consumer).await;
+            let Ok(Event::TopicMissing { topic, code }) = &reported else {
+                panic!("{reported:?}");
             };
-            let reported = report(client.consumer("").assign([("orders", 7)])).await;
-            assert!(
-                matches!(reported, Err(ConsumeError::PartitionMissing { partition_count: 3, .. })),
-                "{reported:?}"
-            );
-            let consumers = [
-                client.consumer("").assign([("payments", 0)]),
-                client.consumer("billing").subscribe(["payments"]),
-            ];
-            for consumer in consumers {
-                let reported = report(consumer).await;
-                let Ok(Event::TopicMissing { topic, code }) = &reported else {
-                    panic!("{reported:?}");
-                };
-                assert_eq!((&**topic, *code), ("payments", ErrorCode::UnknownTopicOrPartition));
-            }
-        });
-    }
+            assert_eq!((&**topic, *code), ("payments", ErrorCode::UnknownTopicOrPartition));
+        }
+    });
 }
 
 /// The first error of `recv`, or the first event that is not about the consumer's assignment.

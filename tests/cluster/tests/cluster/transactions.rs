@@ -193,11 +193,7 @@ fn offsets_of_aborted_records_are_committed() {
 
 /// Processes orders with a transaction timeout of two seconds, until the group has committed `end`.
 async fn bill_slowly(client: &Client, delay: Duration, end: i64) -> Result<(), ExactlyOnceError> {
-    let committed = async {
-        while committed_offsets(client, "billing").await < end {
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
-    };
+    let committed = wait_until_committed(client, end);
     let billing = client.exactly_once("billing").read(["orders"]);
     let billing = billing.producer(|producer| producer.transaction_timeout(Duration::from_secs(2)));
     let billing = billing.run_until(committed, async |orders, transaction| {
@@ -244,9 +240,7 @@ async fn process_through_restart(cluster: &TestCluster, broker: BrokerId) {
             }
         }
         producer.close().await.unwrap();
-        while committed_offsets(&client, "billing").await < i64::from(RECORDS) {
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
+        wait_until_committed(&client, i64::from(RECORDS)).await;
         // The other side is gone if processing has failed.
         let _ = stop.send(());
         Ok::<_, ExactlyOnceError>(())
@@ -333,9 +327,7 @@ async fn process_through_outage(cluster: &TestCluster, outage: Outage) -> usize 
         }
         cluster.heal();
         send(&producer, 1..2).await;
-        while committed_offsets(&client, "billing").await < 2 {
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        }
+        wait_until_committed(&client, 2).await;
         // The other side is gone if processing has failed.
         let _ = stop.send(());
         Ok::<_, ExactlyOnceError>(())
@@ -367,6 +359,13 @@ async fn receive_all(mut consumer: Consumer) -> Vec<String> {
     consumer.close().await.unwrap();
     values.sort();
     values
+}
+
+/// Waits until the committed offsets of the group `billing` add up to `end`.
+async fn wait_until_committed(client: &Client, end: i64) {
+    while committed_offsets(client, "billing").await < end {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
 }
 
 /// The sum of a group's committed offsets.
