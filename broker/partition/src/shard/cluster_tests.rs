@@ -42,13 +42,19 @@ const TIP: TopicIdPartition =
     TopicIdPartition { topic_id: TopicId(7), partition: PartitionIndex(0) };
 /// The receiver of responses that no test checks.
 const NOBODY: u32 = 0;
+const TOO_FEW: &str = "too few in-sync replicas for min.insync.replicas, or in too few racks for \
+                       min.insync.domains";
+const NOT_LEADER: &str = "this broker is not the partition's leader";
 
 fn batch(value: &str) -> ValidatedBatch {
     batch_of(&[value])
 }
 
 fn batch_of(values: &[&str]) -> ValidatedBatch {
-    let mut builder = BatchBuilder::new(Compression::None);
+    build(BatchBuilder::new(Compression::None), values)
+}
+
+fn build(mut builder: BatchBuilder, values: &[&str]) -> ValidatedBatch {
     for value in values {
         let value = Some(value.as_bytes());
         let record = NewRecord { timestamp: TimestampMs(1_000), value, ..NewRecord::default() };
@@ -56,6 +62,12 @@ fn batch_of(values: &[&str]) -> ValidatedBatch {
     }
     let limits = ValidationLimits { origin: BatchOrigin::Client, ..ValidationLimits::default() };
     validate_batch(builder.build().unwrap(), &limits).unwrap()
+}
+
+/// The response of a leader that has deleted nothing, and whose epoch starts at offset 0.
+fn fetched_records(records: Bytes, high_watermark: Offset) -> Fetched {
+    let (log_start, epoch_start, cleaned_end) = (Offset(0), Offset(0), Offset(0));
+    Fetched::Records { records, high_watermark, log_start, epoch_start, cleaned_end }
 }
 
 struct Node {
@@ -274,13 +286,26 @@ impl ShardCluster {
         self.nodes.get_mut(&id).unwrap()
     }
 
+    fn command(&mut self, at: i32, command: Command<u32>) {
+        let now_ms = self.now_ms;
+        self.node(at).command(command, now_ms);
+    }
+
     fn produce(&mut self, at: i32, response: u32, acks: Acks, value: &str) {
-        let batch = batch(value);
+        self.produce_batch(at, response, acks, batch(value));
+    }
+
+    fn produce_batch(&mut self, at: i32, response: u32, acks: Acks, batch: ValidatedBatch) {
         let items = vec![AppendItem { partition: TIP, batch, epoch: None, transaction: None }];
         let (origin, deadline) = (AppendOrigin::Leader, MonotonicMs(self.now_ms + 10_000));
-        let now_ms = self.now_ms;
-        let command = Command::Append { items, origin, acks, deadline, response };
-        self.node(at).command(command, now_ms);
+        self.command(at, Command::Append { items, origin, acks, deadline, response });
+    }
+
+    /// Asks the leader to delete the records before an offset, or up to the high watermark.
+    fn delete_records(&mut self, response: u32, before: Option<i64>, deadline_ms: i64) {
+        let (before, deadline) = (before.map(Offset), MonotonicMs(deadline_ms));
+        let command = Command::DeleteRecords { partition: TIP, before, deadline, response };
+        self.command(self.leader, command);
     }
 
     /// Runs one fetch, as the leader's session would respond to it. The records are not durable yet.
@@ -292,20 +317,18 @@ impl ShardCluster {
         };
         let leader_epoch = position.leader_epoch;
         let append = ReplicaAppend { partition: TIP, leader_epoch, fetch_offset: from, fetched };
-        self.node(at)
-            .command(Command::ReplicaAppend { appends: vec![append], response: 99 }, now_ms);
+        self.command(at, Command::ReplicaAppend { appends: vec![append], response: 99 });
     }
 
     /// Delivers all progress reports of a follower to its leader.
     fn deliver_progress(&mut self, at: i32) {
-        let now_ms = self.now_ms;
         for DurableProgress { leader, progress } in std::mem::take(&mut self.node(at).progress) {
             let command = Command::FollowerProgress {
                 follower: BrokerId(at),
                 broker_epoch: BrokerEpoch(5),
                 progress: vec![progress],
             };
-            self.node(leader.0).command(command, now_ms);
+            self.command(leader.0, command);
         }
     }
 
@@ -320,6 +343,14 @@ impl ShardCluster {
         }
         self.node(at).flush();
         self.deliver_progress(at);
+    }
+
+    /// Makes the log of the leader durable, and lets these followers catch up.
+    fn flush_and_copy(&mut self, leader: i32, followers: &[i32]) {
+        self.node(leader).flush();
+        for id in followers {
+            self.catch_up(*id);
+        }
     }
 
     /// The effects of a node since the last call.
@@ -342,8 +373,7 @@ impl ShardCluster {
                 partition_epoch: self.partition_epoch,
             },
         };
-        let now_ms = self.now_ms;
-        self.node(leader).command(Command::IsrResponses { responses: vec![response] }, now_ms);
+        self.command(leader, Command::IsrResponses { responses: vec![response] });
         isr.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
     }
 

@@ -6,8 +6,7 @@ use super::*;
 fn a_record_is_acknowledged_when_all_in_sync_have_it_durable() {
     let mut cluster = ShardCluster::new();
     cluster.produce(1, 7, Acks::All, "one");
-    cluster.node(1).flush();
-    cluster.catch_up(2);
+    cluster.flush_and_copy(1, &[2]);
     assert_eq!(cluster.output(1), "");
     cluster.fetch(3);
     cluster.deliver_progress(3);
@@ -34,8 +33,7 @@ fn only_the_leader_accepts_appends() {
 fn a_lagging_follower_leaves_and_rejoins_the_isr() {
     let mut cluster = ShardCluster::new();
     cluster.produce(1, 7, Acks::All, "one");
-    cluster.node(1).flush();
-    cluster.catch_up(2);
+    cluster.flush_and_copy(1, &[2]);
     cluster.tick(1_500);
     assert_eq!(cluster.grant(), "1,2");
     assert_eq!(cluster.output(1), "hw=1 7:0");
@@ -56,11 +54,7 @@ fn not_enough_replicas_is_reported_before_and_after_the_append() {
         "7:the batch was appended, but then too few in-sync replicas were left to acknowledge it"
     );
     cluster.produce(1, 8, Acks::All, "two");
-    assert_eq!(
-        cluster.output(1),
-        "8:too few in-sync replicas for min.insync.replicas, or in too few racks for \
-         min.insync.domains"
-    );
+    assert_eq!(cluster.output(1), format!("8:{TOO_FEW}"));
     cluster.produce(1, 9, Acks::Leader, "three");
     assert_eq!(cluster.output(1), "9:1");
     cluster.node(1).flush();
@@ -74,14 +68,9 @@ fn the_minimum_of_in_sync_racks_is_enforced() {
     cluster.min_domains = 2;
     cluster.assign(&[1, 2]);
     cluster.produce(1, 7, Acks::All, "one");
-    assert_eq!(
-        cluster.output(1),
-        "7:too few in-sync replicas for min.insync.replicas, or in too few racks for \
-         min.insync.domains"
-    );
+    assert_eq!(cluster.output(1), format!("7:{TOO_FEW}"));
     cluster.assign(&[1, 3]);
     cluster.produce(1, 8, Acks::All, "one");
-    cluster.node(1).flush();
-    cluster.catch_up(3);
+    cluster.flush_and_copy(1, &[3]);
     assert_eq!(cluster.output(1), "hw=1 8:0");
 }

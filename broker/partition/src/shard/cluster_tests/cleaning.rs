@@ -57,11 +57,7 @@ fn put(cluster: &mut ShardCluster, key: &str, value: Option<&str>, followers: &[
     let timestamp = TimestampMs(1_000 + cluster.now_ms);
     builder.push(NewRecord { timestamp, key, value, headers: &[] }).unwrap();
     let batch = validate_batch(builder.build().unwrap(), &ValidationLimits::default()).unwrap();
-    let items = vec![AppendItem { partition: TIP, batch, epoch: None, transaction: None }];
-    let (origin, acks, now_ms) = (AppendOrigin::Leader, Acks::Leader, cluster.now_ms);
-    let command =
-        Command::Append { items, origin, acks, deadline: MonotonicMs(now_ms), response: NOBODY };
-    cluster.node(cluster.leader).command(command, now_ms);
+    cluster.produce_batch(cluster.leader, NOBODY, Acks::Leader, batch);
     replicate(cluster, followers);
 }
 

@@ -1,6 +1,6 @@
 //! Replicas whose disks return corrupt data.
 
-use varve_protocol::vocabulary::{MonotonicMs, Offset};
+use varve_protocol::vocabulary::Offset;
 use varve_storage::Disk;
 
 use super::*;
@@ -152,14 +152,7 @@ fn the_deletion_of_an_unreadable_range_ends_it() {
     cluster.elect(1, &[1]);
     cluster.run(&[1, 2, 3], 10);
     assert!((1..=3).all(|id| !cluster.is_intact(id)));
-    let (before, now_ms) = (Some(Offset(2)), cluster.now_ms);
-    let delete = Command::DeleteRecords {
-        partition: TIP,
-        before,
-        deadline: MonotonicMs(0),
-        response: NOBODY,
-    };
-    cluster.node(1).command(delete, now_ms);
+    cluster.delete_records(NOBODY, Some(2), 0);
     cluster.run(&[1, 2, 3], 20);
     for id in 1..=3 {
         assert!(cluster.is_intact(id), "{id}");

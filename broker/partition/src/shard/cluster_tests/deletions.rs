@@ -1,6 +1,6 @@
 //! Logs whose start advances.
 
-use varve_protocol::vocabulary::{MonotonicMs, Offset};
+use varve_protocol::vocabulary::Offset;
 
 use super::*;
 
@@ -13,30 +13,11 @@ fn a_log_is_fetched_anew_from_within_a_batch() {
     let mut cluster = ShardCluster::new();
     cluster.elect(1, &[1, 2]);
     cluster.produce(1, 7, Acks::All, "one");
-    let now_ms = cluster.now_ms;
-    let batch = batch_of(&["a", "b", "c", "d", "e"]);
-    let items = vec![AppendItem { partition: TIP, batch, epoch: None, transaction: None }];
-    let origin = AppendOrigin::Leader;
-    let command = Command::Append {
-        items,
-        origin,
-        acks: Acks::Leader,
-        deadline: MonotonicMs(10_000),
-        response: 8,
-    };
-    cluster.node(1).command(command, now_ms);
-    cluster.node(1).flush();
-    cluster.catch_up(2);
+    cluster.produce_batch(1, 8, Acks::Leader, batch_of(&["a", "b", "c", "d", "e"]));
+    cluster.flush_and_copy(1, &[2]);
     assert_eq!(cluster.node(1).core.high_watermark(&TIP), Some(Offset(6)));
     // Offset 3 is the third record of a batch of five.
-    let before = Some(Offset(3));
-    let command = Command::DeleteRecords {
-        partition: TIP,
-        before,
-        deadline: MonotonicMs(10_000),
-        response: NOBODY,
-    };
-    cluster.node(1).command(command, now_ms);
+    cluster.delete_records(NOBODY, Some(3), 10_000);
     cluster.fetch(3);
     assert_eq!(cluster.node(3).position.unwrap().fetch_offset, Offset(3), "it was out of range");
     cluster.fetch(3);
@@ -58,17 +39,9 @@ fn a_deletion_waits_for_the_replicas_in_sync() {
     for (response, value) in [(7, "one"), (8, "two")] {
         cluster.produce(1, response, Acks::All, value);
     }
-    cluster.node(1).flush();
-    cluster.catch_up(2);
+    cluster.flush_and_copy(1, &[2]);
     cluster.output(1);
-    let delete = |before, response, deadline_ms| Command::DeleteRecords {
-        partition: TIP,
-        before: Some(Offset(before)),
-        deadline: MonotonicMs(deadline_ms),
-        response,
-    };
-    let now_ms = cluster.now_ms;
-    cluster.node(1).command(delete(1, 9, now_ms + 10_000), now_ms);
+    cluster.delete_records(9, Some(1), cluster.now_ms + 10_000);
     assert_eq!(cluster.output(1), "");
     // The leader's fetch response has the new log start. The follower applies it and reports it.
     cluster.fetch(2);
@@ -76,12 +49,11 @@ fn a_deletion_waits_for_the_replicas_in_sync() {
     cluster.deliver_progress(2);
     assert_eq!(cluster.output(1), "9:start=1");
     // No follower reports this deletion.
-    cluster.node(1).command(delete(2, 10, now_ms + 50), now_ms);
+    cluster.delete_records(10, Some(2), cluster.now_ms + 50);
     cluster.tick(100);
     assert_eq!(cluster.output(1), format!("10:start={}", DeleteRecordsError::TimedOut));
     // A broker that no longer leads cannot know whether the deletion completed.
-    let now_ms = cluster.now_ms;
-    cluster.node(1).command(delete(2, 11, now_ms + 10_000), now_ms);
+    cluster.delete_records(11, Some(2), cluster.now_ms + 10_000);
     cluster.elect(2, &[1, 2]);
     assert_eq!(cluster.output(1), format!("11:start={}", DeleteRecordsError::NotLeader));
 }
@@ -96,20 +68,11 @@ fn a_follower_on_a_full_disk_deletes_once_there_is_space() {
     for (response, value) in [(7, "one"), (8, "two")] {
         cluster.produce(1, response, Acks::All, value);
     }
-    cluster.node(1).flush();
-    cluster.catch_up(2);
+    cluster.flush_and_copy(1, &[2]);
     let disk = cluster.node(2).disk.clone();
     disk.set_capacity(Some(disk.bytes_used()));
     cluster.produce(1, 9, Acks::Leader, &"large ".repeat(5_000));
-    let now_ms = cluster.now_ms;
-    let before = Some(Offset(1));
-    let command = Command::DeleteRecords {
-        partition: TIP,
-        before,
-        deadline: MonotonicMs(10_000),
-        response: 10,
-    };
-    cluster.node(1).command(command, now_ms);
+    cluster.delete_records(10, Some(1), 10_000);
     cluster.output(1);
     cluster.output(2);
     cluster.fetch(2);

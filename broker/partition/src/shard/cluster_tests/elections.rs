@@ -11,9 +11,7 @@ impl ShardCluster {
         let mut cluster = Self::new();
         cluster.min_in_sync = 2;
         cluster.produce(1, NOBODY, Acks::All, "a");
-        cluster.node(1).flush();
-        cluster.catch_up(2);
-        cluster.catch_up(3);
+        cluster.flush_and_copy(1, &[2, 3]);
         cluster.produce(1, NOBODY, Acks::All, "b");
         cluster.produce(1, NOBODY, Acks::All, "c");
         cluster.node(1).flush();
@@ -118,8 +116,7 @@ fn records_that_a_later_leader_flushes_outrank_an_old_copy() {
 fn replicas_keep_their_rank_during_an_undecided_election() {
     let mut cluster = ShardCluster::with_longer_log();
     cluster.elect_shorter_log();
-    cluster.node(2).flush();
-    cluster.catch_up(3);
+    cluster.flush_and_copy(2, &[3]);
     let elected = cluster.recovery.unwrap().log_end.unwrap();
     // A longer log takes over.
     let log_end = Some(LogEnd { offset: Offset(3), ..elected });

@@ -6,20 +6,16 @@ use super::*;
 fn a_deposed_leader_fails_pending_appends_and_truncates() {
     let mut cluster = ShardCluster::new();
     cluster.produce(1, 7, Acks::All, "one");
-    cluster.node(1).flush();
-    cluster.catch_up(2);
-    cluster.catch_up(3);
+    cluster.flush_and_copy(1, &[2, 3]);
     cluster.output(1);
     // Two more records that only the leader has. One of them is durable.
     cluster.produce(1, 8, Acks::All, "two");
     cluster.node(1).flush();
     cluster.produce(1, 9, Acks::All, "three");
     cluster.elect(2, &[2, 3]);
-    let not_leader = "this broker is not the partition's leader";
-    assert_eq!(cluster.output(1), format!("8:{not_leader} 9:{not_leader}"));
+    assert_eq!(cluster.output(1), format!("8:{NOT_LEADER} 9:{NOT_LEADER}"));
     cluster.produce(2, 10, Acks::All, "four");
-    cluster.node(2).flush();
-    cluster.catch_up(1);
+    cluster.flush_and_copy(2, &[1]);
     assert_eq!(cluster.node(1).log(), [(0, 1), (1, 2)]);
     assert_eq!(cluster.output(1), "", "nothing is committed that 3 does not have");
     cluster.catch_up(3);
@@ -37,16 +33,13 @@ fn a_deposed_leader_fails_pending_appends_and_truncates() {
 fn a_new_leaders_high_watermark_is_not_current_until_its_epoch_began() {
     let mut cluster = ShardCluster::new();
     cluster.produce(1, 7, Acks::All, "one");
-    cluster.node(1).flush();
-    cluster.catch_up(2);
-    cluster.catch_up(3);
+    cluster.flush_and_copy(1, &[2, 3]);
     assert_eq!(cluster.output(1), "hw=1 7:0");
     cluster.elect(2, &[2, 3]);
     let view = cluster.node(2).core.role(&TIP).unwrap();
     let high_watermark = cluster.node(2).core.high_watermark(&TIP).unwrap();
     assert_eq!((view.epoch_start, high_watermark), (Offset(1), Offset(0)));
-    cluster.node(2).flush();
-    cluster.catch_up(3);
+    cluster.flush_and_copy(2, &[3]);
     assert_eq!(cluster.output(2), "hw=1");
 }
 
@@ -57,17 +50,14 @@ fn a_restarted_follower_leads_with_all_that_was_acknowledged() {
     let mut cluster = ShardCluster::new();
     for response in 1..=3 {
         cluster.produce(1, response, Acks::All, "record");
-        cluster.node(1).flush();
-        cluster.catch_up(2);
-        cluster.catch_up(3);
+        cluster.flush_and_copy(1, &[2, 3]);
     }
     assert!(cluster.output(1).ends_with("3:2"));
     let disk = cluster.node(2).disk.after_power_cut(3);
     cluster.nodes.insert(2, Node::new(2, disk));
     cluster.elect(2, &[2, 3]);
     assert_eq!(cluster.node(2).log().len(), 3);
-    cluster.node(2).flush();
-    cluster.catch_up(3);
+    cluster.flush_and_copy(2, &[3]);
     cluster.catch_up(1);
     assert!(cluster.output(2).ends_with("hw=3"));
     assert_eq!(cluster.node(1).log(), [(0, 1), (1, 1), (2, 1)]);
@@ -81,13 +71,7 @@ fn responses_of_another_epoch_or_position_change_nothing() {
         partition: TIP,
         leader_epoch: LeaderEpoch(0),
         fetch_offset: Offset(0),
-        fetched: Fetched::Records {
-            records: cluster.node(1).bytes(Offset(0)),
-            high_watermark: Offset(1),
-            log_start: Offset(0),
-            epoch_start: Offset(0),
-            cleaned_end: Offset(0),
-        },
+        fetched: fetched_records(cluster.node(1).bytes(Offset(0)), Offset(1)),
     };
     let late =
         ReplicaAppend { leader_epoch: LeaderEpoch(1), fetch_offset: Offset(5), ..stale.clone() };

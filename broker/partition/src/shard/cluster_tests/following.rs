@@ -8,9 +8,7 @@ use super::*;
 fn a_follower_that_lost_its_tail_fetches_it_again() {
     let mut cluster = ShardCluster::new();
     cluster.produce(1, 7, Acks::All, "one");
-    cluster.node(1).flush();
-    cluster.catch_up(2);
-    cluster.catch_up(3);
+    cluster.flush_and_copy(1, &[2, 3]);
     cluster.produce(1, 8, Acks::All, "two");
     cluster.node(1).flush();
     cluster.fetch(3);
@@ -43,13 +41,7 @@ fn check_corrupt(corrupt: fn(&mut [u8])) {
     cluster.produce(1, 7, Acks::Leader, "one");
     let mut records = BytesMut::from(&cluster.node(1).bytes(Offset(0))[..]);
     corrupt(&mut records);
-    let fetched = Fetched::Records {
-        records: records.freeze(),
-        high_watermark: Offset(0),
-        log_start: Offset(0),
-        epoch_start: Offset(0),
-        cleaned_end: Offset(0),
-    };
+    let fetched = fetched_records(records.freeze(), Offset(0));
     let leader_epoch = LeaderEpoch(1);
     let append = ReplicaAppend { partition: TIP, leader_epoch, fetch_offset: Offset(0), fetched };
     cluster.node(2).command(Command::ReplicaAppend { appends: vec![append], response: 99 }, 0);
@@ -82,8 +74,7 @@ fn progress_reported_too_early_is_repeated() {
     let mut cluster = ShardCluster::new();
     cluster.elect(1, &[1, 2]);
     cluster.produce(1, 7, Acks::All, "one");
-    cluster.node(1).flush();
-    cluster.catch_up(2);
+    cluster.flush_and_copy(1, &[2]);
     cluster.fetch(3);
     cluster.node(3).flush();
     cluster.fetch(3);
@@ -100,9 +91,7 @@ fn progress_reported_too_early_is_repeated() {
 fn a_partition_that_was_idle_is_checked_after_a_change() {
     let mut cluster = ShardCluster::new();
     cluster.produce(1, NOBODY, Acks::Leader, "one");
-    cluster.node(1).flush();
-    cluster.catch_up(2);
-    cluster.catch_up(3);
+    cluster.flush_and_copy(1, &[2, 3]);
     let unsettled = |cluster: &mut ShardCluster| -> Vec<i32> {
         (1..=3).filter(|id| !cluster.node(*id).core.unsettled().is_empty()).collect()
     };
@@ -110,8 +99,7 @@ fn a_partition_that_was_idle_is_checked_after_a_change() {
     cluster.tick(10_000);
     assert!(cluster.node(1).proposals.is_empty(), "idle followers stay in sync");
     cluster.produce(1, NOBODY, Acks::Leader, "two");
-    cluster.node(1).flush();
-    cluster.catch_up(2);
+    cluster.flush_and_copy(1, &[2]);
     cluster.tick(500);
     assert_eq!(cluster.grant(), "1,2");
     cluster.assign(&[1, 2]);

@@ -1,29 +1,15 @@
 //! Batches that follow a rejected one of the same idempotent producer.
 
-use varve_protocol::vocabulary::{MonotonicMs, ProducerEpoch, ProducerId};
+use varve_protocol::vocabulary::{ProducerEpoch, ProducerId};
 
 use super::*;
-
-const TOO_FEW: &str = "too few in-sync replicas for min.insync.replicas, or in too few racks for \
-                       min.insync.domains";
-const NOT_LEADER: &str = "this broker is not the partition's leader";
 
 impl ShardCluster {
     /// Sends a batch with one record. Returns the output of the broker.
     fn send(&mut self, at: i32, sequence: i32, acks: Acks) -> String {
         let mut builder = BatchBuilder::new(Compression::None);
         builder.set_producer(ProducerId(5), ProducerEpoch(0), sequence);
-        let value = Some(b"v".as_slice());
-        let record = NewRecord { timestamp: TimestampMs(1_000), value, ..NewRecord::default() };
-        builder.push(record).unwrap();
-        let limits =
-            ValidationLimits { origin: BatchOrigin::Client, ..ValidationLimits::default() };
-        let batch = validate_batch(builder.build().unwrap(), &limits).unwrap();
-        let items = vec![AppendItem { partition: TIP, batch, epoch: None, transaction: None }];
-        let (origin, now_ms) = (AppendOrigin::Leader, self.now_ms);
-        let deadline = MonotonicMs(now_ms + 10_000);
-        let command = Command::Append { items, origin, acks, deadline, response: 7 };
-        self.node(at).command(command, now_ms);
+        self.produce_batch(at, 7, acks, build(builder, &["v"]));
         self.output(at)
     }
 }
@@ -43,8 +29,7 @@ fn a_new_producer_does_not_begin_after_a_rejected_batch() {
     assert_eq!(cluster.send(1, 2, Acks::All), format!("7:{TOO_FEW}"));
     assert_eq!(cluster.send(1, 1, Acks::All), "");
     assert_eq!(cluster.send(1, 2, Acks::All), "");
-    cluster.node(1).flush();
-    cluster.catch_up(2);
+    cluster.flush_and_copy(1, &[2]);
     assert_eq!(cluster.output(1), "hw=3 7:0 7:1 7:2");
 }
 
@@ -54,8 +39,7 @@ fn a_new_producer_does_not_begin_after_a_rejected_batch() {
 fn a_new_leader_rejects_batches_after_one_that_came_too_early() {
     let mut cluster = ShardCluster::new();
     assert_eq!(cluster.send(1, 0, Acks::Leader), "7:0");
-    cluster.node(1).flush();
-    cluster.catch_up(2);
+    cluster.flush_and_copy(1, &[2]);
     assert_eq!(cluster.send(2, 1, Acks::Leader), format!("7:{NOT_LEADER}"));
     cluster.elect(2, &[1, 2]);
     cluster.output(2);
@@ -71,8 +55,7 @@ fn a_rejection_is_obsolete_once_the_log_has_the_batch() {
     assert_eq!(cluster.send(2, 0, Acks::Leader), format!("7:{NOT_LEADER}"));
     assert_eq!(cluster.send(1, 0, Acks::Leader), "7:0");
     assert_eq!(cluster.send(1, 1, Acks::Leader), "7:1");
-    cluster.node(1).flush();
-    cluster.catch_up(2);
+    cluster.flush_and_copy(1, &[2]);
     cluster.elect(2, &[1, 2]);
     cluster.output(2);
     assert_eq!(cluster.send(2, 2, Acks::Leader), "7:2");

@@ -103,17 +103,14 @@ fn an_open_transaction_survives_a_restart() {
 /// Kafka deletes up to the high watermark, too.
 #[test]
 fn records_of_an_open_transaction_can_be_deleted() {
-    for before in [None, Some(Offset(2))] {
+    for before in [None, Some(2)] {
         let mut cluster = ShardCluster::new();
         cluster.elect(1, &[1]);
         cluster.produce(1, NOBODY, Acks::Leader, "not transactional");
         cluster.begin_transaction();
         assert_eq!(cluster.stable(1), (1, 2));
         cluster.output(1);
-        let now_ms = cluster.now_ms;
-        let deadline = MonotonicMs(now_ms + 10_000);
-        let command = Command::DeleteRecords { partition: TIP, before, deadline, response: 9 };
-        cluster.node(1).command(command, now_ms);
+        cluster.delete_records(9, before, cluster.now_ms + 10_000);
         assert_eq!(cluster.output(1), "9:start=2");
         assert_eq!(cluster.stable(1), (2, 2));
         cluster.abort_transaction();
