@@ -85,10 +85,9 @@ impl TestShard {
 
     fn create(&mut self, partition: i32, config: LogConfig) {
         let log = NewLog { partition: tp(partition), config: Arc::new(config) };
-        let now = self.now();
-        self.core.on_command(Command::Create { logs: vec![log], response: 0 }, now);
+        self.command(Command::Create { logs: vec![log], response: 0 });
         let roles = vec![single_replica(partition)];
-        self.core.on_command(Command::SetRoles { roles, response: 0 }, now);
+        self.command(Command::SetRoles { roles, response: 0 });
         self.flush();
         self.output();
     }
@@ -103,7 +102,6 @@ impl TestShard {
                 transaction: None,
             })
             .collect();
-        let now = self.now();
         let command = Command::Append {
             items,
             origin: AppendOrigin::Leader,
@@ -111,7 +109,17 @@ impl TestShard {
             deadline: MonotonicMs(self.now_ms + 100),
             response,
         };
-        self.core.on_command(command, now);
+        self.command(command);
+    }
+
+    fn command(&mut self, command: Command<u32>) {
+        self.core.on_command(command, self.now());
+    }
+
+    fn maintain(&mut self) {
+        for job in self.core.poll_maintenance(self.now()) {
+            self.core.on_maintained(job.run(), self.now()).unwrap();
+        }
     }
 
     /// Runs flushes until there is nothing left to flush.
@@ -201,12 +209,10 @@ fn a_request_gets_a_response_at_its_timeout() {
     let mut world = world();
     world.append(7, Acks::All, vec![(0, batch(1)), (9, batch(1))]);
     world.now_ms = 99;
-    let now = world.now();
-    world.core.on_tick(now);
+    world.core.on_tick(world.now());
     assert_eq!(world.output(), "");
     world.now_ms = 100;
-    let now = world.now();
-    world.core.on_tick(now);
+    world.core.on_tick(world.now());
     assert_eq!(
         world.output(),
         "7:[the batch was not acknowledged in time,this shard has no log for the partition]"
@@ -233,8 +239,7 @@ fn a_failed_sync_fails_pending_and_later_appends() {
 fn deleting_a_partition_fails_pending_requests() {
     let mut world = world();
     world.append(7, Acks::All, vec![(0, batch(1))]);
-    let now = world.now();
-    world.core.on_command(Command::Delete { partitions: vec![tp(0), tp(5)], response: 8 }, now);
+    world.command(Command::Delete { partitions: vec![tp(0), tp(5)], response: 8 });
     assert_eq!(world.output(), "closed0 7:[the partition was deleted] 8:done");
     world.flush();
     assert_eq!(world.output(), "");
@@ -253,10 +258,9 @@ fn records_are_deleted_up_to_the_high_watermark() {
         deadline: MonotonicMs(10_000),
         response,
     };
-    let now = world.now();
-    world.core.on_command(delete(Some(3), 1), now);
-    world.core.on_command(delete(Some(6), 2), now);
-    world.core.on_command(delete(None, 3), now);
+    world.command(delete(Some(3), 1));
+    world.command(delete(Some(6), 2));
+    world.command(delete(None, 3));
     assert_eq!(world.output(), "1:start=3 2:done 3:start=5");
 }
 
@@ -291,10 +295,7 @@ fn acknowledged_records_survive_a_power_failure() {
             }
             let reopened = TestShard::open(world.disk.after_power_cut(seed));
             for (partition, acknowledged) in [0, 1].into_iter().zip(acknowledged) {
-                let log_end = match reopened.core.reader(&tp(partition)) {
-                    Some(reader) => reader.log_end().0,
-                    None => 0,
-                };
+                let log_end = reopened.core.reader(&tp(partition)).map_or(0, |log| log.log_end().0);
                 assert!(log_end >= acknowledged, "cut {cut} seed {seed}: {log_end} {acknowledged}");
             }
         }
@@ -321,10 +322,7 @@ fn a_lost_log_continues_after_its_offsets() {
     world.flush();
     // Before the first checkpoint, the journal has all records.
     world.now_ms = 60_000;
-    let now = world.now();
-    for job in world.core.poll_maintenance(now) {
-        world.core.on_maintained(job.run(), now).unwrap();
-    }
+    world.maintain();
     let disk = world.disk.after_kill();
     let dirs = disk.list("p").unwrap().into_iter().map(|dir| dir.name);
     for lost in dirs.filter(|name| name.ends_with("-0")) {
@@ -341,10 +339,10 @@ fn a_lost_log_continues_after_its_offsets() {
     let read = |offset| reader.read(Offset(offset), 1, Offset(6), true).map(|it| it.next_offset);
     assert!(matches!(read(4), Err(varve_storage::ReadError::Corrupt(_))));
     assert_eq!(read(5).unwrap(), Offset(6));
-    let (partition, before, now) = (tp(0), Some(Offset(5)), world.now());
+    let (partition, before) = (tp(0), Some(Offset(5)));
     let delete =
         Command::DeleteRecords { partition, before, deadline: MonotonicMs(10_000), response: 8 };
-    world.core.on_command(delete, now);
+    world.command(delete);
     assert_eq!(world.output(), "8:start=5");
     world.append(9, Acks::All, vec![(0, batch(1))]);
     world.flush();
@@ -361,10 +359,7 @@ fn the_records_of_an_idle_partition_expire() {
     world.flush();
     let mut log_start_at = |now_ms| {
         world.now_ms = now_ms;
-        let now = world.now();
-        for job in world.core.poll_maintenance(now) {
-            world.core.on_maintained(job.run(), now).unwrap();
-        }
+        world.maintain();
         world.core.partition(&tp(0)).unwrap().positions().log_start
     };
     for now_ms in [60_000, 61_000, retention_ms] {
