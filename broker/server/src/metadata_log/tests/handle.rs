@@ -12,10 +12,16 @@ use varve_protocol::vocabulary::IncarnationId;
 
 use super::registration;
 use super::world::{MemoryHost, MemoryLog, with_metadata};
-use crate::metadata_log::{InternalTopic, ReconcileError, reconcile};
+use crate::metadata_log::{InternalTopic, MetadataHandle, ReconcileError, reconcile};
 
 fn topic(name: &str, partitions: i32) -> NewTopic {
     NewTopic { partition_count: Some(partitions), ..NewTopic::named(name) }
+}
+
+/// Runs `script` against metadata on an empty log and an empty host.
+fn with_new_metadata(script: impl AsyncFnOnce(MetadataHandle, &MemoryLog, &MemoryHost)) {
+    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
+    with_metadata(&log, &host, |handle| script(handle, &log, &host));
 }
 
 #[test]
@@ -37,25 +43,17 @@ fn created_topics_are_durable_published_and_hosted() {
     });
     let before = log.image();
     with_metadata(&log, &host, async |handle| {
-        assert_eq!(
-            handle.image().topic("a"),
-            {
-                let mut image = before.clone();
-                let again =
-                    varve_controller::plan::plan_register_broker(&before, &registration(1, None));
-                image.apply_all(&again).unwrap();
-                image.topic("a").cloned()
-            }
-            .as_ref()
-        );
+        let mut expected = before.clone();
+        let again = varve_controller::plan::plan_register_broker(&before, &registration(1, None));
+        expected.apply_all(&again).unwrap();
+        assert_eq!(handle.image().topic("a"), expected.topic("a"));
     });
 }
 
 /// The shards of a broker serve other partitions in between.
 #[test]
 fn many_logs_are_created_and_deleted_in_portions() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
-    with_metadata(&log, &host, async |handle| {
+    with_new_metadata(async |handle, _, host| {
         handle.create_topics(vec![topic("a", 1_000)], false).await.unwrap().remove(0).unwrap();
         assert_eq!(host.list().len(), 1_000);
         let names = vec![TopicSelector::Name("a".to_owned())];
@@ -67,8 +65,7 @@ fn many_logs_are_created_and_deleted_in_portions() {
 
 #[test]
 fn validation_alone_changes_nothing() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
-    with_metadata(&log, &host, async |handle| {
+    with_new_metadata(async |handle, _, host| {
         let results = handle.create_topics(vec![topic("a", 3)], true).await.unwrap();
         assert_eq!(results[0].as_ref().unwrap().partition_count, 3);
         assert_eq!(handle.image().topic_count(), 0);
@@ -78,8 +75,7 @@ fn validation_alone_changes_nothing() {
 
 #[test]
 fn deleting_a_topic_deletes_its_logs() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
-    with_metadata(&log, &host, async |handle| {
+    with_new_metadata(async |handle, _, host| {
         handle.create_topics(vec![topic("a", 2), topic("b", 1)], false).await.unwrap();
         let mut updates = handle.subscribe();
         let gone = TopicSelector::Name("a".to_owned());
@@ -94,20 +90,15 @@ fn deleting_a_topic_deletes_its_logs() {
 
 #[test]
 fn configs_reach_the_logs() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
-    with_metadata(&log, &host, async |handle| {
+    with_new_metadata(async |handle, _, host| {
         handle.create_topics(vec![topic("a", 1), topic("b", 1)], false).await.unwrap();
-        let change = |resource, key: &str| ConfigChange {
-            resource,
-            edits: ConfigEdits::Incremental(vec![ConfigEdit::set(key, "5000")]),
+        let set = async |resource, key: &str, value: &str| {
+            let edits = ConfigEdits::Incremental(vec![ConfigEdit::set(key, value)]);
+            let changes = vec![ConfigChange { resource, edits }];
+            let results = handle.submit(AlterConfigs { changes, validate_only: false }).await;
+            results.unwrap().remove(0).unwrap();
         };
-        let of_topic = change(ConfigResource::Topic("a".to_owned()), "retention.ms");
-        handle
-            .submit(AlterConfigs { changes: vec![of_topic], validate_only: false })
-            .await
-            .unwrap()
-            .remove(0)
-            .unwrap();
+        set(ConfigResource::Topic("a".to_owned()), "retention.ms", "5000").await;
         let retention = || -> Vec<_> {
             let image = handle.image();
             let of = |name| image.topic(name).unwrap().topic_id_partitions().next().unwrap();
@@ -116,30 +107,15 @@ fn configs_reach_the_logs() {
         };
         assert_eq!(retention(), [5_000, 604_800_000]);
         // The cluster's default applies to topics that do not override it.
-        let mut of_cluster = change(ConfigResource::Cluster, "log.retention.ms");
-        of_cluster.edits =
-            ConfigEdits::Incremental(vec![ConfigEdit::set("log.retention.ms", "7000")]);
-        handle
-            .submit(AlterConfigs { changes: vec![of_cluster], validate_only: false })
-            .await
-            .unwrap()
-            .remove(0)
-            .unwrap();
+        set(ConfigResource::Cluster, "log.retention.ms", "7000").await;
         assert_eq!(retention(), [5_000, 7_000]);
-        let mut in_sync = change(ConfigResource::Cluster, "min.insync.replicas");
-        in_sync.edits = ConfigEdits::Incremental(vec![ConfigEdit::set("min.insync.replicas", "2")]);
         let least = || {
             let image = handle.image();
             let overrides = &image.topic("a").unwrap().configs;
             handle.layers(&image).topic_values(overrides).min_in_sync().replicas(1)
         };
         assert_eq!(least(), 1);
-        handle
-            .submit(AlterConfigs { changes: vec![in_sync], validate_only: false })
-            .await
-            .unwrap()
-            .remove(0)
-            .unwrap();
+        set(ConfigResource::Cluster, "min.insync.replicas", "2").await;
         assert_eq!(least(), 2);
         // New partitions take the topic's configuration.
         let more = NewPartitions { name: "a".to_owned(), count: 2, assignments: None };
@@ -176,8 +152,7 @@ fn concurrent_changes_share_syncs_and_each_get_a_response() {
 
 #[test]
 fn ensuring_a_topic_twice_makes_it_once() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
-    with_metadata(&log, &host, async |handle| {
+    with_new_metadata(async |handle, _, _| {
         let ensure = || handle.ensure_internal_topic(InternalTopic::ConsumerOffsets);
         let (first, second) = tokio::join!(ensure(), ensure());
         let (first, second) = (first.unwrap(), second.unwrap());
@@ -208,8 +183,7 @@ fn producer_ids_survive_a_restart() {
 
 #[test]
 fn a_failed_log_takes_no_more_changes_and_publishes_nothing() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
-    with_metadata(&log, &host, async |handle| {
+    with_new_metadata(async |handle, log, host| {
         log.shared.lock().fails = true;
         let failed = handle.create_topics(vec![topic("a", 1)], false).await;
         assert!(matches!(failed, Err(ChangeError::StoreFailed(_))), "{failed:?}");
@@ -225,8 +199,7 @@ fn a_failed_log_takes_no_more_changes_and_publishes_nothing() {
 /// Regression: it stayed the controller and rejected every change, so no leader could be replaced.
 #[test]
 fn a_controller_whose_directory_has_failed_resigns() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
-    with_metadata(&log, &host, async |handle| {
+    with_new_metadata(async |handle, log, _| {
         log.shared.lock().has_failed_directory = true;
         // The second response follows the step that has rejected the first change.
         for name in ["a", "b"] {
@@ -259,8 +232,7 @@ fn a_log_that_cannot_be_created_is_created_at_the_next_start() {
 /// send a heartbeat at once. The rejection of this heartbeat would start an endless loop.
 #[test]
 fn a_rejected_change_does_not_depose_the_controller() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
-    with_metadata(&log, &host, async |handle| {
+    with_new_metadata(async |handle, log, _| {
         handle.create_topics(vec![topic("a", 1)], false).await.unwrap();
         let mut controller = handle.watch_controller();
         controller.mark_unchanged();
@@ -278,8 +250,7 @@ fn a_rejected_change_does_not_depose_the_controller() {
 /// changes must be planned on it.
 #[test]
 fn changes_after_a_full_disk_are_planned_on_the_uncertain_ones() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
-    with_metadata(&log, &host, async |handle| {
+    with_new_metadata(async |handle, log, _| {
         log.shared.lock().full_writes = 2;
         let uncertain = handle.create_topics(vec![topic("a", 1)], false).await;
         assert!(matches!(uncertain, Err(ChangeError::Uncertain)), "{uncertain:?}");
@@ -295,8 +266,7 @@ fn changes_after_a_full_disk_are_planned_on_the_uncertain_ones() {
 /// that moves to this broker could catch up only after the next start.
 #[test]
 fn a_log_that_cannot_be_created_is_created_with_the_next_change() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
-    with_metadata(&log, &host, async |handle| {
+    with_new_metadata(async |handle, _, host| {
         *host.rejects.lock() = true;
         let results = handle.create_topics(vec![topic("a", 1)], false).await.unwrap();
         assert!(matches!(results[0], Err(TopicError::Storage(_))), "{results:?}");
@@ -312,8 +282,7 @@ fn a_log_that_cannot_be_created_is_created_with_the_next_change() {
 /// Otherwise, a replica on a disk that has space again would wait for the next metadata change.
 #[test]
 fn a_log_that_cannot_be_created_is_created_once_there_is_space() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
-    with_metadata(&log, &host, async |handle| {
+    with_new_metadata(async |handle, _, host| {
         *host.rejects.lock() = true;
         let results = handle.create_topics(vec![topic("a", 2)], false).await.unwrap();
         assert!(matches!(results[0], Err(TopicError::Storage(_))), "{results:?}");
@@ -367,8 +336,7 @@ fn a_start_deletes_only_logs_whose_removal_it_has_seen() {
 
 #[test]
 fn ten_thousand_partitions_are_one_batch() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
-    with_metadata(&log, &host, async |handle| {
+    with_new_metadata(async |handle, log, host| {
         let before = log.shared.lock().syncs;
         handle.create_topics(vec![topic("big", 10_000)], false).await.unwrap().remove(0).unwrap();
         assert_eq!(log.shared.lock().syncs, before + 1);
@@ -416,8 +384,7 @@ fn a_default_broker_sets_nothing_that_topics_would_notice() {
 
 #[test]
 fn one_change_makes_a_bounded_number_of_partitions() {
-    let (log, host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
-    with_metadata(&log, &host, async |handle| {
+    with_new_metadata(async |handle, _, _| {
         let topics = || vec![topic("a", 6_000), topic("b", 6_000), topic("c", 4_000)];
         for validate_only in [true, false] {
             let results = handle.create_topics(topics(), validate_only).await.unwrap();
