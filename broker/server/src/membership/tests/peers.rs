@@ -127,7 +127,10 @@ async fn listen(broker: i32, host: &Arc<Host>) -> (SocketAddr, oneshot::Sender<(
 /// The links of broker 1 to broker 2 at `address`.
 fn links(host: &Arc<Host>, address: SocketAddr) -> Peers {
     let voters = [(1, "127.0.0.1:1".to_owned()), (2, address.to_string())];
-    let voters = voters.map(|(id, address)| Voter { id, address }).into();
+    links_to(host, voters.map(|(id, address)| Voter { id, address }).into())
+}
+
+fn links_to(host: &Arc<Host>, voters: Vec<Voter>) -> Peers {
     let options = PeersOptions {
         identity: identity(1),
         transport: Default::default(),
@@ -139,13 +142,13 @@ fn links(host: &Arc<Host>, address: SocketAddr) -> Peers {
     Peers::start(options, Arc::clone(host) as _)
 }
 
-async fn until_connected(peers: &Peers) {
-    let connected = async {
-        while !peers.is_connected(BrokerId(2)) {
+async fn until(is_reached: impl Fn() -> bool) {
+    let reached = async {
+        while !is_reached() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(TEST_TIMEOUT, connected).await.unwrap();
+    tokio::time::timeout(TEST_TIMEOUT, reached).await.unwrap();
 }
 
 #[tokio::test]
@@ -153,7 +156,7 @@ async fn quorum_messages_arrive_in_order() {
     let (ours, theirs) = (Host::new(""), Host::new("cluster"));
     let (address, _listening) = listen(2, &theirs).await;
     let peers = links(&ours, address);
-    until_connected(&peers).await;
+    until(|| peers.is_connected(BrokerId(2))).await;
     let messages: Vec<Bytes> = (0..100_u8).map(|number| Bytes::from(vec![number; 9])).collect();
     for chunk in messages.chunks(3) {
         peers.send_quorum(BrokerId(2), chunk.to_vec());
@@ -169,7 +172,7 @@ async fn a_stopped_peer_is_reported_lost_once_and_reconnects() {
     let (ours, theirs) = (Host::new("cluster"), Host::new("cluster"));
     let (address, listening) = listen(2, &theirs).await;
     let peers = links(&ours, address);
-    until_connected(&peers).await;
+    until(|| peers.is_connected(BrokerId(2))).await;
     drop(listening);
     ours.until(|seen| seen.lost == [2]).await;
     let (request, timeout) = (ForwardRequest::default(), Duration::from_millis(50));
@@ -189,24 +192,11 @@ async fn a_stopped_peer_is_reported_lost_once_and_reconnects() {
 async fn a_non_voter_discovers_a_cluster_created_later() {
     let (ours, theirs) = (Host::new(""), Host::new(""));
     let (address, _listening) = listen(2, &theirs).await;
-    let options = PeersOptions {
-        identity: identity(1),
-        transport: Default::default(),
-        voters: vec![Voter { id: 2, address: address.to_string() }],
-        limits: limits(),
-        memory: MemoryBudget::new(64 << 20),
-        addresses: Default::default(),
-    };
-    let peers = Peers::start(options, ours as _);
-    until_connected(&peers).await;
+    let peers = links_to(&ours, vec![Voter { id: 2, address: address.to_string() }]);
+    until(|| peers.is_connected(BrokerId(2))).await;
     assert_eq!(peers.reported_cluster_id(), None);
     theirs.found("cluster");
-    let reported = async {
-        while peers.reported_cluster_id().is_none() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(TEST_TIMEOUT, reported).await.unwrap();
+    until(|| peers.reported_cluster_id().is_some()).await;
     assert_eq!(peers.reported_cluster_id(), Some("cluster"));
     peers.stop();
 }
@@ -215,15 +205,7 @@ async fn a_non_voter_discovers_a_cluster_created_later() {
 async fn another_cluster_is_rejected_by_both() {
     let (ours, theirs) = (Host::new("one"), Host::new("two"));
     let (address, _listening) = listen(2, &theirs).await;
-    let options = PeersOptions {
-        identity: identity(1),
-        transport: Default::default(),
-        voters: Vec::new(),
-        limits: limits(),
-        memory: MemoryBudget::new(64 << 20),
-        addresses: Default::default(),
-    };
-    let peers = Peers::start(options, Arc::clone(&ours) as _);
+    let peers = links_to(&ours, Vec::new());
     let address = address.to_string();
     let rejected = dial(peers.dialer(), BrokerId(2), &address, Lane::Control).await.unwrap_err();
     assert!(rejected.to_string().contains("broker 1 belongs to cluster one"), "{rejected}");

@@ -399,6 +399,12 @@ fn check_same(nodes: &[&Node]) {
     }
 }
 
+async fn stop_all(nodes: impl IntoIterator<Item = Node>) {
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
 async fn until_durable(node: &Node, partition: i32, end: Offset) {
     let handle = node.handle(partition);
     until(|| handle.durable_end() >= end).await;
@@ -418,9 +424,7 @@ async fn an_acknowledged_record_is_on_all_replicas() {
         }
     }
     check_same(&nodes.each_ref());
-    for node in nodes {
-        node.stop().await;
-    }
+    stop_all(nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -451,9 +455,7 @@ async fn a_follower_that_was_away_catches_up_and_is_in_sync_again() {
     cluster.metadata.until_isr(&[1, 2, 3]).await;
     one.append(1, 303, Acks::All).await;
     check_same(&[&one, &two, &three]);
-    for node in [one, two, three] {
-        node.stop().await;
-    }
+    stop_all([one, two, three]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -481,9 +483,7 @@ async fn a_restarted_leader_truncates_records_that_only_it_had() {
     two.append(0, 101, Acks::All).await;
     until_durable(&one, 0, Offset(2)).await;
     check_same(&[&one, &two, &three]);
-    for node in [one, two, three] {
-        node.stop().await;
-    }
+    stop_all([one, two, three]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -509,9 +509,7 @@ async fn a_follower_that_only_truncated_rejoins_the_isr() {
     cluster.metadata.publish().await;
     cluster.metadata.until_isr(&[1, 2]).await;
     check_same(&[&one, &two]);
-    for node in [one, two] {
-        node.stop().await;
-    }
+    stop_all([one, two]).await;
 }
 
 /// Followers learn the high watermark of an idle partition even if other partitions on the same
@@ -539,9 +537,7 @@ async fn busy_partitions_do_not_delay_an_idle_one() {
             () = busy => {}
         }
     }
-    for node in [one, two] {
-        node.stop().await;
-    }
+    stop_all([one, two]).await;
 }
 
 /// If a connection breaks while the shard appends a response, only the result of that append shows
@@ -570,9 +566,7 @@ async fn repeated_connection_resets_stall_no_partition() {
         until_durable(&two, partition, one.handle(partition).log_end()).await;
     }
     check_same(&[&one, &two]);
-    for node in [one, two] {
-        node.stop().await;
-    }
+    stop_all([one, two]).await;
 }
 
 /// Receiving, appending and syncing fetched records then wakes no other thread.
