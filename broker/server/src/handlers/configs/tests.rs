@@ -147,36 +147,20 @@ fn configurations_are_replaced() {
         let set = replace(2, "odd-a", &[("retention.ms", Some("86400000"))]);
         assert_eq!(respond(set).await, (0, None));
         assert_eq!(value(), ("86400000".to_owned(), 1));
-        let reported = |code: i16, message: &str| (code, Some(message.to_owned()));
-        assert_eq!(
-            respond(replace(2, "odd-a", &[("retention.ms", Some("x"))])).await,
-            reported(
-                40,
-                "Invalid value x for configuration retention.ms: Not a number of type LONG"
-            )
-        );
-        assert_eq!(
-            respond(replace(2, "odd-a", &[("no.such", Some("x"))])).await,
-            reported(40, "Unknown topic config name: no.such")
-        );
-        assert_eq!(
-            respond(replace(2, "odd-a", &[("retention.ms", None)])).await,
-            reported(42, "Null value not supported for : retention.ms")
-        );
-        assert_eq!(
-            respond(replace(
-                2,
-                "odd-a",
-                &[("retention.ms", Some("1")), ("retention.ms", Some("2"))]
-            ))
-            .await,
-            reported(42, "Error due to duplicate config keys")
-        );
-        assert_eq!(
-            respond(replace(2, "odd-unknown", &[("retention.ms", Some("1"))])).await,
-            reported(3, "The topic 'odd-unknown' does not exist.")
-        );
-        assert_eq!(respond(replace(99, "x", &[])).await, reported(42, "Unknown resource type 99"));
+        let check = async |resource, code: i16, message: &str| {
+            assert_eq!(respond(resource).await, (code, Some(message.to_owned())));
+        };
+        let invalid = "Invalid value x for configuration retention.ms: Not a number of type LONG";
+        check(replace(2, "odd-a", &[("retention.ms", Some("x"))]), 40, invalid).await;
+        let unknown = replace(2, "odd-a", &[("no.such", Some("x"))]);
+        check(unknown, 40, "Unknown topic config name: no.such").await;
+        let null = replace(2, "odd-a", &[("retention.ms", None)]);
+        check(null, 42, "Null value not supported for : retention.ms").await;
+        let twice = [("retention.ms", Some("1")), ("retention.ms", Some("2"))];
+        check(replace(2, "odd-a", &twice), 42, "Error due to duplicate config keys").await;
+        let missing = replace(2, "odd-unknown", &[("retention.ms", Some("1"))]);
+        check(missing, 3, "The topic 'odd-unknown' does not exist.").await;
+        check(replace(99, "x", &[]), 42, "Unknown resource type 99").await;
         assert_eq!(respond(replace(2, "odd-a", &[])).await, (0, None));
         assert_eq!(value(), ("604800000".to_owned(), 5));
     });
@@ -208,23 +192,16 @@ fn configurations_are_edited() {
         let value =
             |key| describe(&handle, 2, "odd-a", Some(&[key])).configs[0].value.clone().unwrap();
         let one = |configs| vec![resource(configs)];
-        assert_eq!(
-            respond(one(&[("cleanup.policy", 2, Some("compact"))]), true).await,
-            [(0, None)]
-        );
-        assert_eq!(value("cleanup.policy"), "delete", "only validated");
-        assert_eq!(
-            respond(one(&[("cleanup.policy", 2, Some("compact"))]), false).await,
-            [(0, None)]
-        );
-        assert_eq!(value("cleanup.policy"), "delete,compact");
-        assert_eq!(
-            respond(one(&[("cleanup.policy", 3, Some("delete"))]), false).await,
-            [(0, None)]
-        );
-        assert_eq!(value("cleanup.policy"), "compact");
-        assert_eq!(respond(one(&[("cleanup.policy", 1, None)]), false).await, [(0, None)]);
-        assert_eq!(value("cleanup.policy"), "delete");
+        for (operation, argument, validate_only, expected) in [
+            (2, Some("compact"), true, "delete"),
+            (2, Some("compact"), false, "delete,compact"),
+            (3, Some("delete"), false, "compact"),
+            (1, None, false, "delete"),
+        ] {
+            let edit = resource(&[("cleanup.policy", operation, argument)]);
+            assert_eq!(respond(vec![edit], validate_only).await, [(0, None)]);
+            assert_eq!(value("cleanup.policy"), expected, "{operation} {validate_only}");
+        }
         assert_eq!(respond(one(&[]), false).await, [(0, None)]);
         assert_eq!(respond(one(&[("retention.ms", 9, Some("1"))]), false).await[0].0, -1);
         let null = "Null value not supported for : retention.ms";
