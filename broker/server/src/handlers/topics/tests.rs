@@ -97,6 +97,11 @@ fn requests_for_too_many_topics_are_rejected() {
     });
 }
 
+fn delete_request(names: &[&str]) -> DeleteTopicsRequest {
+    let topic_names = names.iter().map(|name| (*name).to_owned()).collect();
+    DeleteTopicsRequest { topic_names, timeout_ms: 5_000, ..DeleteTopicsRequest::default() }
+}
+
 #[test]
 fn topics_are_deleted_once() {
     with_topic(async |handle| {
@@ -108,12 +113,7 @@ fn topics_are_deleted_once() {
                 };
             response.responses.iter().map(reported).collect::<Vec<_>>()
         };
-        let named = |names: &[&str]| DeleteTopicsRequest {
-            topic_names: names.iter().map(|name| (*name).to_owned()).collect(),
-            timeout_ms: 5_000,
-            ..DeleteTopicsRequest::default()
-        };
-        let twice = respond(named(&["odd-unknown", "odd-a", "odd-a"])).await;
+        let twice = respond(delete_request(&["odd-unknown", "odd-a", "odd-a"])).await;
         let reported = |name: &str, code: i16, message: &str| {
             (Some(name.to_owned()), code, Some(message.to_owned()))
         };
@@ -135,8 +135,7 @@ fn topics_are_deleted_once() {
                 state(None, TopicId::ZERO),
                 state(None, TopicId(77)),
             ],
-            timeout_ms: 5_000,
-            ..DeleteTopicsRequest::default()
+            ..delete_request(&[])
         };
         assert_eq!(
             respond(request).await,
@@ -146,11 +145,7 @@ fn topics_are_deleted_once() {
                 (None, 100, Some("This server does not host this topic ID.".to_owned())),
             ]
         );
-        let by_id = DeleteTopicsRequest {
-            topics: vec![state(None, id)],
-            timeout_ms: 5_000,
-            ..DeleteTopicsRequest::default()
-        };
+        let by_id = DeleteTopicsRequest { topics: vec![state(None, id)], ..delete_request(&[]) };
         assert_eq!(respond(by_id).await, [(Some("odd-a".to_owned()), 0, None)]);
         assert_eq!(handle.image().topic_count(), 0);
     });
@@ -160,11 +155,7 @@ fn topics_are_deleted_once() {
 fn the_offsets_topic_cannot_be_deleted() {
     with_topic(async |handle| {
         handle.ensure_internal_topic(InternalTopic::ConsumerOffsets).await.unwrap();
-        let request = DeleteTopicsRequest {
-            topic_names: vec![CONSUMER_OFFSETS.to_owned()],
-            timeout_ms: 5_000,
-            ..DeleteTopicsRequest::default()
-        };
+        let request = delete_request(&[CONSUMER_OFFSETS]);
         let response = delete_topics::respond(&handle, request).await;
         assert_eq!(response.responses[0].error_code, 42);
         assert!(handle.image().topic(CONSUMER_OFFSETS).is_some());
