@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
+use tempfile::TempDir;
 
 use crate::clock::{now, wait_for};
 use crate::connection::Connection;
@@ -52,6 +53,8 @@ pub struct BrokerProcess {
     ports: Ports,
     /// How long the last start took until the broker served.
     started_in: Duration,
+    /// Comes last, so that the folder is removed after the broker has ended.
+    temporary: Option<TempDir>,
 }
 
 impl BrokerProcess {
@@ -63,6 +66,14 @@ impl BrokerProcess {
     /// If a broker does not start.
     pub fn start(folder: &Path, settings: &[(&str, &str)]) -> Self {
         Self::begin(folder, settings).wait()
+    }
+
+    /// As [`Self::start`], in a folder that is removed with the broker.
+    pub fn temporary(settings: &[(&str, &str)]) -> Self {
+        let folder = tempfile::tempdir().expect("a temporary folder");
+        let mut broker = Self::start(folder.path(), settings);
+        broker.temporary = Some(folder);
+        broker
     }
 
     /// As [`Self::start`], without waiting until the broker serves. A broker of a cluster serves
@@ -183,7 +194,8 @@ impl BrokerProcess {
     /// # Panics
     /// If a broker does not start.
     pub fn restart(&mut self) {
-        let started = self.begin_restart().wait();
+        let mut started = self.begin_restart().wait();
+        started.temporary = self.temporary.take();
         // The old process has already ended, so dropping it does not kill anything.
         *self = started;
     }
@@ -326,7 +338,8 @@ impl StartingBroker {
     pub fn outcome(mut self) -> Result<BrokerProcess, String> {
         let (ports, started_in) = self.spawned.wait()?;
         let Self { folder, settings, spawned } = self;
-        Ok(BrokerProcess { folder, settings, child: spawned.into_child(), ports, started_in })
+        let child = spawned.into_child();
+        Ok(BrokerProcess { folder, settings, child, ports, started_in, temporary: None })
     }
 }
 

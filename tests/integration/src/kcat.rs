@@ -11,8 +11,7 @@ const LIMIT: Duration = Duration::from_secs(30);
 #[test]
 fn every_codec_comes_back() {
     let Some(kcat) = find("kcat::every_codec_comes_back", "kcat") else { return };
-    let folder = tempfile::tempdir().unwrap();
-    let broker = BrokerProcess::start(folder.path(), &[]);
+    let broker = BrokerProcess::temporary(&[]);
     let address = broker.address().to_string();
     let lines: Vec<String> =
         (0..2_000).map(|index| format!("key{index}:value {index} of a line of text")).collect();
@@ -31,8 +30,7 @@ fn every_codec_comes_back() {
 #[test]
 fn headers_offsets_and_metadata() {
     let Some(kcat) = find("kcat::headers_offsets_and_metadata", "kcat") else { return };
-    let folder = tempfile::tempdir().unwrap();
-    let broker = BrokerProcess::start(folder.path(), &[]);
+    let broker = BrokerProcess::temporary(&[]);
     broker.connect().create_topic("named", 3, &[]).unwrap();
     let address = broker.address().to_string();
     let command = |arguments: &[&str]| {
@@ -60,8 +58,7 @@ fn headers_offsets_and_metadata() {
 #[test]
 fn a_group_resumes() {
     let Some(kcat) = find("kcat::a_group_resumes", "kcat") else { return };
-    let folder = tempfile::tempdir().unwrap();
-    let mut broker = BrokerProcess::start(folder.path(), &[]);
+    let mut broker = BrokerProcess::temporary(&[]);
     broker.connect().create_topic("shared", 1, &[]).unwrap();
     let address = broker.address().to_string();
     let produce = |text: &str| {

@@ -36,8 +36,7 @@ fn idle_and_slow_connections_do_not_affect_others() {
     const HALF_OPEN: usize = 500;
     /// The maximum memory of the connections, in addition to the load: 20 KiB each.
     const MEMORY_MAX: u64 = 20 * 1_024 * (IDLE + HALF_OPEN) as u64;
-    let folder = tempfile::tempdir().unwrap();
-    let mut broker = BrokerProcess::start(folder.path(), &[]);
+    let mut broker = BrokerProcess::temporary(&[]);
     let address = broker.address();
     broker.connect().create_topic("load", 2, &[]).unwrap();
 
@@ -243,8 +242,7 @@ fn read_to_end(connection: &mut Connection, topic: &str) -> i64 {
 /// A paused broker (SIGSTOP) responds after it continues, and loses nothing.
 #[test]
 fn broker_survives_a_process_pause() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = BrokerProcess::start(folder.path(), &[]);
+    let broker = BrokerProcess::temporary(&[]);
     let mut connection = broker.connect();
     connection.create_topic("paused", 1, &[]).unwrap();
     let batch = random_batch(&mut StdRng::seed_from_u64(1), 1, 100);
@@ -261,8 +259,7 @@ fn broker_survives_a_process_pause() {
 /// Data of another protocol closes the connection, and has no other effect.
 #[test]
 fn other_protocols_are_rejected() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut broker = BrokerProcess::start(folder.path(), &[]);
+    let mut broker = BrokerProcess::temporary(&[]);
     for greeting in [
         b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".as_slice(),
         b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03",
@@ -290,8 +287,7 @@ fn other_protocols_are_rejected() {
 /// connections at once, without an effect on the others.
 #[test]
 fn broker_survives_a_low_descriptor_limit() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut broker = BrokerProcess::start(folder.path(), &[("ulimit -n", "160"), ("shards", "1")]);
+    let mut broker = BrokerProcess::temporary(&[("ulimit -n", "160"), ("shards", "1")]);
     let mut connection = broker.connect();
     connection.create_topic("kept", 40, &[("segment.bytes", "1048576")]).unwrap();
     let batch = random_batch(&mut StdRng::seed_from_u64(1), 1, 100);
@@ -331,8 +327,7 @@ fn broker_survives_a_low_descriptor_limit() {
 /// Regression: a file that could not be opened failed the data directory until the next start.
 #[test]
 fn writes_wait_while_there_are_no_descriptors() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = BrokerProcess::start(folder.path(), &[("shards", "1")]);
+    let broker = BrokerProcess::temporary(&[("shards", "1")]);
     let mut connection = broker.connect();
     // The second batch needs a new segment file.
     connection.create_topic("kept", 1, &[("internal.segment.bytes", "1024")]).unwrap();
@@ -345,7 +340,7 @@ fn writes_wait_while_there_are_no_descriptors() {
     std::thread::scope(|threads| {
         let waiting = threads.spawn(&mut produce);
         wait_for("the warning", Duration::from_secs(20), || {
-            let log = std::fs::read_to_string(folder.path().join("broker.log")).unwrap();
+            let log = std::fs::read_to_string(broker.folder().join("broker.log")).unwrap();
             log.contains("ran out of file descriptors").then_some(())
         });
         prlimit(process, Resource::Nofile, usual).unwrap();

@@ -3,7 +3,6 @@
 
 use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
-use std::path::Path;
 use std::time::Duration;
 
 use varve_harness::batches::batch_of;
@@ -37,8 +36,8 @@ const CONNECTIONS: usize = 40;
 const FULL: Duration = Duration::from_millis(300);
 
 /// A broker with a small budget and a topic of one partition.
-fn start(folder: &Path, further: &[(&str, &str)]) -> BrokerProcess {
-    let broker = BrokerProcess::start(folder, &[&SETTINGS[..], further].concat());
+fn start(further: &[(&str, &str)]) -> BrokerProcess {
+    let broker = BrokerProcess::temporary(&[&SETTINGS[..], further].concat());
     let configs = [("max.message.bytes", "20000000"), ("segment.bytes", "50000000")];
     broker.connect().create_topic(TOPIC, 1, &configs).unwrap();
     broker
@@ -104,8 +103,7 @@ fn queue_behind_a_poll(broker: &BrokerProcess, frame: &[u8]) -> Vec<Connection> 
 /// connections, a broker with a limit of 128 MiB used a gigabyte.
 #[test]
 fn many_small_requests_of_many_elements() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut broker = start(folder.path(), &[]);
+    let mut broker = start(&[]);
     let topic = MetadataRequestTopic { name: Some("x".to_owned()), ..Default::default() };
     let request = MetadataRequest {
         topics: Some(vec![topic; 5_000]),
@@ -120,8 +118,7 @@ fn many_small_requests_of_many_elements() {
 /// As above, with a request that the broker inspects before its turn.
 #[test]
 fn many_small_produce_requests_of_many_partitions() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut broker = start(folder.path(), &[]);
+    let mut broker = start(&[]);
     let partition = PartitionProduceData { index: 7, records: None };
     let partition_data = vec![partition; 1_800];
     let topic = TopicProduceData { name: TOPIC.to_owned(), partition_data, ..Default::default() };
@@ -133,8 +130,7 @@ fn many_small_produce_requests_of_many_partitions() {
 
 #[test]
 fn large_requests_that_stop_half_way() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut broker = start(folder.path(), &[]);
+    let mut broker = start(&[]);
     check(&mut broker, |broker| {
         let mut attackers: Vec<Connection> = (0..CONNECTIONS).map(|_| broker.connect()).collect();
         let size = 20_u32 << 20;
@@ -158,8 +154,7 @@ fn large_requests_that_stop_half_way() {
 /// Only the number of sessions was limited, not their size.
 #[test]
 fn fetch_sessions_of_many_partitions() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut broker = start(folder.path(), &[]);
+    let mut broker = start(&[]);
     let partition = |partition| FetchPartition { partition, ..FetchPartition::default() };
     let partitions = (0..10_000).map(partition).collect();
     let topic = FetchTopic { topic: TOPIC.to_owned(), partitions, ..FetchTopic::default() };
@@ -181,8 +176,7 @@ fn fetch_sessions_of_many_partitions() {
 /// half a minute.
 #[test]
 fn incomplete_requests_do_not_block_others() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut broker = start(folder.path(), &[]);
+    let mut broker = start(&[]);
     let silent: Vec<Connection> = (0..2)
         .map(|_| {
             let mut attacker = broker.connect();
@@ -207,8 +201,7 @@ fn incomplete_requests_do_not_block_others() {
 /// client retries, and accepts them again later.
 #[test]
 fn a_full_shard_queue_rejects_batches() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = start(folder.path(), &[("memory.shard_queue_bytes_max", "1")]);
+    let broker = start(&[("memory.shard_queue_bytes_max", "1")]);
     let request = produce_request(TOPIC, 0, batch(1_000_000));
     let mut connections = [broker.connect(), broker.connect(), broker.connect()];
     let message = wait_for("a full queue", Duration::from_secs(60), || {

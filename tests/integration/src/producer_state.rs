@@ -45,8 +45,7 @@ fn producers(connection: &mut Connection, topic: &str) -> Vec<ProducerState> {
 /// Regression: the second batch was accepted after the first one was rejected, and the first was lost.
 #[test]
 fn the_first_batch_in_an_added_partition_is_not_overtaken() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut broker = BrokerProcess::start(folder.path(), &[]);
+    let mut broker = BrokerProcess::temporary(&[]);
     let mut connection = broker.connect();
     connection.create_topic(TOPIC, 1, &[]).unwrap();
     assert_eq!(send(&mut connection, 1, 0), Err(ErrorCode::UnknownTopicOrPartition));
@@ -144,9 +143,8 @@ impl Copier {
 /// Regression: the marker of a replaced coordinator committed the offsets of the next transaction.
 #[test]
 fn late_markers_are_rejected() {
-    let folder = tempfile::tempdir().unwrap();
     let settings = [("groups.offsets_partitions", "1"), ("transactions.state_partitions", "1")];
-    let mut broker = BrokerProcess::start(folder.path(), &settings);
+    let mut broker = BrokerProcess::temporary(&settings);
     let mut copier = Copier::start(broker.connect());
     copier.commit(10);
     // The coordinator gets epoch 1.

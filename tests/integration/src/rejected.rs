@@ -16,8 +16,7 @@ use varve_protocol::wire::ApiKey;
 /// those of Kafka 4.3.1 with the protocols switched off.
 #[test]
 fn group_protocols_and_features_are_rejected_by_name() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = BrokerProcess::start(folder.path(), &[]);
+    let broker = BrokerProcess::temporary(&[]);
     let mut connection = broker.connect();
     let announced = connection.call(0, &ApiVersionsRequest::default()).unwrap().api_keys;
     for api in [
@@ -72,8 +71,7 @@ fn group_protocols_and_features_are_rejected_by_name() {
 /// request blocked the controller.
 #[test]
 fn requests_that_cause_too_much_work_are_rejected() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = BrokerProcess::start(folder.path(), &[]);
+    let broker = BrokerProcess::temporary(&[]);
     let mut connection = broker.connect();
     let mut create = create_topic_request("t", 1, 1);
     connection.call(5, &create).unwrap();

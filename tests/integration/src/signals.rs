@@ -85,8 +85,7 @@ fn waiting_broker_stops_with_its_parent() {
 #[test]
 fn recovering_broker_stops_on_a_signal() {
     const TOPICS: usize = 40;
-    let folder = tempfile::tempdir().unwrap();
-    let mut broker = BrokerProcess::start(folder.path(), &[]);
+    let mut broker = BrokerProcess::temporary(&[]);
     let mut connection = broker.connect();
     for topic in 0..TOPICS {
         connection.create_topic(&format!("topic-{topic}"), 50, &[]).unwrap();
@@ -96,7 +95,7 @@ fn recovering_broker_stops_on_a_signal() {
     starting.wait_for_log("registered");
     starting.signal_terminate();
     assert!(starting.wait_for_end().success());
-    let log = fs::read_to_string(folder.path().join("broker.log")).unwrap();
+    let log = fs::read_to_string(broker.folder().join("broker.log")).unwrap();
     assert!(log.contains("shutting down during startup"), "{log}");
     broker.restart();
 }

@@ -11,8 +11,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 #[test]
 fn topics_console_and_groups() {
     let Some(kafka) = kafka_tools("tools::topics_console_and_groups") else { return };
-    let folder = tempfile::tempdir().unwrap();
-    let broker = BrokerProcess::start(folder.path(), &[]);
+    let broker = BrokerProcess::temporary(&[]);
     let address = broker.address().to_string();
     let tool = |class: &str, arguments: &[&str], input: &str| {
         let mut command = Command::new(&kafka);

@@ -89,8 +89,7 @@ async fn receive(consumer: &mut Consumer, count: usize) -> Vec<String> {
 
 #[test]
 fn consumers_receive_committed_transactions_only() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = BrokerProcess::start(folder.path(), &SETTINGS);
+    let broker = BrokerProcess::temporary(&SETTINGS);
     block_on(async {
         let client = connect(&broker.address().to_string()).await;
         create(&client, ORDERS, 2).await;
@@ -113,8 +112,7 @@ fn consumers_receive_committed_transactions_only() {
 
 #[test]
 fn a_second_producer_fences_the_first() {
-    let folder = tempfile::tempdir().unwrap();
-    let broker = BrokerProcess::start(folder.path(), &SETTINGS);
+    let broker = BrokerProcess::temporary(&SETTINGS);
     block_on(async {
         let client = connect(&broker.address().to_string()).await;
         create(&client, ORDERS, 2).await;
@@ -134,9 +132,8 @@ fn a_second_producer_fences_the_first() {
 /// Clients that choose a new transactional ID at each start do not lock out others.
 #[test]
 fn unused_transactional_ids_make_room_for_new_ones() {
-    let folder = tempfile::tempdir().unwrap();
     let settings = [("transactions.ids_max", "3"), ("transactions.state_partitions", "3")];
-    let broker = BrokerProcess::start(folder.path(), &settings);
+    let broker = BrokerProcess::temporary(&settings);
     block_on(async {
         let client = connect(&broker.address().to_string()).await;
         create(&client, ORDERS, 2).await;
@@ -172,8 +169,7 @@ fn unused_transactional_ids_make_room_for_new_ones() {
 /// The broker is killed right after the end of each transaction, when its markers may be missing.
 #[test]
 fn offsets_are_committed_with_the_records() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut broker = BrokerProcess::start(folder.path(), &SETTINGS);
+    let mut broker = BrokerProcess::temporary(&SETTINGS);
     block_on(async {
         let client = connect(&broker.address().to_string()).await;
         create(&client, ORDERS, 1).await;

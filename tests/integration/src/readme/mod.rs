@@ -16,7 +16,6 @@ mod tls;
 use std::fmt::Write as _;
 use std::fs;
 use std::net::{SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -82,40 +81,34 @@ fn blocks(document: &'static str) -> Vec<Block> {
 
 #[test]
 fn the_readme_runs() {
-    let folder = tempfile::tempdir().unwrap();
-    let Some(reader) = Reader::run(README, folder.path(), 3) else { return };
+    let Some(reader) = Reader::run(README, 3) else { return };
     client::run(reader.address);
 }
 
 #[test]
 fn getting_started_runs_on_three_brokers() {
-    let folder = tempfile::tempdir().unwrap();
-    Reader::run(GETTING_STARTED, folder.path(), 3);
+    Reader::run(GETTING_STARTED, 3);
 }
 
 #[test]
 fn getting_started_runs_on_one_broker() {
-    let folder = tempfile::tempdir().unwrap();
-    Reader::run(GETTING_STARTED, folder.path(), 1);
+    Reader::run(GETTING_STARTED, 1);
 }
 
 #[test]
 fn the_client_guide_has_the_lines_of_its_programs() {
-    let folder = tempfile::tempdir().unwrap();
-    Reader::run(CLIENT_GUIDE, folder.path(), 1);
+    Reader::run(CLIENT_GUIDE, 1);
 }
 
 #[test]
 fn the_configuration_in_the_operations_chapter_is_accepted() {
-    let folder = tempfile::tempdir().unwrap();
-    Reader::run(OPERATIONS, folder.path(), 1);
+    Reader::run(OPERATIONS, 1);
 }
 
 #[test]
 fn the_security_chapter_runs() {
-    let folder = tempfile::tempdir().unwrap();
-    let Some(reader) = Reader::run(SECURITY, folder.path(), 1) else { return };
-    tls::run(reader.address, folder.path());
+    let Some(reader) = Reader::run(SECURITY, 1) else { return };
+    tls::run(reader.address, reader.folder.path());
 }
 
 /// Whether a program contains this block, apart from white space and `VARIABLES`.
@@ -130,7 +123,7 @@ fn is_in_a_program(block: &str) -> bool {
 
 /// Types what a document says into two terminals.
 struct Reader {
-    folder: PathBuf,
+    folder: tempfile::TempDir,
     /// How many brokers `varve dev` starts.
     nodes: usize,
     /// The address of the first broker, in place of the port that the documents name.
@@ -144,13 +137,13 @@ struct Reader {
 impl Reader {
     /// Runs all blocks of a document. Brokers that it starts run until the result is dropped. `None` if a
     /// program that the documents use is not installed.
-    fn run(document: &'static str, folder: &Path, nodes: usize) -> Option<Reader> {
+    fn run(document: &'static str, nodes: usize) -> Option<Reader> {
         peers::find("readme", "kcat")?;
-        let programs = folder.join("bin");
+        let folder = tempfile::tempdir().unwrap();
+        let programs = folder.path().join("bin");
         fs::create_dir(&programs).unwrap();
         std::os::unix::fs::symlink(binary(), programs.join("varve")).unwrap();
         let address = free_range(nodes);
-        let folder = folder.to_owned();
         let mut reader = Reader { folder, nodes, address, brokers: None, reads: Vec::new() };
         for Block { language, text } in blocks(document) {
             match language {
@@ -225,11 +218,11 @@ impl Reader {
         let mut command = Command::new("sh");
         command
             .args(["-c", text])
-            .current_dir(&self.folder)
-            .env("HOME", &self.folder)
+            .current_dir(self.folder.path())
+            .env("HOME", self.folder.path())
             .env_remove("XDG_CONFIG_HOME")
             .env_remove("VARVE_BROKERS")
-            .env("PATH", format!("{}:{path}", self.folder.join("bin").display()));
+            .env("PATH", format!("{}:{path}", self.folder.path().join("bin").display()));
         command
     }
 
@@ -245,7 +238,7 @@ impl Reader {
         if is_dev && self.nodes != 3 {
             write!(text, " --nodes {}", self.nodes).unwrap();
         }
-        let log = self.folder.join("brokers.log");
+        let log = self.folder.path().join("brokers.log");
         let output = fs::File::create(&log).unwrap();
         let errors = output.try_clone().unwrap();
         let mut child = self.shell(&text);
@@ -280,13 +273,13 @@ impl Reader {
         let (command, mut child) = self.brokers.take()?;
         kill_process(Pid::from_child(&child), Signal::INT).unwrap();
         let status = wait_for("the brokers to end", BROKERS_MAX, || child.try_wait().unwrap());
-        let printed = fs::read_to_string(self.folder.join("brokers.log")).unwrap();
+        let printed = fs::read_to_string(self.folder.path().join("brokers.log")).unwrap();
         assert!(status.success(), "{command} ended with {status}:\n{printed}");
         Some(command)
     }
 
     fn check_configuration(&self, text: &str) {
-        fs::write(self.folder.join("varve.toml"), text).unwrap();
+        fs::write(self.folder.path().join("varve.toml"), text).unwrap();
         self.command("varve broker --check -c varve.toml");
     }
 }
