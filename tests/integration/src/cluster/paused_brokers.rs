@@ -20,7 +20,7 @@ use varve_protocol::messages::{
 };
 
 use super::coordinator::coordinator;
-use super::{connect_to, create, produce};
+use super::{connect_to, create, produce, start};
 
 const TOPIC: &str = "still";
 const LONGER_THAN_AN_ELECTION: Duration = Duration::from_secs(3);
@@ -110,8 +110,7 @@ fn produce_beside(cluster: &Cluster, topic: &str, controller: i32) -> i64 {
 /// An error would permanently stop librdkafka's consumers.
 #[test]
 fn a_coordinator_without_a_controller_returns_committed_offsets() {
-    let mut cluster = Cluster::temporary(3, &[]);
-    create(&cluster, TOPIC, 3, &[]);
+    let mut cluster = start(TOPIC, 3, &[]);
     let controller = cluster.controller();
     let groups = (0..20).map(|number| format!("still-{number}"));
     let coordinated = groups.map(|group| (coordinator(&cluster, &group, None), group));
@@ -148,8 +147,7 @@ fn a_coordinator_without_a_controller_returns_committed_offsets() {
 /// has that effect.
 #[test]
 fn an_isolated_coordinator_closes_connections() {
-    let mut cluster = Cluster::temporary(3, &[]);
-    create(&cluster, TOPIC, 3, &[]);
+    let mut cluster = start(TOPIC, 3, &[]);
     let group = "still";
     let lonely = coordinator(&cluster, group, None);
     commit(&cluster, lonely, group, 7);
@@ -183,8 +181,7 @@ fn an_isolated_coordinator_closes_connections() {
 /// returned an error that stops the producer.
 #[test]
 fn an_isolated_coordinator_returns_no_fatal_error() {
-    let mut cluster = Cluster::temporary(3, &[]);
-    create(&cluster, TOPIC, 3, &[]);
+    let mut cluster = start(TOPIC, 3, &[]);
     let lonely = coordinator(&cluster, "still", None);
     let mut connection = connect_to(&cluster, lonely);
     let mut request = TxnOffsetCommitRequest { group_id: "still".to_owned(), ..Default::default() };
@@ -214,8 +211,7 @@ fn an_isolated_coordinator_returns_no_fatal_error() {
 /// its successor had all batches. It also acknowledged records with `acks=1` without end.
 #[test]
 fn an_isolated_leader_reports_no_gap_in_sequences_and_acknowledges_nothing() {
-    let mut cluster = Cluster::temporary(3, &[]);
-    create(&cluster, TOPIC, 3, &[]);
+    let mut cluster = start(TOPIC, 3, &[]);
     let lonely = cluster.leader(TOPIC, 0);
     let mut connection = connect_to(&cluster, lonely);
     let mut is_redirected = || {
@@ -236,8 +232,7 @@ fn an_isolated_leader_reports_no_gap_in_sequences_and_acknowledges_nothing() {
 /// lease again, as a follower, and reported the gap.
 #[test]
 fn a_replaced_leader_reports_no_gap_that_it_found_earlier() {
-    let mut cluster = Cluster::temporary(3, &[]);
-    create(&cluster, TOPIC, 3, &[]);
+    let mut cluster = start(TOPIC, 3, &[]);
     let replaced = cluster.leader(TOPIC, 0);
     let is_followed = |topic: &String| {
         create(&cluster, topic, 3, &[]);
@@ -277,8 +272,7 @@ fn batch_after_gap() -> Bytes {
 /// of the deleted one. It acknowledged them, and then deleted them.
 #[test]
 fn a_busy_coordinator_keeps_offsets_of_a_recreated_topic() {
-    let cluster = Cluster::temporary(3, &[]);
-    create(&cluster, TOPIC, 3, &[]);
+    let cluster = start(TOPIC, 3, &[]);
     let controller = cluster.controller();
     let mut groups = (0..).map(|number| format!("group-{number}"));
     let group = groups.find(|group| coordinator(&cluster, group, None) != controller).unwrap();
