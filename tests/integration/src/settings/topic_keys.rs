@@ -19,10 +19,10 @@ use super::trial::{COMMON, PATIENCE, Settings, Trial, append, batch, outcome, to
 
 /// The effect of a topic setting.
 struct TopicEffect {
-    /// The settings of the first topic.
+    /// The settings of both topics.
     usual: Settings,
-    /// The settings of the second topic. The tested setting is the last one.
-    changed: Settings,
+    /// The tested setting. Only the second topic has it.
+    changed: (&'static str, &'static str),
     observe: fn(&Trial<'_>) -> String,
     /// The results for both topics. `None` if only the difference matters.
     seen: Option<(&'static str, &'static str)>,
@@ -30,7 +30,7 @@ struct TopicEffect {
 
 const fn effect(
     usual: Settings,
-    changed: Settings,
+    changed: (&'static str, &'static str),
     observe: fn(&Trial<'_>) -> String,
     seen: (&'static str, &'static str),
 ) -> TopicEffect {
@@ -39,7 +39,7 @@ const fn effect(
 
 const fn difference(
     usual: Settings,
-    changed: Settings,
+    changed: (&'static str, &'static str),
     observe: fn(&Trial<'_>) -> String,
 ) -> TopicEffect {
     TopicEffect { usual, changed, observe, seen: None }
@@ -48,81 +48,42 @@ const fn difference(
 const COMPACT: Settings = &[("cleanup.policy", "compact"), ("internal.segment.bytes", "4096")];
 
 static EFFECTS: &[TopicEffect] = &[
-    effect(&[], &[("cleanup.policy", "compact")], produced, ("0", "87")),
-    effect(&[], &[("compression.type", "zstd")], stored_codec, ("none", "zstd")),
-    difference(
-        &[("compression.type", "gzip")],
-        &[("compression.type", "gzip"), ("compression.gzip.level", "1")],
-        stored_bytes,
-    ),
-    difference(
-        &[("compression.type", "zstd")],
-        &[("compression.type", "zstd"), ("compression.zstd.level", "19")],
-        stored_bytes,
-    ),
-    effect(
-        COMPACT,
-        &[
-            ("cleanup.policy", "compact"),
-            ("internal.segment.bytes", "4096"),
-            ("delete.retention.ms", "0"),
-        ],
-        tombstone,
-        ("kept", "gone"),
-    ),
-    difference(
-        &[("segment.bytes", "1048576")],
-        &[("segment.bytes", "1048576"), ("index.interval.bytes", "1000000")],
-        index_bytes,
-    ),
+    effect(&[], ("cleanup.policy", "compact"), produced, ("0", "87")),
+    effect(&[], ("compression.type", "zstd"), stored_codec, ("none", "zstd")),
+    difference(&[("compression.type", "gzip")], ("compression.gzip.level", "1"), stored_bytes),
+    difference(&[("compression.type", "zstd")], ("compression.zstd.level", "19"), stored_bytes),
+    effect(COMPACT, ("delete.retention.ms", "0"), tombstone, ("kept", "gone")),
+    difference(&[("segment.bytes", "1048576")], ("index.interval.bytes", "1000000"), index_bytes),
     effect(
         &[("cleanup.policy", "compact")],
-        &[("cleanup.policy", "compact"), ("max.compaction.lag.ms", "1000")],
+        ("max.compaction.lag.ms", "1000"),
         updates,
         ("kept", "compacted"),
     ),
-    effect(&[], &[("max.message.bytes", "1000")], produced, ("0", "10")),
-    effect(&[], &[("message.timestamp.after.max.ms", "1000")], early_record, ("0", "32")),
-    effect(&[], &[("message.timestamp.before.max.ms", "1000")], late_record, ("0", "32")),
-    effect(&[], &[("message.timestamp.type", "LogAppendTime")], is_stamped, ("false", "true")),
-    effect(
-        COMPACT,
-        &[
-            ("cleanup.policy", "compact"),
-            ("internal.segment.bytes", "4096"),
-            ("min.cleanable.dirty.ratio", "0.01"),
-        ],
-        few_updates,
-        ("kept", "compacted"),
-    ),
-    effect(
-        COMPACT,
-        &[
-            ("cleanup.policy", "compact"),
-            ("internal.segment.bytes", "4096"),
-            ("min.compaction.lag.ms", "3600000"),
-        ],
-        updates,
-        ("compacted", "kept"),
-    ),
-    effect(&[], &[("min.insync.domains", "2")], produced, ("0", "19")),
-    effect(&[], &[("min.insync.replicas", "2")], produced, ("0", "19")),
+    effect(&[], ("max.message.bytes", "1000"), produced, ("0", "10")),
+    effect(&[], ("message.timestamp.after.max.ms", "1000"), early_record, ("0", "32")),
+    effect(&[], ("message.timestamp.before.max.ms", "1000"), late_record, ("0", "32")),
+    effect(&[], ("message.timestamp.type", "LogAppendTime"), is_stamped, ("false", "true")),
+    effect(COMPACT, ("min.cleanable.dirty.ratio", "0.01"), few_updates, ("kept", "compacted")),
+    effect(COMPACT, ("min.compaction.lag.ms", "3600000"), updates, ("compacted", "kept")),
+    effect(&[], ("min.insync.domains", "2"), produced, ("0", "19")),
+    effect(&[], ("min.insync.replicas", "2"), produced, ("0", "19")),
     effect(
         &[("internal.segment.bytes", "30000")],
-        &[("internal.segment.bytes", "30000"), ("retention.bytes", "20000")],
+        ("retention.bytes", "20000"),
         old_segments,
         ("kept", "deleted"),
     ),
-    effect(&[], &[("retention.ms", "60000")], old_record, ("kept", "deleted")),
-    effect(&[], &[("segment.bytes", "1048576")], large_segments, ("one", "several")),
+    effect(&[], ("retention.ms", "60000"), old_record, ("kept", "deleted")),
+    effect(&[], ("segment.bytes", "1048576"), large_segments, ("one", "several")),
     effect(
         &[("index.interval.bytes", "0")],
-        &[("index.interval.bytes", "0"), ("segment.index.bytes", "100")],
+        ("segment.index.bytes", "100"),
         many_batches,
         ("one", "several"),
     ),
-    effect(&[], &[("segment.ms", "100")], aged_segments, ("one", "several")),
-    effect(&[], &[("write.caching", "true")], journalled, ("true", "false")),
+    effect(&[], ("segment.ms", "100"), aged_segments, ("one", "several")),
+    effect(&[], ("write.caching", "true"), journalled, ("true", "false")),
 ];
 
 /// Settings that have an effect only with several brokers, with the reason and the file that uses
@@ -152,7 +113,7 @@ static UNSEEN: &[(&str, &str, &str)] = &[
 
 #[test]
 fn every_key_of_a_topic_has_an_effect() {
-    let proven = EFFECTS.iter().filter_map(|effect| effect.changed.last()).map(|(key, _)| *key);
+    let proven = EFFECTS.iter().map(|effect| effect.changed.0);
     let named: BTreeSet<&str> = proven.chain(UNSEEN.iter().map(|(key, ..)| *key)).collect();
     let applied = TOPIC_CONFIGS.iter().filter(|key| matches!(key.support, Support::Applied));
     let applied: BTreeSet<&str> = applied.map(|key| key.name).collect();
@@ -164,16 +125,17 @@ fn every_key_of_a_topic_has_an_effect() {
     let broker = BrokerProcess::start(folder.path(), COMMON);
     // One broker serves all topics, so all tests run at the same time.
     check_all(EFFECTS, EFFECTS.len(), |effect| {
-        let key = effect.changed.last().unwrap().0;
+        let key = effect.changed.0;
+        let changed = [effect.usual, &[effect.changed]].concat();
         let expected = effect.seen.unwrap_or_default();
-        let see = |name: &str, topic, expected| {
+        let see = |name: &str, topic: &[(&str, &str)], expected| {
             let (broker, certificates) = (&broker, &certificates);
             let name = format!("{key}-{name}");
             (effect.observe)(&Trial { broker, name, topic, port: 0, certificates, expected })
         };
         let (first, second) = both(
             || see("usual", effect.usual, expected.0),
-            || see("changed", effect.changed, expected.1),
+            || see("changed", &changed, expected.1),
         );
         match effect.seen {
             Some(expected) => check_seen(key, (&first, &second), expected),

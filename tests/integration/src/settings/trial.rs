@@ -37,7 +37,7 @@ pub(super) struct Trial<'a> {
     pub(super) broker: &'a BrokerProcess,
     /// The name for a topic or group that only this observation uses.
     pub(super) name: String,
-    pub(super) topic: Settings,
+    pub(super) topic: &'a [(&'a str, &'a str)],
     pub(super) port: u16,
     pub(super) certificates: &'a Certificates,
     /// The expected result. It affects only how long an observation waits.
