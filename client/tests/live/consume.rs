@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use varve_client::{
     AssignmentStrategy, Client, CommitPolicy, Compression, Concurrency, ConsumeError, Consumer,
-    ConsumerRecord, Event, FenceReason, OffsetReset, OffsetSpec, ProducerRecord, RunError,
-    TopicPartition,
+    ConsumerBuilder, ConsumerRecord, Event, FenceReason, OffsetReset, OffsetSpec, ProducerRecord,
+    RunError, TopicPartition,
 };
 
 /// Writes `count` records round-robin to the partitions, with the values 0, 1, 2 ….
@@ -20,6 +20,17 @@ async fn fill(client: &Client, topic: &str, partitions: i32, count: i32) {
         drop(producer.enqueue(record).await.unwrap());
     }
     producer.close().await.unwrap();
+}
+
+/// A member of a group that starts with the first record.
+fn member(client: &Client, group: &str, topic: &str) -> ConsumerBuilder {
+    client.consumer(group).subscribe([topic]).auto_offset_reset(OffsetReset::Earliest)
+}
+
+/// A consumer without a group that reads the first partitions from their start.
+async fn reader(client: &Client, topic: &str, partitions: i32) -> Consumer {
+    let consumer = client.consumer("").assign((0..partitions).map(|partition| (topic, partition)));
+    consumer.auto_offset_reset(OffsetReset::Earliest).build().await.unwrap()
 }
 
 async fn receive(consumer: &mut Consumer) -> ConsumerRecord {
@@ -83,13 +94,7 @@ async fn assigned_partitions_are_read_in_order_without_a_group() {
     };
     let name = topic(&client, 2, &[]).await;
     fill(&client, &name, 2, 4_000).await;
-    let mut consumer = client
-        .consumer("")
-        .assign([(name.as_str(), 0), (name.as_str(), 1)])
-        .auto_offset_reset(OffsetReset::Earliest)
-        .build()
-        .await
-        .unwrap();
+    let mut consumer = reader(&client, &name, 2).await;
     let mut next = [0i64; 2];
     for record in receive_all(&mut consumer, 4_000).await {
         let partition = usize::try_from(record.partition).unwrap();
@@ -123,13 +128,7 @@ async fn assigned_partitions_are_read_in_order_without_a_group() {
 async fn new_records_wake_a_waiting_consumer() {
     let Some(client) = client("new_records_wake_a_waiting_consumer").await else { return };
     let name = topic(&client, 1, &[]).await;
-    let mut consumer = client
-        .consumer("")
-        .assign([(name.as_str(), 0)])
-        .auto_offset_reset(OffsetReset::Earliest)
-        .build()
-        .await
-        .unwrap();
+    let mut consumer = reader(&client, &name, 1).await;
     let producer = client.producer().build().await.unwrap();
     for index in 0..5 {
         let (written, received) = tokio::join!(
@@ -149,14 +148,8 @@ async fn a_group_resumes_where_marks_ended() {
     let name = topic(&client, 1, &[]).await;
     let group = unique("group");
     fill(&client, &name, 1, 100).await;
-    let build = || {
-        client
-            .consumer(&group)
-            .subscribe([name.as_str()])
-            .auto_offset_reset(OffsetReset::Earliest)
-            .rebalance_grace(Duration::from_millis(50))
-            .build()
-    };
+    let build =
+        || member(&client, &group, &name).rebalance_grace(Duration::from_millis(50)).build();
     let mut first = build().await.unwrap();
     let records = receive_all(&mut first, 50).await;
     // Out of order, and number 30 is not done.
@@ -195,13 +188,10 @@ async fn members_share_partitions_with_every_strategy() {
         let group = unique("group");
         fill(&client, &name, 6, 600).await;
         let build = || {
-            client
-                .consumer(&group)
-                .subscribe([name.as_str()])
+            member(&client, &group, &name)
                 .assignment_strategies([strategy])
                 .heartbeat_interval(Duration::from_millis(100))
                 .rebalance_grace(Duration::from_millis(200))
-                .auto_offset_reset(OffsetReset::Earliest)
                 .build()
         };
         let mut one = build().await.unwrap();
@@ -243,10 +233,7 @@ async fn a_consumer_that_does_not_poll_is_fenced_and_may_rejoin() {
     let name = topic(&client, 1, &[]).await;
     let group = unique("group");
     fill(&client, &name, 1, 10).await;
-    let mut consumer = client
-        .consumer(&group)
-        .subscribe([name.as_str()])
-        .auto_offset_reset(OffsetReset::Earliest)
+    let mut consumer = member(&client, &group, &name)
         .heartbeat_interval(Duration::from_millis(50))
         .max_poll_interval(Duration::from_millis(500))
         .build()
@@ -299,13 +286,7 @@ async fn run_processes_keys_in_order_and_ends_on_a_failure() {
     let name = topic(&client, 2, &[]).await;
     let group = unique("group");
     fill(&client, &name, 2, 500).await;
-    let build = || {
-        client
-            .consumer(&group)
-            .subscribe([name.as_str()])
-            .auto_offset_reset(OffsetReset::Earliest)
-            .build()
-    };
+    let build = || member(&client, &group, &name).build();
     let consumer = build().await.unwrap();
     let handle = consumer.handle();
     let seen = std::sync::Arc::new(std::sync::Mutex::new(BTreeMap::<(i32, String), i64>::new()));
@@ -341,14 +322,7 @@ async fn a_static_member_comes_back_to_its_partitions() {
     let name = topic(&client, 2, &[]).await;
     let group = unique("group");
     fill(&client, &name, 2, 10).await;
-    let build = || {
-        client
-            .consumer(&group)
-            .subscribe([name.as_str()])
-            .group_instance_id("first")
-            .auto_offset_reset(OffsetReset::Earliest)
-            .build()
-    };
+    let build = || member(&client, &group, &name).group_instance_id("first").build();
     let mut consumer = build().await.unwrap();
     receive_all(&mut consumer, 10).await;
     consumer.close().await.unwrap();
