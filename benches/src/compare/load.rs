@@ -20,7 +20,7 @@ use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use crate::Failure;
 
 /// The usual size of a producer's buffer.
-pub(crate) const BUFFER_KIB: u32 = 256 * 1024;
+const BUFFER_KIB: u32 = 256 * 1024;
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The options for producing.
@@ -43,6 +43,25 @@ pub(crate) struct Produce<'a> {
     /// How long each transaction is open. `None` means without transactions.
     pub(crate) transaction: Option<Duration>,
 }
+impl<'a> Produce<'a> {
+    /// An idempotent producer that sends records of 1 KiB as fast as possible.
+    pub(crate) fn new(bootstrap: &'a str, topic: &'a str, seconds: u64) -> Self {
+        Produce {
+            bootstrap,
+            topic,
+            record_bytes: 1024,
+            seconds,
+            rate: None,
+            linger_ms: 5,
+            idempotent: true,
+            unmeasured_seconds: 0,
+            records_max: u64::MAX,
+            buffer_kib: BUFFER_KIB,
+            transaction: None,
+        }
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Outcome {
     pub(crate) records: u64,

@@ -21,17 +21,9 @@ pub(crate) fn measure(
     let bootstrap = broker.bootstrap().to_owned();
     let per_topic = gigabytes * 1_000_000_000 / 1024 / TOPICS as u64;
     let work = |topic, records_max| Produce {
-        bootstrap: &bootstrap,
-        topic,
-        record_bytes: 1024,
-        seconds: 600,
-        rate: None,
         linger_ms: 20,
-        idempotent: true,
-        unmeasured_seconds: 0,
         records_max,
-        buffer_kib: load::BUFFER_KIB,
-        transaction: None,
+        ..Produce::new(&bootstrap, topic, 600)
     };
     let names: Vec<String> = (0..TOPICS).map(|index| format!("restart-{index}")).collect();
     for name in &names {

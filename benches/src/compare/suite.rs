@@ -79,19 +79,7 @@ struct Suite<'a> {
 
 impl Suite<'_> {
     fn work<'w>(&self, bootstrap: &'w str, topic: &'w str) -> Produce<'w> {
-        Produce {
-            bootstrap,
-            topic,
-            record_bytes: 1024,
-            seconds: self.arguments.seconds,
-            rate: None,
-            linger_ms: 5,
-            idempotent: true,
-            unmeasured_seconds: 0,
-            records_max: u64::MAX,
-            buffer_kib: load::BUFFER_KIB,
-            transaction: None,
-        }
+        Produce::new(bootstrap, topic, self.arguments.seconds)
     }
 
     /// Creates a topic with a replica on every broker.
