@@ -52,6 +52,11 @@ impl<T: Into<Cell>> From<Option<T>> for Cell {
 }
 
 impl Cell {
+    /// `OK`, or the error.
+    pub(crate) fn status(result: Result<(), impl ToString>) -> Self {
+        result.map_or_else(|error| error.to_string().into(), |()| "OK".into())
+    }
+
     /// The IDs of several brokers.
     pub(crate) fn list(ids: &[i32]) -> Self {
         Self::Text(list_of(ids))

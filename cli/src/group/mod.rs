@@ -101,11 +101,7 @@ async fn delete(connection: &ConnectionArgs, arguments: &DeleteArgs) -> Result<(
     let mut has_failed = false;
     for (group, result) in admin.delete_groups(&groups).await? {
         has_failed |= result.is_err();
-        let status: Cell = match result {
-            Ok(()) => "OK".into(),
-            Err(error) => error.to_string().into(),
-        };
-        table.row([group.into(), status]);
+        table.row([group.into(), Cell::status(result)]);
     }
     table.print(&arguments.output)?;
     if has_failed { Err(CliError::reported(EXIT_FAILED)) } else { Ok(()) }
@@ -145,11 +141,7 @@ async fn offset_delete(
     let results = admin.delete_group_offsets(&arguments.group, &partitions).await?;
     for (at, result) in results {
         has_failed |= result.is_err();
-        let status: Cell = match result {
-            Ok(()) => "OK".into(),
-            Err(error) => error.to_string().into(),
-        };
-        table.row([at.topic.to_string().into(), at.partition.into(), status]);
+        table.row([at.topic.to_string().into(), at.partition.into(), Cell::status(result)]);
     }
     table.print(&arguments.output)?;
     if has_failed { Err(CliError::reported(EXIT_FAILED)) } else { Ok(()) }

@@ -53,11 +53,7 @@ pub(super) async fn abort(
     for id in &arguments.ids {
         let result = fence(&admin, id).await;
         has_failed |= result.is_err();
-        let status: Cell = match result {
-            Ok(()) => "OK".into(),
-            Err(error) => error.to_string().into(),
-        };
-        table.row([id.as_str().into(), status]);
+        table.row([id.as_str().into(), Cell::status(result)]);
     }
     table.print(&arguments.output)?;
     if has_failed { Err(CliError::reported(EXIT_FAILED)) } else { Ok(()) }
