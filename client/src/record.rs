@@ -112,14 +112,7 @@ impl ProducerRecord {
 
     /// A record with a key and a null value: in a compacted topic it deletes the key.
     pub fn tombstone(topic: impl Into<Topic>, key: impl Into<Bytes>) -> Self {
-        ProducerRecord {
-            topic: topic.into(),
-            partition: None,
-            timestamp_ms: None,
-            key: Some(key.into()),
-            value: None,
-            headers: Vec::new(),
-        }
+        ProducerRecord { key: Some(key.into()), value: None, ..Self::new(topic, Bytes::new()) }
     }
 
     /// A record whose value is `value` as JSON.
