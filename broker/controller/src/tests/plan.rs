@@ -248,18 +248,12 @@ fn check_partitions_rejected(
 fn partitions_that_cannot_be_added() {
     let few = ErrorCode::InvalidPartitions;
     let check = check_partitions_rejected;
-    check(
-        1,
-        None,
-        few,
-        "The topic odd-a currently has 2 partition(s); 1 would not be an increase.",
-    );
-    check(
-        -1,
-        None,
-        few,
-        "The topic odd-a currently has 2 partition(s); -1 would not be an increase.",
-    );
+    for count in [1, -1] {
+        let message = format!(
+            "The topic odd-a currently has 2 partition(s); {count} would not be an increase."
+        );
+        check(count, None, few, &message);
+    }
     check(2, None, few, "Topic already has 2 partition(s).");
     let assigned = ErrorCode::InvalidReplicaAssignment;
     check(

@@ -6,6 +6,7 @@ use varve_storage::{CleanupPolicy, LogConfig, TimestampType};
 
 use super::*;
 
+#[derive(Default)]
 struct Configs {
     broker: ConfigMap,
     cluster: ConfigMap,
@@ -14,15 +15,6 @@ struct Configs {
 }
 
 impl Configs {
-    fn new() -> Self {
-        Self {
-            broker: ConfigMap::new(),
-            cluster: ConfigMap::new(),
-            stored: None,
-            fixed: StaticConfig::default(),
-        }
-    }
-
     fn layers(&self) -> ConfigLayers<'_> {
         ConfigLayers {
             broker: &self.broker,
@@ -59,7 +51,7 @@ fn tables_are_sorted_and_their_defaults_are_valid() {
 fn defaults_of_topics_can_be_changed_for_all() {
     for key in TOPIC_CONFIGS {
         let Some(synonym) = key.synonym else { continue };
-        let mut world = Configs::new();
+        let mut world = Configs::default();
         world.cluster.insert(synonym.to_owned(), "changed".to_owned());
         let value =
             world.layers().topic_value(key, &ConfigMap::new()).map(|(value, _)| value.to_owned());
@@ -74,7 +66,7 @@ fn defaults_are_those_of_the_log() {
         compaction_backoff_ms: 1_000,
         ..LogConfig::default()
     };
-    assert_eq!(Configs::new().layers().log_config(&ConfigMap::new()), expected);
+    assert_eq!(Configs::default().layers().log_config(&ConfigMap::new()), expected);
 }
 
 #[test]
@@ -89,7 +81,7 @@ fn values_reach_the_log() {
         ("compression.zstd.level", "7"),
         ("min.cleanable.dirty.ratio", "0.25"),
     ]);
-    let config = Configs::new().layers().log_config(&overrides);
+    let config = Configs::default().layers().log_config(&overrides);
     assert_eq!(config.cleanup, CleanupPolicy::COMPACT);
     assert_eq!(config.message_timestamp_type, TimestampType::LogAppendTime);
     assert_eq!(config.retention_ms, -1);
@@ -157,7 +149,7 @@ fn values_are_validated_as_in_kafka() {
 
 #[test]
 fn the_source_with_the_highest_priority_wins() {
-    let mut world = Configs::new();
+    let mut world = Configs::default();
     let overrides = map(&[("retention.ms", "1")]);
     world.broker = map(&[("log.retention.ms", "2")]);
     world.cluster = map(&[("log.retention.ms", "3")]);
@@ -208,7 +200,7 @@ fn three_replicas_need_two_copies_unless_another_minimum_is_set() {
             assert_eq!(entry.unwrap().value, Some(expected.to_string()));
         }
     };
-    let mut world = Configs::new();
+    let mut world = Configs::default();
     check(&world, &[], [1, 1, 2, 2]);
     check(&world, &[(MIN_INSYNC_REPLICAS, "1")], [1; 4]);
     world.fixed.set(MIN_INSYNC_REPLICAS, "1");
@@ -224,7 +216,7 @@ fn a_file_that_disagrees_with_the_cluster_is_reported() {
         let describe = |it: IgnoredSetting| format!("{} {:?} {:?}", it.name, it.file, it.cluster);
         assert_eq!(ignored.map(describe).collect::<Vec<_>>(), expected);
     };
-    let mut world = Configs::new();
+    let mut world = Configs::default();
     world.fixed.set("log.retention.ms", "-1");
     world.fixed.set("max.connections", "5");
     world.stored = Some(world.fixed.cluster_settings());
@@ -241,7 +233,7 @@ fn a_file_that_disagrees_with_the_cluster_is_reported() {
 #[test]
 fn replication_factors_follow_the_voters_unless_they_are_set() {
     let check = |set: &[(&str, &str)], voter_count, expected: [&str; 3]| {
-        let world = Configs { cluster: map(set), ..Configs::new() };
+        let world = Configs { cluster: map(set), ..Configs::default() };
         let entries = world.layers().describe_broker(voter_count);
         let value = |name: &str| {
             let entry = entries.iter().find(|entry| entry.definition.name == name);
@@ -260,7 +252,7 @@ fn replication_factors_follow_the_voters_unless_they_are_set() {
 
 #[test]
 fn a_broker_describes_every_key() {
-    let world = Configs::new();
+    let world = Configs::default();
     let entries = world.layers().describe_broker(1);
     assert_eq!(entries.len(), BROKER_CONFIGS.len());
     for name in [
@@ -284,7 +276,7 @@ fn a_broker_describes_every_key() {
 
 #[track_caller]
 fn check_edit(current: &[(&str, &str)], edit: ConfigEdit, expected: Result<Option<&str>, &str>) {
-    let world = Configs::new();
+    let world = Configs::default();
     let name = edit.name.clone();
     let found = alter_topic_configs(&map(current), std::slice::from_ref(&edit), &world.layers());
     let found = found.map_err(|error| error.to_string()).map(|changes| {
@@ -326,14 +318,10 @@ fn edits_that_are_rejected() {
     use AlterOperation::{Append, Set};
     let rejected = |edit, message| check_edit(&[], edit, Err(message));
     rejected(edit("nosuch", Set, Some("1")), "Unknown topic config name: nosuch");
-    rejected(
-        edit("nosuch", Append, Some("1")),
-        "Can't APPEND to key nosuch because its type is not LIST.",
-    );
-    rejected(
-        edit("retention.ms", Append, Some("5")),
-        "Can't APPEND to key retention.ms because its type is not LIST.",
-    );
+    for (name, value) in [("nosuch", "1"), ("retention.ms", "5")] {
+        let message = format!("Can't APPEND to key {name} because its type is not LIST.");
+        check_edit(&[], edit(name, Append, Some(value)), Err(&message));
+    }
     rejected(edit("retention.ms", Set, None), "Null value not supported for : retention.ms");
     rejected(
         edit("cleanup.policy", Append, Some("x")),
@@ -360,30 +348,21 @@ fn brokers_change_only_what_is_dynamic() {
     };
     assert!(alter("log.retention.ms", "1000").is_ok());
     assert!(alter("sasl.kerberos.min.time.before.relogin", "58000").is_ok());
-    let rejected = |name, value| alter(name, value).unwrap_err();
     use varve_protocol::error_code::ErrorCode::InvalidRequest;
-    assert_eq!(
-        rejected("node.id", "3"),
-        (InvalidRequest, "Cannot update these configs dynamically: [node.id]".to_owned())
-    );
-    assert_eq!(
-        rejected("log.segment.bytes", "5"),
-        (
-            InvalidRequest,
-            "Invalid value 5 for configuration log.segment.bytes: Value must be at least 1048576"
-                .to_owned()
-        )
-    );
-    assert_eq!(
-        rejected("nosuch", "5"),
-        (InvalidRequest, "Unknown broker config name: nosuch".to_owned())
-    );
+    let check_rejected = |name, value, message: &str| {
+        assert_eq!(alter(name, value).unwrap_err(), (InvalidRequest, message.to_owned()));
+    };
+    check_rejected("node.id", "3", "Cannot update these configs dynamically: [node.id]");
+    let too_small =
+        "Invalid value 5 for configuration log.segment.bytes: Value must be at least 1048576";
+    check_rejected("log.segment.bytes", "5", too_small);
+    check_rejected("nosuch", "5", "Unknown broker config name: nosuch");
 }
 
 #[test]
 fn one_key_twice_is_rejected() {
     let edits = [ConfigEdit::set("retention.ms", "1"), ConfigEdit::delete("retention.ms")];
-    let world = Configs::new();
+    let world = Configs::default();
     let rejected = alter_topic_configs(&ConfigMap::new(), &edits, &world.layers());
     assert_eq!(rejected, Err(AlterError::DuplicateName));
 }
