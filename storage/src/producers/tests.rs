@@ -3,6 +3,8 @@ use varve_protocol::vocabulary::{LeaderEpoch, TimestampMs};
 
 use super::*;
 
+type Validation = Result<SequenceOutcome, SequenceError>;
+
 fn header(producer: i64, epoch: i16, sequence: i32, count: i32, offset: i64) -> BatchHeader {
     BatchHeader {
         base_offset: Offset(offset),
@@ -22,39 +24,39 @@ fn header(producer: i64, epoch: i16, sequence: i32, count: i32, offset: i64) -> 
 }
 
 /// Applies each `(epoch, sequence, count)`, and checks the result for the last one.
-#[track_caller]
-fn check(
-    applied: &[(i16, i32, i32)],
-    validated: (i16, i32, i32),
-    expected: Result<SequenceOutcome, SequenceError>,
-) {
+/// Validates a batch after these were applied. A batch is its epoch, its sequence and its count.
+fn validate(applied: &[(i16, i32, i32)], validated: (i16, i32, i32)) -> Validation {
     let mut states = ProducerStates::default();
     let mut offset = 100;
     for (epoch, sequence, count) in applied {
         states.apply(&header(9, *epoch, *sequence, *count, offset), None, 1);
         offset += i64::from(*count);
     }
-    let found = states.validate(&header(9, validated.0, validated.1, validated.2, -1), None);
-    assert_eq!(found, expected);
+    states.validate(&header(9, validated.0, validated.1, validated.2, -1), None)
+}
+
+#[track_caller]
+fn check(applied: &[(i16, i32, i32)], validated: (i16, i32, i32), expected: Validation) {
+    assert_eq!(validate(applied, validated), expected);
 }
 
 #[track_caller]
 fn check_duplicate(applied: &[(i16, i32, i32)], validated: (i16, i32, i32), base_offset: i64) {
-    let mut states = ProducerStates::default();
-    let mut offset = 100;
-    for (epoch, sequence, count) in applied {
-        states.apply(&header(9, *epoch, *sequence, *count, offset), None, 1);
-        offset += i64::from(*count);
-    }
-    match states.validate(&header(9, validated.0, validated.1, validated.2, -1), None) {
+    match validate(applied, validated) {
         Ok(SequenceOutcome::Duplicate(batch)) => assert_eq!(batch.base_offset, base_offset),
         other => panic!("no duplicate but {other:?}"),
     }
 }
 
-const APPEND: Result<SequenceOutcome, SequenceError> = Ok(SequenceOutcome::Append);
+/// The states after they were written to a snapshot at this offset, and read again.
+fn stored(states: &ProducerStates, offset: i64) -> ProducerStates {
+    let file = states.encode_snapshot(&TopicIdPartition::default(), offset, 1);
+    ProducerStates::decode_snapshot(&file, None, offset).unwrap().0
+}
 
-fn out_of_order(expected: i32, found: i32) -> Result<SequenceOutcome, SequenceError> {
+const APPEND: Validation = Ok(SequenceOutcome::Append);
+
+fn out_of_order(expected: i32, found: i32) -> Validation {
     Err(SequenceError::OutOfOrder { expected, found })
 }
 
@@ -73,14 +75,7 @@ fn an_unknown_producer_begins_at_zero_unless_the_log_may_have_forgotten_it() {
     states.expire(2, 10, 10);
     assert!(is_rejected(&states, 3, 5));
     assert!(!states.lacks_first_batch(&header(1, 0, 2, 1, -1), Offset(5)));
-    let stored = ProducerStates::decode_snapshot(
-        &states.encode_snapshot(&TopicIdPartition::default(), 5, 1),
-        None,
-        5,
-    )
-    .unwrap()
-    .0;
-    assert!(is_rejected(&stored, 3, 5));
+    assert!(is_rejected(&stored(&states, 5), 3, 5));
 
     let losses: [fn(&mut ProducerStates); 3] = [
         |states| states.expire(11, 10, 10),
@@ -298,13 +293,7 @@ fn a_snapshot_contains_transactions() {
     };
     assert_eq!(states.aborted(), [aborted]);
     assert!(ended(COMMIT, 3).aborted().is_empty());
-    let decoded = ProducerStates::decode_snapshot(
-        &states.encode_snapshot(&TopicIdPartition::default(), 31, 1),
-        None,
-        31,
-    )
-    .unwrap()
-    .0;
+    let decoded = stored(&states, 31);
     assert_eq!(decoded, states);
     assert_eq!(decoded.first_unstable_offset(Offset(20)), Some(Offset(10)));
     assert_eq!(decoded.first_unstable_offset(Offset(21)), Some(Offset(30)));
