@@ -85,21 +85,17 @@ fn with_server(
     limits: ServerLimits,
     client: impl FnOnce(SocketAddr) + Send + 'static,
 ) -> Arc<Metrics> {
-    let memory = ServerMemory {
-        requests: MemoryBudget::new(2 * limits.frame_bytes_max as u64),
-        responses: MemoryBudget::new(limits.frame_bytes_max as u64),
-    };
-    let metrics = with_memory(limits, memory.clone(), client);
+    let memory = memory(2 * limits.frame_bytes_max as u64, limits.frame_bytes_max as u64);
+    let metrics = with_service(Echo, limits, memory.clone(), client);
     assert_eq!((memory.requests.held_bytes(), memory.responses.held_bytes()), (0, 0));
     metrics
 }
 
-fn with_memory(
-    limits: ServerLimits,
-    memory: ServerMemory,
-    client: impl FnOnce(SocketAddr) + Send + 'static,
-) -> Arc<Metrics> {
-    with_service(Echo, limits, memory, client)
+fn memory(request_bytes: u64, response_bytes: u64) -> ServerMemory {
+    ServerMemory {
+        requests: MemoryBudget::new(request_bytes),
+        responses: MemoryBudget::new(response_bytes),
+    }
 }
 
 fn with_service(
@@ -277,11 +273,8 @@ fn a_slow_and_steady_client_is_served() {
 fn unread_responses_are_dropped_when_memory_is_short() {
     let limits =
         ServerLimits { frame_bytes_max: 16 << 20, transfer: Duration::from_secs(60), ..limits() };
-    let memory = ServerMemory {
-        requests: MemoryBudget::new(64 << 20),
-        responses: MemoryBudget::new(16 << 20),
-    };
-    let metrics = with_memory(limits, memory, |address| {
+    let memory = memory(64 << 20, 16 << 20);
+    let metrics = with_service(Echo, limits, memory, |address| {
         let mut silent = connect(address);
         silent.write_all(&frame(1, 16 << 20)).unwrap();
         // The first byte of the response has arrived, so the response holds the whole budget.
@@ -352,10 +345,7 @@ fn connections_are_accepted_while_the_disk_hangs() {
             stream.write_all(&frame(0, 100)).unwrap();
             expect(&mut stream, &frame(0, 100));
         });
-        let memory = ServerMemory {
-            requests: MemoryBudget::new(1 << 20),
-            responses: MemoryBudget::new(1 << 20),
-        };
+        let memory = memory(1 << 20, 1 << 20);
         let listener = Listener::new(Box::new(tcp)).with_tls(tls, true);
         let (metrics, shutdown_max) = (Arc::new(Metrics::new()), Duration::from_secs(5));
         let options = ServeOptions { limits: limits(), memory, metrics, shutdown_max };
@@ -369,10 +359,8 @@ fn connections_are_accepted_while_the_disk_hangs() {
 fn a_connection_continues_on_the_runtime_that_the_service_chooses() {
     let mut other = tokio::runtime::Builder::new_multi_thread();
     let other = other.worker_threads(1).enable_all().build().unwrap();
-    let memory = || MemoryBudget::new(1 << 20);
-    let memory = ServerMemory { requests: memory(), responses: memory() };
     let service = Moving(other.handle().clone());
-    with_service(service, limits(), memory, |address| {
+    with_service(service, limits(), memory(1 << 20, 1 << 20), |address| {
         let mut stream = connect(address);
         for is_moved in [0, 1, 1] {
             // The second frame is larger than the first buffer of a connection.
