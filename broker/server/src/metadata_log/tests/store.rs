@@ -63,6 +63,12 @@ fn expected_images(steps: u128) -> Vec<MetadataImage> {
     images
 }
 
+fn snapshot(index: u64, voters: Vec<BrokerId>, records: &[MetadataRecord]) -> QuorumSnapshot {
+    let membership = Membership { voters, learners: Vec::new() };
+    let data = encode_batch(records).unwrap();
+    QuorumSnapshot { index, term: 1, membership, terms: <_>::default(), data }
+}
+
 /// A quorum of only this broker.
 fn owner() -> LogOwner {
     LogOwner { broker: BrokerId(1), directory: DirectoryId(7), voters: vec![BrokerId(1)] }
@@ -125,15 +131,7 @@ impl Store {
         if !self.inner.is_snapshot_due() {
             return Ok(());
         }
-        let membership = Membership { voters: vec![BrokerId(1)], learners: Vec::new() };
-        let data = encode_batch(&image.to_records()).unwrap();
-        self.inner.compact(&QuorumSnapshot {
-            index: self.last,
-            term: 1,
-            membership,
-            terms: <_>::default(),
-            data,
-        })
+        self.inner.compact(&snapshot(self.last, vec![BrokerId(1)], &image.to_records()))
     }
 }
 
@@ -257,10 +255,7 @@ fn a_single_broker_rejects_a_log_that_lacks_entries() {
         let path = format!("{METADATA_DIRECTORY}/{}", file.name);
         for position in [20, 4_096 + 40, 4_096 + 200] {
             let disk = disk.after_kill();
-            let len = {
-                let file = disk.open(&path, OpenMode::Read).unwrap();
-                file.len().unwrap()
-            };
+            let len = disk.open(&path, OpenMode::Read).unwrap().len().unwrap();
             if position >= len {
                 continue;
             }
@@ -347,18 +342,7 @@ fn disk_of_a_voter() -> SimDisk {
         let hard_state = Some(HardState { term: index, vote, commit: index, doubt: None });
         store.persist(&Persist { entries, hard_state, ..Persist::default() }).unwrap();
         if index == 1 {
-            let membership =
-                Membership { voters: voter(DirectoryId(7)).voters, learners: Vec::new() };
-            let data = encode_batch(&[]).unwrap();
-            store
-                .compact(&QuorumSnapshot {
-                    index,
-                    term: 1,
-                    membership,
-                    terms: <_>::default(),
-                    data,
-                })
-                .unwrap();
+            store.compact(&snapshot(index, voter(DirectoryId(7)).voters, &[])).unwrap();
         }
     }
     disk.after_kill()
