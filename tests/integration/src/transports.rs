@@ -127,10 +127,8 @@ fn quic_client_survives_a_broker_restart() {
             .build()
             .await
             .unwrap();
-        let mut seen = 0;
-        while seen < 200 {
+        for _ in 0..200 {
             tokio::time::timeout(LIMIT, consumer.recv()).await.unwrap().unwrap().unwrap();
-            seen += 1;
         }
         broker.kill();
         // The old connections were lost without a notification. Records wait until the broker is
@@ -139,9 +137,8 @@ fn quic_client_survives_a_broker_restart() {
         let restarting = async { tokio::task::block_in_place(|| broker.restart()) };
         let (produced, ()) = tokio::join!(producing, restarting);
         produced.unwrap();
-        while seen < 400 {
+        for _ in 200..400 {
             tokio::time::timeout(LIMIT, consumer.recv()).await.unwrap().unwrap().unwrap();
-            seen += 1;
         }
         consumer.close().await.unwrap();
         consume(&client, "all", "t", 0, 100).await;

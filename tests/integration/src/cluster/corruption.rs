@@ -88,9 +88,8 @@ fn a_corrupt_leader_steps_down_and_is_repaired() {
     assert_eq!((code, values(bytes)), (ErrorCode::None, expected(10)));
     let (code, _, bytes) = connection.fetch(TOPIC, 0, 10, 100).unwrap();
     assert_eq!((code, bytes.len()), (ErrorCode::KafkaStorageError, 0));
-    wait_for("another leader", PATIENCE, || {
-        let state = cluster.connect_except(None).partition_state(TOPIC, 0).ok()?;
-        (state.leader != corrupt && state.leader > 0).then_some(())
+    cluster.wait_for_state(TOPIC, 0, None, "another leader", |state| {
+        state.leader != corrupt && state.leader > 0
     });
     read_all(&cluster, RECORDS);
     check_repaired(cluster, RECORDS);

@@ -87,20 +87,15 @@ fn check_strangers(transport: PeerTransport) {
     // The broker itself rejects a certificate that no other broker would accept, before it
     // connects.
     let lacks = "does not have the name broker-4.varve.internal";
-    let message = rejected(&cluster, &ours, "client", quic);
-    assert!(
-        message.contains(lacks) && message.contains("connect to this broker will"),
-        "{message}"
-    );
-    let message = rejected(&cluster, &ours, "broker", quic);
-    assert!(
-        message.contains(lacks) && message.contains("this broker connects to will"),
-        "{message}"
-    );
-    let message = rejected(&cluster, &ours, "broker-3", quic);
-    assert!(message.contains(lacks), "{message}");
-    let message = rejected(&cluster, &ours, "nobody", quic);
-    assert!(message.contains("nobody.pem") && message.contains("failed to read"), "{message}");
+    for (certificate, parts) in [
+        ("client", &[lacks, "connect to this broker will"][..]),
+        ("broker", &[lacks, "this broker connects to will"]),
+        ("broker-3", &[lacks]),
+        ("nobody", &["nobody.pem", "failed to read"]),
+    ] {
+        let message = rejected(&cluster, &ours, certificate, quic);
+        assert!(parts.iter().all(|part| message.contains(part)), "{message}");
+    }
     // A broker with the certificate of another CA does not trust the others, and they do not trust
     // it.
     let message = rejected(&cluster, &others, "broker-4", quic);

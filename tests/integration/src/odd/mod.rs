@@ -9,7 +9,6 @@
 //! was checked in this way: an Apache Kafka 4.3.1 with one node differs in six responses from the
 //! recorded cluster of three. The causes are missing coordinators for transactions and share
 //! groups, topics that are requested right after their creation, and the missing follower.
-#![allow(clippy::unwrap_used, reason = "the corpus is part of the test")]
 
 mod corpus;
 mod differences;
