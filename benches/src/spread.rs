@@ -9,9 +9,7 @@ use std::fmt;
 pub struct Spread {
     /// The value in the middle, or the mean of the two values there.
     pub median: f64,
-    /// The lowest value.
     pub lowest: f64,
-    /// The highest value.
     pub highest: f64,
 }
 

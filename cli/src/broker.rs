@@ -42,7 +42,6 @@ pub(crate) struct BrokerArgs {
     supervised: bool,
 }
 
-/// Runs the command.
 pub(crate) fn run(arguments: &BrokerArgs) -> Result<(), CliError> {
     let loaded = load(arguments)?;
     if arguments.dump_config {

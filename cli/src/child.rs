@@ -65,7 +65,6 @@ impl BrokerChild {
         Ok(Self { child, input, output, log: log.to_owned() })
     }
 
-    /// The process ID.
     pub(crate) fn id(&self) -> u32 {
         self.child.id()
     }

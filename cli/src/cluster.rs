@@ -46,7 +46,6 @@ pub(crate) struct InfoArgs {
     output: OutputArgs,
 }
 
-/// Runs the command.
 pub(crate) async fn run(
     connection: &ConnectionArgs,
     command: &ClusterCommand,

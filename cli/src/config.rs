@@ -120,7 +120,6 @@ pub(crate) async fn run_cluster(
     }
 }
 
-/// Runs `varve config`.
 pub(crate) fn run(command: &ConfigCommand) -> Result<(), CliError> {
     match command {
         ConfigCommand::Explain(arguments) => explain(arguments),

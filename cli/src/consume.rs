@@ -64,7 +64,6 @@ pub(crate) struct ConsumeArgs {
     read_committed: bool,
 }
 
-/// Runs the command.
 pub(crate) async fn run(
     connection: &ConnectionArgs,
     arguments: &ConsumeArgs,

@@ -38,7 +38,6 @@ pub(crate) struct DemoArgs {
     kills: u64,
 }
 
-/// Runs the command.
 pub(crate) async fn run(arguments: &DemoArgs) -> Result<(), CliError> {
     let folder = tempfile::Builder::new().prefix("varve-demo-").tempdir().map_err(|error| {
         CliError::failed(format!("failed to create a temporary directory: {error}"))

@@ -24,7 +24,6 @@ pub(crate) const EXIT_UNHEALTHY: u8 = 10;
 /// The error of a command.
 #[derive(Debug)]
 pub(crate) struct CliError {
-    /// The exit code.
     pub(crate) code: u8,
     /// What failed, and where. Empty if the command has already printed the reason.
     message: String,
@@ -33,7 +32,6 @@ pub(crate) struct CliError {
 }
 
 impl CliError {
-    /// An operation failed.
     pub(crate) fn failed(message: impl fmt::Display) -> Self {
         Self { code: EXIT_FAILED, message: message.to_string(), help: None }
     }

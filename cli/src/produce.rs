@@ -68,7 +68,6 @@ pub(crate) struct ProduceArgs {
     file: Option<PathBuf>,
 }
 
-/// Runs the command.
 pub(crate) async fn run(
     connection: &ConnectionArgs,
     arguments: &ProduceArgs,

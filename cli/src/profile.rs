@@ -46,7 +46,6 @@ impl Profile {
         }
     }
 
-    /// Writes the profile.
     pub(crate) fn save(&self) -> std::io::Result<()> {
         let Some(path) = Self::path() else { return Ok(()) };
         if let Some(folder) = path.parent() {

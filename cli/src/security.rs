@@ -53,7 +53,6 @@ pub(crate) struct DevCaArgs {
     force: bool,
 }
 
-/// Runs the command.
 pub(crate) fn run(command: &SecurityCommand) -> Result<(), CliError> {
     match command {
         SecurityCommand::Cert(CertCommand::DevCa(arguments)) => dev_ca(arguments),

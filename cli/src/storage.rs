@@ -57,7 +57,6 @@ pub(crate) struct DumpArgs {
     output: OutputArgs,
 }
 
-/// Runs the command.
 pub(crate) fn run(command: &StorageCommand) -> Result<(), CliError> {
     match command {
         StorageCommand::Check(arguments) => check(arguments),

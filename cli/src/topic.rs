@@ -154,7 +154,6 @@ pub(crate) struct TrimPrefixArgs {
     output: OutputArgs,
 }
 
-/// Runs the command.
 pub(crate) async fn run(
     connection: &ConnectionArgs,
     command: &TopicCommand,

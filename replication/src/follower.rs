@@ -32,7 +32,6 @@ pub enum LeaderResponse {
     Diverging {
         /// The largest epoch of the leader that is at most the follower's last one.
         epoch: LeaderEpoch,
-        /// Where it ends.
         end_offset: Offset,
     },
     /// The follower's end is not within the leader's log.

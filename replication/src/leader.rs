@@ -241,7 +241,6 @@ impl LeaderReplica {
         !self.effects.is_empty()
     }
 
-    /// The next effect.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }

@@ -2,7 +2,6 @@
 
 use varve_protocol::vocabulary::{BrokerEpoch, MonotonicMs, Offset};
 
-/// One follower's progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// What the follower has on stable storage. Unknown (none) until its first fetch in this epoch.

@@ -79,7 +79,6 @@ impl Replica {
         }
     }
 
-    /// The current role.
     #[must_use]
     pub fn role(&self) -> &Role {
         &self.role
@@ -167,7 +166,6 @@ impl Replica {
         }
     }
 
-    /// The next effect.
     pub fn poll_effect(&mut self) -> Option<Effect> {
         match &mut self.role {
             Role::Leader(leader) => leader.poll_effect(),

@@ -33,17 +33,13 @@ pub struct DataDir {
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
     #[error("{path} is in use by another process; stop that process, or choose another directory")]
-    Locked {
-        /// The directory.
-        path: PathBuf,
-    },
+    Locked { path: PathBuf },
     /// A newer or older varve wrote it.
     #[error(
         "{path} has format {found}, but this version of varve reads format {FORMAT_VERSION}; use \
          the version of varve that wrote it"
     )]
     Format {
-        /// The directory.
         path: PathBuf,
         /// What the format file says.
         found: String,
@@ -52,17 +48,10 @@ pub enum DataDirError {
     #[error(
         "{path} is not a data directory of varve; choose another one, or an empty one for a new broker"
     )]
-    Foreign {
-        /// The directory.
-        path: PathBuf,
-    },
+    Foreign { path: PathBuf },
     /// An error of the operating system.
     #[error("{path}: {source}")]
-    Io {
-        /// The directory.
-        path: PathBuf,
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
 }
 
 impl DataDir {

@@ -50,7 +50,6 @@ use crate::sabotage::{self, Sabotage};
 
 /// The position of the first entry. The file header is before it.
 pub(crate) const JOURNAL_START: u64 = 4096;
-/// The size of an entry's header.
 pub(crate) const ENTRY_HEADER_BYTES: usize = 80;
 const ALIGNMENT: u64 = 8;
 const FILE_MAGIC: [u8; 8] = *b"VRVJRNL\0";

@@ -34,7 +34,6 @@ pub trait Brokers {
     fn discard(&mut self) -> Result<(), Failure>;
     /// The folder that contains the data of all brokers.
     fn folder(&self) -> &Path;
-    /// The bootstrap addresses.
     fn bootstrap(&self) -> &str;
     /// The broker processes.
     ///

@@ -6,10 +6,8 @@ use std::process::Command;
 
 use crate::Failure;
 
-/// A running process.
 #[derive(Clone, Copy)]
 pub struct Process {
-    /// The process id.
     pub id: u32,
 }
 

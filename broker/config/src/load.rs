@@ -40,14 +40,12 @@ const ENV_OF_TESTS: &str = "VARVE_TEST_";
 pub enum Origin {
     /// The key is not set anywhere.
     Default,
-    /// A configuration file.
     File {
         /// The path of the file.
         file: String,
         /// The line number, from 1.
         line: usize,
     },
-    /// An environment variable.
     Env(String),
     /// The `--set` argument.
     Set,
@@ -105,7 +103,6 @@ pub struct Sources {
     problems: Vec<Problem>,
 }
 
-/// Collects the [`Sources`].
 #[derive(Clone, Debug, Default)]
 pub struct SourcesBuilder {
     sources: Sources,

@@ -14,7 +14,6 @@ pub struct KeyInfo {
     pub name: String,
     /// The default, as written in the file.
     pub default: String,
-    /// The documentation.
     pub doc: String,
     /// The expected form of a value, such as "a size such as 64MiB".
     pub expected: &'static str,

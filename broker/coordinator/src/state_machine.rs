@@ -67,7 +67,6 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     /// When [`StateMachine::on_tick`] has something to do.
     fn next_deadline(&self) -> Option<MonotonicMs>;
 
-    /// Time has passed.
     fn on_tick(&mut self, now: Now);
 
     /// The settings of the cluster. Called before any other input, and when they have changed.
@@ -127,15 +126,10 @@ pub enum Effect<A, R, E> {
     Response { token: Token, response: A },
     /// Append these records to the partition, all or none of them. Call `on_appended` when they are
     /// as durable as `acks=all` requires, or have failed.
-    Append {
-        /// Identifies the append.
-        id: AppendId,
-        records: Vec<R>,
-    },
+    Append { id: AppendId, records: Vec<R> },
     /// Like [`Effect::Append`], as a transactional batch. The log rejects an outdated epoch with
     /// INVALID_PRODUCER_EPOCH, and an outdated verification with INVALID_TXN_STATE.
     AppendInTransaction {
-        /// Identifies the append.
         id: AppendId,
         /// The transaction of the records.
         transaction: VerifiedTransaction,
@@ -143,11 +137,7 @@ pub enum Effect<A, R, E> {
     },
     /// Like [`Effect::Append`], for the control batch that ends a transaction. The log rejects a late
     /// marker with INVALID_PRODUCER_EPOCH or TRANSACTION_COORDINATOR_FENCED.
-    AppendMarker {
-        /// Identifies the append.
-        id: AppendId,
-        marker: TransactionMarker,
-    },
+    AppendMarker { id: AppendId, marker: TransactionMarker },
     /// Something to log, count, or do outside of the state machine.
     Event(E),
 }

@@ -16,7 +16,6 @@ pub struct BrokerImage {
     pub unfenced_epoch: Option<BrokerEpoch>,
     /// Its failure domain.
     pub rack: Option<String>,
-    /// Where it listens.
     pub endpoints: Vec<Endpoint>,
     /// The id of its data directory.
     pub directory: DirectoryId,

@@ -38,7 +38,6 @@ impl<T> SharedList<T> {
         self.chunks.get(index / CHUNK_LEN)?.get(index % CHUNK_LEN)
     }
 
-    /// The first item.
     #[must_use]
     pub fn first(&self) -> Option<&T> {
         self.get(0)

@@ -11,7 +11,6 @@ const PARTS: usize = 64;
 /// The number of bits that choose a part.
 const PART_BITS: u32 = PARTS.ilog2();
 
-/// A key of a [`SharedMap`].
 pub(crate) trait SharedMapKey: Ord {
     /// The index of the part that contains this key. It is the same for the borrowed form of a key.
     fn part(&self) -> usize;

@@ -35,7 +35,6 @@ impl TopicImage {
         i32::try_from(self.partitions.len()).expect("the planner bounds a topic's partitions")
     }
 
-    /// Every partition's name.
     pub fn topic_id_partitions(&self) -> impl Iterator<Item = TopicIdPartition> + '_ {
         let topic_id = self.id;
         (0..self.partition_count())

@@ -28,7 +28,6 @@ pub struct ClusterOverview {
 /// The state of one broker.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BrokerOverview {
-    /// The broker ID.
     pub id: i32,
     /// The rack, which is the failure domain of the broker.
     pub rack: Option<String>,
@@ -66,7 +65,6 @@ pub struct PartitionOverview {
     pub leader: Option<i32>,
     /// All replicas, with the preferred leader first.
     pub replicas: Vec<i32>,
-    /// The in-sync replicas.
     pub isr: Vec<i32>,
     /// The eligible leader replicas (ELR): out of sync, but allowed to become leader (KIP-966).
     pub eligible: Vec<i32>,
@@ -175,7 +173,6 @@ impl ClusterHealth {
         self.reasons.is_empty()
     }
 
-    /// The JSON representation.
     #[must_use]
     pub fn json(&self) -> Value {
         json!({
@@ -209,7 +206,6 @@ impl SafeToStopResult {
         self.reasons.is_empty()
     }
 
-    /// The JSON representation.
     #[must_use]
     pub fn json(&self) -> Value {
         json!({

@@ -25,7 +25,6 @@ pub(crate) struct VoterArgs {
     allow_even: bool,
 }
 
-/// Runs the command.
 pub(crate) async fn run(
     connection: &ConnectionArgs,
     command: &VoterCommand,

@@ -12,7 +12,6 @@ const NODES_MAX: u16 = 5;
 /// A broker in `brokers.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct BrokerEntry {
-    /// The broker ID.
     pub(super) id: u16,
     /// The process ID, or 0 if the broker is not running.
     pub(super) pid: u32,
@@ -66,7 +65,6 @@ impl Folder {
     }
 }
 
-/// Reads `brokers.json`.
 pub(super) fn read_brokers(folder: &Path) -> Result<Vec<BrokerEntry>, CliError> {
     let path = folder.join("brokers.json");
     let text = std::fs::read_to_string(&path).map_err(|error| {

@@ -40,7 +40,6 @@ impl BrokerSelector {
     }
 }
 
-/// Kills a broker.
 pub(super) fn kill(arguments: &BrokerSelector) -> Result<(), CliError> {
     let entry = entry(&arguments.folder()?, arguments.id)?;
     let process = process(entry.pid);

@@ -63,7 +63,6 @@ enum DevCommand {
     Revive(kill_revive::BrokerSelector),
 }
 
-/// Runs the command.
 pub(crate) fn run(arguments: &DevArgs) -> Result<(), CliError> {
     match &arguments.command {
         Some(DevCommand::Kill(selector)) => kill_revive::kill(selector),

@@ -31,7 +31,6 @@ mod tests;
 pub(crate) use print::{Receipt, RecordView};
 pub(crate) use read::{InputRecord, RecordReader};
 
-/// A parsed format.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Format {
     pieces: Vec<Piece>,
@@ -114,7 +113,6 @@ enum AttributeForm {
     TimestampType,
 }
 
-/// An invalid format.
 #[derive(Debug, thiserror::Error, PartialEq)]
 #[error("{message}, at character {position} of the format {format:?}")]
 pub(crate) struct FormatError {

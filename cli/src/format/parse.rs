@@ -7,7 +7,6 @@ use super::{
 use crate::timestamp;
 
 impl Format {
-    /// Parses a format.
     pub(crate) fn parse(text: &str) -> Result<Self, FormatError> {
         let mut parser =
             Parser { text, characters: text.chars().collect(), at: 0, in_headers: false };

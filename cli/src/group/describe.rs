@@ -38,7 +38,6 @@ pub(crate) struct DescribeArgs {
     output: OutputArgs,
 }
 
-/// Runs the command.
 pub(super) async fn describe(
     connection: &ConnectionArgs,
     arguments: &DescribeArgs,

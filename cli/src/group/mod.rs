@@ -63,7 +63,6 @@ pub(crate) struct OffsetDeleteArgs {
     output: OutputArgs,
 }
 
-/// Runs the command.
 pub(crate) async fn run(
     connection: &ConnectionArgs,
     command: &GroupCommand,

@@ -40,7 +40,6 @@ pub(crate) struct SeekArgs {
     output: OutputArgs,
 }
 
-/// Runs the command.
 pub(super) async fn seek(
     connection: &ConnectionArgs,
     arguments: &SeekArgs,

@@ -29,7 +29,6 @@ pub(crate) struct AbortArgs {
     output: OutputArgs,
 }
 
-/// Runs the command.
 pub(super) async fn abort(
     connection: &ConnectionArgs,
     arguments: &AbortArgs,

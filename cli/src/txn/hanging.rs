@@ -23,7 +23,6 @@ pub(crate) struct FindHangingArgs {
     output: OutputArgs,
 }
 
-/// Runs the command.
 pub(super) async fn find(
     connection: &ConnectionArgs,
     arguments: &FindHangingArgs,

@@ -46,7 +46,6 @@ pub(crate) struct DescribeArgs {
     output: OutputArgs,
 }
 
-/// Runs the command.
 pub(crate) async fn run(connection: &ConnectionArgs, command: &TxnCommand) -> Result<(), CliError> {
     match command {
         TxnCommand::List(arguments) => list(connection, arguments).await,

@@ -36,7 +36,6 @@ pub enum MembershipChange {
     AddVoter(BrokerId),
     /// Adds a member that receives the log and does not vote.
     AddLearner(BrokerId),
-    /// Removes a member.
     Remove(BrokerId),
 }
 
@@ -78,7 +77,6 @@ pub enum QuorumDoubt {
 pub struct QuorumSnapshot {
     /// The last entry that it covers.
     pub index: u64,
-    /// That entry's term.
     pub term: u64,
     /// The members as of that entry.
     pub membership: Membership,

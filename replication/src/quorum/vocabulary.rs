@@ -109,7 +109,6 @@ pub struct QuorumStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Proposed {
     pub term: u64,
-    /// The log index.
     pub index: u64,
 }
 

@@ -142,7 +142,6 @@ pub trait Disk: Clone + Debug + Send + Sync + 'static {
     }
 }
 
-/// An open file.
 pub trait DiskFile: Debug + Send + Sync + 'static {
     /// The length of the file, allocated space included.
     ///

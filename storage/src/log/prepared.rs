@@ -42,8 +42,9 @@ pub(crate) struct PreparedSegment<D: Disk> {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum PreparationStep {
     /// Create a file of this size.
-    Prepare { allocated: u64 },
-    /// Remove the file.
+    Prepare {
+        allocated: u64,
+    },
     Remove,
 }
 

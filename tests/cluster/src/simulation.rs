@@ -337,7 +337,6 @@ fn poll(task: &mut Task<Arc<dyn Thread>>) -> Poll<()> {
     varve_runtime::enter(Arc::clone(&task.context) as _, || task.future.as_mut().poll(&mut context))
 }
 
-/// The message of a panic.
 #[must_use]
 pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);

@@ -29,7 +29,6 @@ impl Certificates {
         Certificates { directory: directory.to_owned() }
     }
 
-    /// The CA's certificate.
     pub fn ca(&self) -> PathBuf {
         self.directory.join("ca.pem")
     }

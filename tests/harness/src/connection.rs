@@ -44,7 +44,6 @@ pub struct PartitionState {
     /// The leader, or −1 if there is none.
     pub leader: i32,
     pub leader_epoch: i32,
-    /// The in-sync replicas.
     pub isr: Vec<i32>,
 }
 

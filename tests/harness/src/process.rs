@@ -105,7 +105,6 @@ impl BrokerProcess {
         &self.folder
     }
 
-    /// Its process id.
     pub fn id(&self) -> u32 {
         self.child.id()
     }

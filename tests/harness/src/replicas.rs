@@ -114,7 +114,6 @@ pub fn read_logs(data_dir: &Path) -> io::Result<StoredLogs> {
     Ok(segments_of.into_iter().map(|(name, segments)| (name, joined(segments))).collect())
 }
 
-/// A segment file.
 struct Segment {
     base_offset: i64,
     generation: i64,

@@ -108,7 +108,6 @@ pub struct Profile {
 /// The timestamps that producers set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timestamps {
-    /// The current time.
     Present,
     Missing,
     /// A time one month ago.

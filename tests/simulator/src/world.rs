@@ -54,7 +54,6 @@ pub struct Outcome {
     /// The faults and code paths that occurred.
     pub coverage: Coverage,
     pub events: u64,
-    /// The simulated time.
     pub simulated_us: u64,
     /// The number of acknowledged batches.
     pub acknowledged: u64,

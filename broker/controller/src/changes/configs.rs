@@ -6,10 +6,8 @@ use crate::plan::{
 };
 use crate::planning::Planning;
 
-/// Changes configuration values.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlterConfigs {
-    /// Whose and which.
     pub changes: Vec<ConfigChange>,
     /// Only check the request.
     pub validate_only: bool,

@@ -17,7 +17,6 @@ pub struct AlterPartitions {
     pub leader: BrokerId,
     /// Of its registration.
     pub epoch: Option<BrokerEpoch>,
-    /// The requested changes.
     pub changes: Vec<IsrChange>,
     /// The reported logs. They have no outcome.
     pub reports: Vec<ReportedLog>,

@@ -22,7 +22,6 @@ pub struct BrokerRegistration {
     pub incarnation: IncarnationId,
     /// Its failure domain.
     pub rack: Option<String>,
-    /// Where it listens.
     pub endpoints: Vec<Endpoint>,
     /// The id of its data directory.
     pub directory: DirectoryId,

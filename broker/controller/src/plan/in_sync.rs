@@ -31,7 +31,6 @@ pub struct AlteredPartition {
     /// `None` if no replica can lead.
     pub leader: Option<BrokerId>,
     pub leader_epoch: LeaderEpoch,
-    /// The in-sync replicas.
     pub isr: Vec<BrokerId>,
     /// Increases with each change of the partition.
     pub partition_epoch: i32,

@@ -92,7 +92,6 @@ impl<'a> PartitionChangePlanner<'a> {
         }
     }
 
-    /// Another in-sync set.
     pub(super) fn set_isr(&self, next: &mut PartitionImage, isr: Vec<BrokerId>, rule: TopicRule) {
         let least = effective_min_isr(rule, next);
         next.elr = eligible_after(&next.isr, &next.elr, &isr, least);

@@ -11,7 +11,6 @@ pub const PRODUCER_ID_BLOCK_SIZE: i64 = 1_000;
 /// Ids that one broker may hand out, each once. What it does not use before it stops is never used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProducerIdBlock {
-    /// The first id.
     pub start: ProducerId,
     /// The id after the last.
     pub end: ProducerId,

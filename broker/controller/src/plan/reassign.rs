@@ -18,7 +18,6 @@ use super::remaining_copies::may_cancel;
 /// A request to reassign one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reassignment {
-    /// The topic's name.
     pub topic: String,
     pub partition: i32,
     /// The new replicas, preferred leader first; `None` cancels the current reassignment.

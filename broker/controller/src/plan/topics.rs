@@ -58,7 +58,6 @@ pub struct ReplicaAssignment {
 /// A topic that can be created.
 #[derive(Debug, Clone)]
 pub struct PlannedTopic {
-    /// What creates it.
     pub records: Vec<MetadataRecord>,
     pub id: TopicId,
     /// How many partitions it has.

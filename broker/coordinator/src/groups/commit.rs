@@ -46,7 +46,6 @@ pub struct TransactionalCommit {
 /// One position to commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommitOffset {
-    /// The topic's name.
     pub topic: String,
     pub topic_id: TopicId,
     pub partition: i32,

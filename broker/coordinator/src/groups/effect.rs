@@ -25,7 +25,6 @@ pub enum Response {
 /// The response to JoinGroup.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JoinResponse {
-    /// Success or reason.
     pub error: ErrorCode,
     /// The generation, or −1.
     pub generation: i32,
@@ -72,11 +71,9 @@ pub struct JoinedMember {
 /// The response to SyncGroup.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SyncResponse {
-    /// Success or reason.
     pub error: ErrorCode,
     /// The kind of group.
     pub protocol_type: Option<String>,
-    /// The chosen protocol.
     pub protocol_name: Option<String>,
     /// The leader's bytes for this member, as they came.
     pub assignment: Bytes,
@@ -92,7 +89,6 @@ impl SyncResponse {
 /// Why a rebalance begins, as it is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RebalanceCause {
-    /// A member came.
     Joined,
     /// A member asked for it, or came back with other subscriptions.
     JoinedAgain,
@@ -150,7 +146,6 @@ pub enum GroupEvent {
     GroupEmptied { group: GroupId, generation: i32 },
     /// The session of a member expired.
     MemberExpired { group: GroupId, member: MemberId },
-    /// Offsets were committed.
     OffsetsCommitted {
         /// How many partitions.
         count: usize,

@@ -192,7 +192,6 @@ impl Group {
         &self.id
     }
 
-    /// The present generation.
     #[must_use]
     pub fn generation(&self) -> i32 {
         self.generation
@@ -204,7 +203,6 @@ impl Group {
         self.protocol_type.as_deref()
     }
 
-    /// The chosen protocol.
     #[must_use]
     pub fn protocol_name(&self) -> Option<&str> {
         self.protocol_name.as_deref()
@@ -215,7 +213,6 @@ impl Group {
         self.members.values()
     }
 
-    /// Its committed offsets.
     #[must_use]
     pub fn offsets(&self) -> &Offsets {
         &self.offsets

@@ -16,7 +16,6 @@ use super::subscription;
 use super::timer::Timer;
 use crate::state_machine::Token;
 
-/// A JoinGroup request.
 #[derive(Clone, Debug)]
 pub struct Join {
     pub group_id: String,

@@ -10,7 +10,6 @@ use super::member::SessionTimer;
 use super::step::Step;
 use super::timer::Timer;
 
-/// A Heartbeat request.
 #[derive(Clone, Debug)]
 pub struct Heartbeat<'a> {
     pub group_id: &'a str,

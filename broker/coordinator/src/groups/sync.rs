@@ -13,7 +13,6 @@ use super::pending::{Pending, metadata_error};
 use super::step::Step;
 use crate::state_machine::Token;
 
-/// A SyncGroup request.
 #[derive(Clone, Debug)]
 pub struct Sync {
     pub group_id: String,

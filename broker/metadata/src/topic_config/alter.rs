@@ -18,7 +18,6 @@ const VALUE_BYTES_MAX: usize = 32_767;
 /// How to change a key (KIP-339).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AlterOperation {
-    /// Replaces the value.
     Set,
     /// Resets the key to its default.
     Delete,
@@ -62,7 +61,6 @@ pub struct ConfigEdit {
 }
 
 impl ConfigEdit {
-    /// Sets `name` to `value`.
     pub fn set(name: impl Into<String>, value: impl Into<String>) -> Self {
         let value = Some(value.into());
         Self { name: name.into(), operation: AlterOperation::Set, value }
@@ -77,7 +75,6 @@ impl ConfigEdit {
 /// Why a change was rejected. The messages are the same as in Kafka, if Kafka has one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AlterError {
-    /// The value is null.
     #[error("Null value not supported for : {0}")]
     NullValue(String),
     /// The request contains the same key more than once.

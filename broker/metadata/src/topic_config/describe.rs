@@ -21,7 +21,6 @@ pub enum ConfigSource {
     Cluster,
     /// The broker's configuration file, or the first value of a setting of the whole cluster.
     Static,
-    /// The built-in default.
     Default,
 }
 

@@ -37,7 +37,6 @@ impl fmt::Display for ConfigValue {
 #[error("Invalid value {value} for configuration {name}: {reason}")]
 pub struct InvalidValue {
     pub name: String,
-    /// The invalid value.
     pub value: String,
     /// Why it is invalid.
     pub reason: String,

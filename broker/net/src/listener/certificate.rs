@@ -27,13 +27,7 @@ pub enum TlsError {
     },
     /// The certificate and the private key do not match, or the key type is not supported.
     #[error("the certificate {cert} cannot be used with the key {key}: {source}", cert = cert.display(), key = key.display())]
-    Pair {
-        /// The certificate's file.
-        cert: PathBuf,
-        /// The key's file.
-        key: PathBuf,
-        source: rustls::Error,
-    },
+    Pair { cert: PathBuf, key: PathBuf, source: rustls::Error },
     /// A CA certificate cannot be used.
     #[error("{path} is not a CA certificate: {reason}", path = path.display())]
     Ca { path: PathBuf, reason: String },

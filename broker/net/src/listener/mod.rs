@@ -75,7 +75,6 @@ pub struct Peer {
 /// A response, and how long the connection is muted after it.
 #[derive(Debug)]
 pub struct Response {
-    /// The encoded response.
     pub frame: EncodedFrame,
     /// How long no request is read from the connection after this response was sent (KIP-219).
     pub mute: Duration,

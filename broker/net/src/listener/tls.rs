@@ -34,9 +34,7 @@ static LATEST: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 /// Who connects to a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenerKind {
-    /// Kafka clients.
     Clients,
-    /// Other brokers.
     Brokers,
 }
 

@@ -27,9 +27,5 @@ pub enum PeerError {
     Encode(#[from] EncodeError),
     /// The response cannot be read.
     #[error("failed to decode the response of broker {broker}: {source}")]
-    Decode {
-        broker: BrokerId,
-        /// What is wrong.
-        source: DecodeError,
-    },
+    Decode { broker: BrokerId, source: DecodeError },
 }

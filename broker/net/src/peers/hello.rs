@@ -16,7 +16,6 @@ use super::identity::{Lane, LocalIdentity, LogExtent};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PeerIdentity {
     pub broker: BrokerId,
-    /// Identifies the process.
     pub incarnation: IncarnationId,
     /// The broker epoch at the time of the connection, if the broker was registered.
     pub epoch: Option<BrokerEpoch>,

@@ -11,7 +11,6 @@ use super::identity::LogExtent;
 
 /// What the connections need from the broker, and the events that they report to it.
 pub trait PeerHost: std::fmt::Debug + Send + Sync + 'static {
-    /// The current metadata.
     fn image(&self) -> Arc<MetadataImage>;
 
     /// The process of a connected broker has died.

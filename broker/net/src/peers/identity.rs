@@ -96,7 +96,6 @@ impl LogExtent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalIdentity {
     pub broker: BrokerId,
-    /// Identifies this process.
     pub incarnation: IncarnationId,
     /// The id of its data directory.
     pub directory_id: DirectoryId,

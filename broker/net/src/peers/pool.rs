@@ -30,7 +30,6 @@ use crate::listener::ServerLimits;
 /// The lanes that are open to every other broker.
 const LANES: [Lane; 4] = [Lane::Control, Lane::Forward, Lane::Transactions, Lane::Markers];
 
-/// Options for [`Peers::start`].
 #[derive(Clone, Debug)]
 pub struct PeersOptions {
     pub identity: LocalIdentity,

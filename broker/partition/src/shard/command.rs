@@ -184,7 +184,6 @@ pub enum DeleteRecordsError {
     UnknownPartition,
     #[error("offset {offset} is above the high watermark {high_watermark}")]
     OutOfRange {
-        /// The requested offset.
         offset: Offset,
         /// The high watermark, which is the highest valid offset.
         high_watermark: Offset,

@@ -127,7 +127,6 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.logs.log(partition)?.config().cloned()
     }
 
-    /// Lists all partitions.
     pub(crate) fn partitions(&self) -> impl Iterator<Item = TopicIdPartition> + '_ {
         self.partitions.keys().copied()
     }
@@ -156,7 +155,6 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.logs.failure()
     }
 
-    /// Processes one command.
     pub fn on_command(&mut self, command: Command<A>, now: Now) {
         match command {
             Command::Append { items, origin, acks, deadline, response } => {

@@ -93,7 +93,6 @@ pub enum ReplicaRole {
 pub struct RoleView {
     /// The role of this broker.
     pub name: ReplicaRole,
-    /// The current leader.
     pub leader: Option<BrokerId>,
     pub leader_epoch: LeaderEpoch,
     /// The partition epoch of the last change.
@@ -265,7 +264,6 @@ pub struct IsrResponse {
 pub enum IsrResult {
     /// The controller committed this ISR. It may differ from the proposed one.
     Committed {
-        /// The in-sync replicas.
         isr: Vec<BrokerId>,
         /// The partition epoch of the commit.
         partition_epoch: i32,

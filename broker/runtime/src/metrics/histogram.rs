@@ -34,7 +34,6 @@ pub struct Histogram {
 }
 
 impl Histogram {
-    /// Counts one duration.
     pub fn observe(&self, duration: Duration) {
         let microseconds = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS_US.partition_point(|bound| *bound < microseconds);
@@ -65,7 +64,6 @@ pub struct SizeHistogram {
 }
 
 impl SizeHistogram {
-    /// Counts one size.
     pub fn observe(&self, bytes: u64) {
         let bucket = BOUNDS_BYTES.partition_point(|bound| *bound < bytes);
         self.buckets[bucket].fetch_add(1, Ordering::Relaxed);

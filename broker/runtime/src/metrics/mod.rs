@@ -152,7 +152,6 @@ impl CrcSource {
 }
 
 impl StorageMetrics {
-    /// Counts wrong checksums.
     pub fn crc_failed(&self, source: CrcSource, count: u64) {
         self.crc_failures[source as usize].add(count);
     }
@@ -196,7 +195,6 @@ pub struct GroupMetrics {
 /// Counters of the transactions that this broker coordinates.
 #[derive(Debug, Default)]
 pub struct TransactionMetrics {
-    /// Committed transactions.
     pub committed: Counter,
     /// Aborted transactions, including those that timed out.
     pub aborted: Counter,
@@ -233,13 +231,11 @@ pub struct RuntimeMetrics {
 /// All counted metrics of a broker.
 #[derive(Debug, Default)]
 pub struct Metrics {
-    /// Requests by API.
     pub requests: RequestMetrics,
     /// The Kafka listener.
     pub connections: ConnectionMetrics,
     /// Records and bytes by topic.
     pub topics: TopicRegistry,
-    /// The log shards.
     pub storage: StorageMetrics,
     /// The recovery at start.
     pub recovery: RecoveryProgress,

@@ -56,7 +56,6 @@ impl Default for ApiSeries {
     }
 }
 
-/// Requests by API.
 #[derive(Debug)]
 pub struct RequestMetrics {
     apis: Box<[OnceLock<ApiSeries>]>,

@@ -21,7 +21,6 @@ pub struct ClientSoftware {
     kinds: Arc<Mutex<BTreeMap<SoftwareVersion, u64>>>,
 }
 
-/// Name and version.
 type SoftwareVersion = (Arc<str>, Arc<str>);
 
 /// Counts one connection whose client has reported its software. Dropping it decrements the count.

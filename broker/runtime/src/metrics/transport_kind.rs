@@ -12,7 +12,6 @@ pub enum TransportKind {
 }
 
 impl TransportKind {
-    /// All of them.
     pub const ALL: [TransportKind; 3] =
         [TransportKind::Tcp, TransportKind::Tls, TransportKind::Quic];
 

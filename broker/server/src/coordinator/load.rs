@@ -32,11 +32,7 @@ pub(crate) enum LoadError {
     },
     /// A batch cannot be decoded.
     #[error("failed to decode the batch at offset {offset}: {source}")]
-    Batch {
-        offset: Offset,
-        /// What is wrong.
-        source: BatchError,
-    },
+    Batch { offset: Offset, source: BatchError },
 }
 
 /// What a log contains.

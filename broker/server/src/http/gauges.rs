@@ -13,7 +13,6 @@ use crate::overview::{ClusterOverview, PartitionState};
 /// The state of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PartitionGauges {
-    /// The topic's name.
     pub topic: String,
     pub partition: i32,
     /// The log start offset: the first offset that clients can read.
@@ -52,17 +51,13 @@ pub struct GroupGauges {
     pub members: u64,
     /// The number of rebalances by cause.
     pub rebalances: Vec<(&'static str, u64)>,
-    /// The committed offsets.
     pub committed: Vec<CommittedGauge>,
 }
 
-/// A committed offset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CommittedGauge {
-    /// The topic's name.
     pub topic: String,
     pub partition: i32,
-    /// The committed offset.
     pub offset: Offset,
     /// The age of the oldest record that the group has not consumed yet, in milliseconds. 0 if the
     /// group has consumed everything, `None` if the age is unknown.

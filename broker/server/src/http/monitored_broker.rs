@@ -21,7 +21,6 @@ pub enum Detail {
 
 /// The data source of the HTTP port. The broker implements it.
 pub trait MonitoredBroker: Send + Sync + 'static {
-    /// The counted metrics.
     fn metrics(&self) -> &Metrics;
 
     /// The health of this broker.

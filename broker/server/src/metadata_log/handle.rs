@@ -109,7 +109,6 @@ pub enum InternalTopic {
 }
 
 impl InternalTopic {
-    /// The topic's name.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

@@ -42,7 +42,6 @@ pub(super) struct Batch {
 /// A member of the quorum.
 pub(super) struct Node {
     broker: BrokerId,
-    /// Identifies this process.
     incarnation: IncarnationId,
     quorum: Quorum,
     /// The doubt of the quorum, as it was last logged.

@@ -9,7 +9,6 @@ use super::handle::MetadataHandle;
 use super::hosted::{hosted_logs, hosted_partitions};
 use super::roles::all_roles;
 
-/// What [`reconcile`] did.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Reconciled {
     /// Missing logs that were created.
@@ -35,7 +34,6 @@ pub enum ReconcileError {
     MetadataLost {
         /// How many logs there are.
         logs: usize,
-        /// One of them.
         example: TopicIdPartition,
     },
 }

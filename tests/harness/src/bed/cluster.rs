@@ -32,7 +32,6 @@ pub struct State {
     pub leader: i32,
     /// The replicas, the preferred one first.
     pub replicas: Vec<i32>,
-    /// The in-sync replicas.
     pub isr: Vec<i32>,
 }
 

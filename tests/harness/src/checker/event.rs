@@ -108,7 +108,6 @@ pub enum Event {
     Poll {
         /// When the poll started. The time of the line is when it returned.
         since_ns: u64,
-        /// What was found.
         found: Vec<Found>,
     },
     /// The client detected corrupt data.

@@ -18,7 +18,6 @@ pub(super) struct Transaction<'a> {
     pub(super) outcome: TransactionOutcome,
     /// When the process requested the outcome. `None` if the transaction did not end.
     pub(super) requested_ns: Option<u64>,
-    /// When it ended.
     pub(super) ended_ns: Option<u64>,
 }
 

@@ -15,12 +15,7 @@ pub enum InvalidHistory {
     Number(u64),
     /// A process has events before it was opened or after its end, or was opened twice.
     #[error("line {line}: process {process} {what}")]
-    Process {
-        line: u64,
-        process: u32,
-        /// What is wrong.
-        what: &'static str,
-    },
+    Process { line: u64, process: u32, what: &'static str },
     #[error("line {line}: the clock of process {process} went back")]
     Clock { line: u64, process: u32 },
     /// A value was sent twice, so it is not clear which one was read.

@@ -18,7 +18,6 @@ use crate::process::ReplicaView;
 #[derive(Debug, Default)]
 pub struct Committed {
     partitions: BTreeMap<TopicIdPartition, CommittedLog>,
-    /// The committed records.
     pub records: Records,
 }
 

@@ -14,7 +14,6 @@ pub struct Seen {
     pub id: BrokerId,
     /// The number of the run of its process.
     pub run: u64,
-    /// Its wall clock.
     pub wall_ms: i64,
     pub metadata: MetadataView,
     /// The images whose settings its logs may have.

@@ -10,7 +10,6 @@ use crate::world::workloads::clients::{ClientEvent, PRODUCERS};
 use crate::world::workloads::operations::CACHED_TOPIC;
 use crate::world::{Convergence, Event, World, index_of, stuck};
 
-/// The time limit.
 const CONVERGENCE_US_MAX: u64 = 60_000_000;
 /// How long a cluster runs that need not recover.
 const STOP_US: u64 = 15_000_000;

@@ -43,7 +43,6 @@ impl<D: Disk, A> ShardCore<D, A> {
         self.logs.damaged_logs().count()
     }
 
-    /// Continues the repairs.
     pub(super) fn repair_all(&mut self, unsettled: &[TopicIdPartition], now: Now) {
         let is_repairing =
             |tp: &&TopicIdPartition| self.partitions.get(tp).is_some_and(|it| it.repair.is_some());

@@ -47,7 +47,6 @@ pub struct GroupSnapshot {
     pub members: usize,
     /// How many rebalances began while this broker coordinated it, by their cause.
     pub rebalances: BTreeMap<RebalanceCause, u64>,
-    /// Its committed offsets.
     pub offsets: Vec<OffsetSnapshot>,
 }
 

@@ -41,7 +41,6 @@ pub(crate) enum ResourceError {
     /// The operation does not exist in any protocol version.
     #[error("Unknown operation {operation} for configuration {name}")]
     UnknownOperation {
-        /// The operation code.
         operation: i8,
         /// The configuration key.
         name: String,

@@ -100,7 +100,6 @@ impl ProducedBatches {
         }
     }
 
-    /// Adds a batch.
     pub(crate) fn push(
         &mut self,
         verified: &VerifiedPartitions,

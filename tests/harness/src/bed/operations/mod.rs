@@ -86,7 +86,6 @@ impl Operator {
         Ok(Self { commands, thread })
     }
 
-    /// Starts to operate.
     pub(super) fn run(&self, may_cache: bool) {
         // A thread that has ended is reported by the next check.
         let _ = self.commands.send(Command::Run { may_cache });

@@ -28,7 +28,6 @@ impl TopicSettings {
         Self { topic: ConfigResource::Topic(topic.to_owned()), is_altered: false }
     }
 
-    /// Changes one setting.
     pub(super) async fn alter(
         &mut self,
         client: &Client,

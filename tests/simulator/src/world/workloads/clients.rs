@@ -34,7 +34,6 @@ pub(crate) enum ClientEvent {
         result: Option<Result<Offset, ErrorCode>>,
     },
     Application(ApplicationEvent),
-    /// A reader reads.
     Read,
     /// A record without a producer ID is written.
     WriteAnonymous,
@@ -42,7 +41,6 @@ pub(crate) enum ClientEvent {
     Fuzz,
     /// An endpoint of the HTTP port is called.
     Scrape,
-    /// The administrator acts.
     Administer,
     /// A member of a group acts.
     Act(usize),
