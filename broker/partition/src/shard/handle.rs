@@ -24,7 +24,7 @@ use super::replica::{
     ReplicaAppendError, ReplicaEvents, ReplicaRole, RoleView,
 };
 use super::watch::{Waiter, Watch, WatchGuard};
-use crate::shard::{HostError, HostFuture, HostedLog, PartitionHost};
+use crate::shard::{HostError, HostFuture, HostResults, HostedLog, PartitionHost};
 
 /// A partition that has a replica on this broker. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -539,29 +539,20 @@ impl Partitions {
 }
 
 impl PartitionHost for Partitions {
-    fn create(&self, logs: Vec<HostedLog>) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+    fn create(&self, logs: Vec<HostedLog>) -> HostResults<'_> {
         Box::pin(async move { host_errors(Partitions::create(self, logs).await) })
     }
 
-    fn delete(
-        &self,
-        partitions: Vec<TopicIdPartition>,
-    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+    fn delete(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_> {
         Box::pin(async move { host_errors(Partitions::delete(self, partitions).await) })
     }
 
-    fn set_aside(
-        &self,
-        partitions: Vec<TopicIdPartition>,
-    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+    fn set_aside(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_> {
         let command = |partitions, response| Command::SetAside { partitions, response };
         Box::pin(async move { host_errors(self.change(partitions, |name| *name, command).await) })
     }
 
-    fn report_missing(
-        &self,
-        partitions: Vec<TopicIdPartition>,
-    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+    fn report_missing(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_> {
         let command = |partitions, response| Command::ReportMissing { partitions, response };
         Box::pin(async move { host_errors(self.change(partitions, |name| *name, command).await) })
     }
@@ -575,14 +566,11 @@ impl PartitionHost for Partitions {
         })
     }
 
-    fn set_config(
-        &self,
-        configs: Vec<(TopicIdPartition, LogConfig)>,
-    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+    fn set_config(&self, configs: Vec<(TopicIdPartition, LogConfig)>) -> HostResults<'_> {
         Box::pin(async move { host_errors(Partitions::set_config(self, configs).await) })
     }
 
-    fn set_roles(&self, roles: Vec<PartitionRole>) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+    fn set_roles(&self, roles: Vec<PartitionRole>) -> HostResults<'_> {
         Box::pin(async move { host_errors(Partitions::set_roles(self, roles).await) })
     }
 

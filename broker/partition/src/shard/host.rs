@@ -11,44 +11,35 @@ use crate::shard::PartitionRole;
 /// A future that a [`PartitionHost`] returns.
 pub type HostFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
+/// The result for each log of a call, in the order of the call.
+pub type HostResults<'a> = HostFuture<'a, Vec<Result<(), HostError>>>;
+
 /// The owner of the logs of this broker.
 pub trait PartitionHost: Send + Sync + 'static {
     /// Creates logs. Returns one result per log, in order. An existing log gets the settings. On
     /// success the partition accepts reads and writes.
-    fn create(&self, logs: Vec<HostedLog>) -> HostFuture<'_, Vec<Result<(), HostError>>>;
+    fn create(&self, logs: Vec<HostedLog>) -> HostResults<'_>;
 
     /// Deletes logs with their records. A log that does not exist is no error.
-    fn delete(
-        &self,
-        partitions: Vec<TopicIdPartition>,
-    ) -> HostFuture<'_, Vec<Result<(), HostError>>>;
+    fn delete(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_>;
 
     /// Like [`Self::delete`], for logs that the metadata does not know. Their records are set aside.
-    fn set_aside(
-        &self,
-        partitions: Vec<TopicIdPartition>,
-    ) -> HostFuture<'_, Vec<Result<(), HostError>>>;
+    fn set_aside(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_>;
 
     /// Reports logs that should exist at the start, but do not. They are in doubt once they are
     /// created.
-    fn report_missing(
-        &self,
-        partitions: Vec<TopicIdPartition>,
-    ) -> HostFuture<'_, Vec<Result<(), HostError>>>;
+    fn report_missing(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_>;
 
     /// Reports that every log of the metadata exists, for the first time since the start. Later
     /// logs are new, and cannot have lost records.
     fn report_complete(&self) -> HostFuture<'_, ()>;
 
     /// Changes the settings of logs.
-    fn set_config(
-        &self,
-        configs: Vec<(TopicIdPartition, LogConfig)>,
-    ) -> HostFuture<'_, Vec<Result<(), HostError>>>;
+    fn set_config(&self, configs: Vec<(TopicIdPartition, LogConfig)>) -> HostResults<'_>;
 
     /// Sets the roles of partitions with a replica on this broker: whether it leads, or which
     /// broker it follows. A role that is older than the current one is ignored.
-    fn set_roles(&self, roles: Vec<PartitionRole>) -> HostFuture<'_, Vec<Result<(), HostError>>>;
+    fn set_roles(&self, roles: Vec<PartitionRole>) -> HostResults<'_>;
 
     /// All logs that exist.
     fn list(&self) -> Vec<TopicIdPartition>;

@@ -8,7 +8,9 @@ use varve_controller::{NewTopic, PlanSettings};
 use varve_metadata::record::MetadataRecord;
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, decode_batch};
-use varve_partition::shard::{HostError, HostFuture, HostedLog, PartitionHost, PartitionRole};
+use varve_partition::shard::{
+    HostError, HostFuture, HostResults, HostedLog, PartitionHost, PartitionRole,
+};
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 use varve_replication::quorum::{
     HardState, LogEntry, Payload, Persist, QuorumOptions, QuorumSnapshot, RecoveredQuorum,
@@ -115,7 +117,7 @@ impl MemoryHost {
 }
 
 impl PartitionHost for MemoryHost {
-    fn create(&self, logs: Vec<HostedLog>) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+    fn create(&self, logs: Vec<HostedLog>) -> HostResults<'_> {
         self.note_call(logs.len());
         Box::pin(async move {
             if *self.rejects.lock() {
@@ -129,10 +131,7 @@ impl PartitionHost for MemoryHost {
         })
     }
 
-    fn delete(
-        &self,
-        partitions: Vec<TopicIdPartition>,
-    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+    fn delete(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_> {
         self.note_call(partitions.len());
         Box::pin(async move {
             let remove = |partition: TopicIdPartition| {
@@ -143,18 +142,12 @@ impl PartitionHost for MemoryHost {
         })
     }
 
-    fn set_aside(
-        &self,
-        partitions: Vec<TopicIdPartition>,
-    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+    fn set_aside(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_> {
         self.set_aside.lock().extend(&partitions);
         self.delete(partitions)
     }
 
-    fn report_missing(
-        &self,
-        partitions: Vec<TopicIdPartition>,
-    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+    fn report_missing(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_> {
         self.missing.lock().extend(&partitions);
         Box::pin(async move { vec![Ok(()); partitions.len()] })
     }
@@ -163,10 +156,7 @@ impl PartitionHost for MemoryHost {
         Box::pin(async {})
     }
 
-    fn set_config(
-        &self,
-        configs: Vec<(TopicIdPartition, LogConfig)>,
-    ) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+    fn set_config(&self, configs: Vec<(TopicIdPartition, LogConfig)>) -> HostResults<'_> {
         Box::pin(async move {
             let set = |(partition, config)| {
                 let found = self.logs.lock().insert(partition, config).is_some();
@@ -176,7 +166,7 @@ impl PartitionHost for MemoryHost {
         })
     }
 
-    fn set_roles(&self, roles: Vec<PartitionRole>) -> HostFuture<'_, Vec<Result<(), HostError>>> {
+    fn set_roles(&self, roles: Vec<PartitionRole>) -> HostResults<'_> {
         Box::pin(async move {
             let is_here = |role: PartitionRole| {
                 let found = self.logs.lock().contains_key(&role.partition);
