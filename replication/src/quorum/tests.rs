@@ -58,6 +58,7 @@ fn apply(state: &mut Vec<u8>, done: &QuorumDone) {
     }
 }
 
+#[derive(Default)]
 struct Cluster {
     seed: u64,
     voters: Vec<BrokerId>,
@@ -87,26 +88,9 @@ struct Cluster {
 impl Cluster {
     fn new(voters: &[i32], seed: u64) -> Self {
         let voters: Vec<BrokerId> = voters.iter().map(|id| BrokerId(*id)).collect();
-        let mut cluster = Self {
-            configured_voters: Vec::new(),
-            seed,
-            disks: voters.iter().map(|id| (*id, Disk::default())).collect(),
-            voters,
-            running: BTreeMap::new(),
-            wire: Vec::new(),
-            cut: BTreeSet::new(),
-            leaders: BTreeMap::new(),
-            confirmed: BTreeMap::new(),
-            longest_state: Vec::new(),
-            keeps_messages: false,
-            votes: BTreeMap::new(),
-            may_diverge: false,
-            discarded: Vec::new(),
-            starts: 0,
-        };
-        for id in cluster.voters.clone() {
-            cluster.start(id);
-        }
+        let disks = voters.iter().map(|id| (*id, Disk::default())).collect();
+        let mut cluster = Self { seed, disks, voters, ..Self::default() };
+        cluster.start_stopped_voters();
         cluster
     }
 
@@ -148,6 +132,14 @@ impl Cluster {
     fn crash(&mut self, id: BrokerId) {
         self.running.remove(&id);
         self.wire.retain(|(from, to, _)| (*from != id || self.keeps_messages) && *to != id);
+    }
+
+    fn crash_all(&mut self, ids: &[BrokerId]) {
+        ids.iter().for_each(|id| self.crash(*id));
+    }
+
+    fn start_all(&mut self, ids: &[BrokerId]) {
+        ids.iter().for_each(|id| self.start(*id));
     }
 
     fn lose_disk(&mut self, id: BrokerId) {
@@ -263,8 +255,7 @@ impl Cluster {
 
     fn tick_until_led(&mut self) -> BrokerId {
         for _ in 0..200 {
-            self.tick();
-            self.deliver_all();
+            self.turn(1);
             if let Some(leader) = self.leader() {
                 return leader;
             }
@@ -367,8 +358,7 @@ fn a_leader_that_is_known_to_be_dead_is_replaced_at_once() {
     for seed in 0..20 {
         let mut cluster = Cluster::new(&[1, 2, 3], seed);
         let dead = cluster.tick_until_led();
-        cluster.tick();
-        cluster.deliver_all();
+        cluster.turn(1);
         cluster.crash(dead);
         for id in cluster.voters.clone() {
             cluster.lose_peer(id, dead);

@@ -20,9 +20,7 @@ impl Cluster {
         // The next term is one that only these two know.
         cluster.crash(first);
         cluster.crash(old);
-        for id in [first, old, behind] {
-            cluster.start(id);
-        }
+        cluster.start_all(&[first, old, behind]);
         cluster.deliver_all();
         cluster.crash(behind);
         cluster.elect_and_propose("b", 8);
@@ -212,7 +210,7 @@ fn uncommitted_entries_of_another_history_block_no_election() {
         (entry.index, entry.term) = (entry.index + 1, 1 << 20);
         disk.entries.push(entry);
         disk.hard_state.as_mut().unwrap().term = 1 << 20;
-        [intact, old, behind].into_iter().for_each(|id| cluster.start(id));
+        cluster.start_all(&[intact, old, behind]);
         cluster.check_all_reach("ab");
     }
 }
@@ -257,13 +255,9 @@ fn uncommitted_entries_of_a_dead_voter_block_no_election() {
     cluster.turn(3);
     cluster.isolate(dead);
     cluster.propose(dead, "x").unwrap();
-    for id in cluster.voters.clone() {
-        cluster.crash(id);
-    }
+    cluster.crash_all(&cluster.voters.clone());
     cluster.cut.clear();
-    for id in cluster.voters.clone() {
-        cluster.start(id);
-    }
+    cluster.start_all(&cluster.voters.clone());
     cluster.deliver_all();
     cluster.crash(dead);
     cluster.turn(25);
@@ -430,10 +424,7 @@ fn run_with_damage(cluster: &mut Cluster, steps: u32) -> usize {
             93 if is_running && cluster.running[&id].0.status().applied > 0 => {
                 cluster.take_snapshot(id)
             }
-            94..97 if is_running => {
-                cluster.running.get_mut(&id).unwrap().0.on_peer_lost(other);
-                cluster.drain(id, true);
-            }
+            94..97 if is_running => cluster.lose_peer(id, other),
             97.. if cluster.disks.iter().all(|(of, disk)| *of == id || is_intact(disk)) => {
                 cluster.crash(id);
                 damage(cluster, id, &copies[&id], random(3));

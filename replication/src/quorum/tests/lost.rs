@@ -173,9 +173,7 @@ fn voters_that_lost_their_disks_form_no_second_cluster() {
     let mut cluster = Cluster::new(&[1, 2, 3], 12);
     let kept = cluster.elect_and_propose("a", 3);
     let lost: Vec<BrokerId> = cluster.voters.iter().copied().filter(|id| *id != kept).collect();
-    for id in [kept, lost[0], lost[1]] {
-        cluster.crash(id);
-    }
+    cluster.crash_all(&[kept, lost[0], lost[1]]);
     for id in &lost {
         cluster.disks.insert(*id, Disk::default());
         cluster.start(*id);

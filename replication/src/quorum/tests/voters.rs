@@ -28,23 +28,15 @@ fn one_voter_becomes_five_and_five_become_one() {
     }
     cluster.elect_and_propose("a", 10);
     // After a restart, all of them know the current voters.
-    for id in &ids {
-        cluster.crash(*id);
-    }
-    for id in &ids {
-        cluster.start(*id);
-    }
+    cluster.crash_all(&ids);
+    cluster.start_all(&ids);
     // Two of five voters may fail.
     let leader = cluster.tick_until_led();
     let others: Vec<BrokerId> = ids.iter().copied().filter(|id| *id != leader).take(2).collect();
-    for id in &others {
-        cluster.crash(*id);
-    }
+    cluster.crash_all(&others);
     let leader = cluster.elect_and_propose("b", 10);
     assert_eq!(cluster.state(leader), "ab");
-    for id in &others {
-        cluster.start(*id);
-    }
+    cluster.start_all(&others);
     // A voter that becomes a learner still receives the log.
     let leader = cluster.tick_until_led();
     let others: Vec<BrokerId> = ids.iter().copied().filter(|id| *id != leader).collect();
@@ -83,14 +75,10 @@ fn elections_after_a_restart_use_the_current_voters() {
         let state = cluster.disks.get_mut(id).unwrap().hard_state.as_mut().unwrap();
         state.commit = 0;
     }
-    for id in all.iter().take(2) {
-        cluster.start(*id);
-    }
+    cluster.start_all(&all[..2]);
     cluster.turn(100);
     assert_eq!(cluster.leader(), None, "two of five elected somebody");
-    for id in all.iter().skip(2) {
-        cluster.start(*id);
-    }
+    cluster.start_all(&all[2..]);
     let leader = cluster.tick_until_led();
     let membership = cluster.running[&leader].0.membership();
     assert_eq!(membership.voters, all[2..]);
@@ -111,12 +99,8 @@ fn membership_changes_survive_a_restart() {
     for id in [4, 5] {
         cluster.change(MembershipChange::AddVoter(BrokerId(id)));
     }
-    for id in 1..=5 {
-        cluster.crash(BrokerId(id));
-    }
-    for id in [1, 4, 5] {
-        cluster.start(BrokerId(id));
-    }
+    cluster.crash_all(&[1, 2, 3, 4, 5].map(BrokerId));
+    cluster.start_all(&[1, 4, 5].map(BrokerId));
     let leader = cluster.tick_until_led();
     assert_eq!(cluster.running[&leader].0.membership().voters.len(), 5);
 }
