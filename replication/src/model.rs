@@ -65,6 +65,20 @@ struct Node {
 }
 
 impl Node {
+    fn new(id: BrokerId) -> Self {
+        let positions = Positions::recovered(Offset(0), Offset(0), Offset(0));
+        Self {
+            id,
+            is_alive: true,
+            broker_epoch: 0,
+            log: Vec::new(),
+            epochs: Vec::new(),
+            durable: 0,
+            replica: Replica::new(settings(id), positions),
+            pending_assignments: VecDeque::new(),
+        }
+    }
+
     fn assign_epoch(&mut self, epoch: i32, start: i64) {
         if self.epochs.last().is_some_and(|(last, _)| *last >= epoch) {
             return;
@@ -134,19 +148,6 @@ fn settings(id: BrokerId) -> ReplicaSettings {
 impl Model {
     fn new(choices: Choices, replicas_min: usize) -> Self {
         let ids: Vec<_> = (0..NODES as i32).map(BrokerId).collect();
-        let node = |id: &BrokerId| Node {
-            id: *id,
-            is_alive: true,
-            broker_epoch: 0,
-            log: Vec::new(),
-            epochs: Vec::new(),
-            durable: 0,
-            replica: Replica::new(
-                settings(*id),
-                Positions::recovered(Offset(0), Offset(0), Offset(0)),
-            ),
-            pending_assignments: VecDeque::new(),
-        };
         let assignment = Assignment {
             leader: Some(ids[0]),
             leader_epoch: LeaderEpoch(0),
@@ -158,7 +159,7 @@ impl Model {
         let mut model = Self {
             choices,
             now: 0,
-            nodes: ids.iter().map(node).collect(),
+            nodes: ids.iter().copied().map(Node::new).collect(),
             assignment,
             broker_epochs: vec![0; NODES],
             progress: Vec::new(),
@@ -287,19 +288,8 @@ impl Model {
             }
         };
         let node = &mut self.nodes[at];
-        let epochs = Node {
-            id: node.id,
-            is_alive: true,
-            broker_epoch: 0,
-            log: node.log.clone(),
-            epochs: node.epochs.clone(),
-            durable: 0,
-            replica: Replica::new(
-                settings(node.id),
-                Positions::recovered(Offset(0), Offset(0), Offset(0)),
-            ),
-            pending_assignments: VecDeque::new(),
-        };
+        let epochs =
+            Node { log: node.log.clone(), epochs: node.epochs.clone(), ..Node::new(node.id) };
         let follower = node.replica.follower_mut().unwrap();
         let step = follower
             .on_leader_response(epoch, Offset(from), response, |epoch| epochs.end_of(epoch));
