@@ -199,16 +199,8 @@ impl Connection {
     /// # Errors
     /// As [`Self::call`]; `Other` with the broker's error.
     pub fn topic_metadata(&mut self, topic: &str) -> io::Result<MetadataResponseTopic> {
-        let wanted = MetadataRequestTopic {
-            name: Some(topic.to_owned()),
-            ..MetadataRequestTopic::default()
-        };
-        let request = MetadataRequest {
-            topics: Some(vec![wanted]),
-            allow_auto_topic_creation: false,
-            ..MetadataRequest::default()
-        };
-        let found = self.call(12, &request)?.topics.pop().filter(|found| found.error_code == 0);
+        let found = self.call(12, &metadata_request(topic))?.topics.pop();
+        let found = found.filter(|found| found.error_code == 0);
         found.ok_or_else(|| io::Error::other(format!("{topic} is not known")))
     }
 
@@ -301,6 +293,13 @@ pub fn offset_fetch_request(group: &str, topic: &str, partitions: i32) -> Offset
     let (name, partition_indexes) = (topic.to_owned(), (0..partitions).collect());
     let topics = Some(vec![OffsetFetchRequestTopic { name, partition_indexes }]);
     OffsetFetchRequest { group_id: group.to_owned(), topics, ..Default::default() }
+}
+
+/// A request for the metadata of a topic. It does not create the topic.
+pub fn metadata_request(topic: &str) -> MetadataRequest {
+    let wanted = MetadataRequestTopic { name: Some(topic.to_owned()), ..Default::default() };
+    let topics = Some(vec![wanted]);
+    MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() }
 }
 
 /// A DescribeQuorum request for the metadata log.

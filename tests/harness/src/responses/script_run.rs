@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::delete_topics::DeleteTopicState;
-use varve_protocol::messages::metadata::MetadataRequestTopic;
-use varve_protocol::messages::{DeleteTopicsRequest, FetchRequest, FetchResponse, MetadataRequest};
+use varve_protocol::messages::{DeleteTopicsRequest, FetchRequest, FetchResponse};
 use varve_protocol::records::{Batches, DecompressLimits, EndTransactionMarker, RecordBatch};
 use varve_protocol::wire::Request;
 
@@ -17,7 +16,7 @@ use super::requests::{Producer, Topic, describe_transactions, init_producer_id};
 use super::value::Value;
 use super::versions::{TransactionVersion, Versions};
 use crate::clock::{now, sleep, wait_for};
-use crate::connection::Connection;
+use crate::connection::{Connection, metadata_request};
 
 /// How long a broker may take for something that the next request of a script needs.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -116,12 +115,7 @@ impl ScriptRun {
         let name = format!("{}-topic-{}", self.name, self.topics.len());
         let created = self.connection.create_topic(&name, partitions, &[("retention.ms", "-1")]);
         created.expect("the topic is created");
-        let topic = MetadataRequestTopic { name: Some(name.clone()), ..Default::default() };
-        let request = MetadataRequest {
-            topics: Some(vec![topic]),
-            allow_auto_topic_creation: false,
-            ..MetadataRequest::default()
-        };
+        let request = metadata_request(&name);
         let topic = wait_for("the topic", PATIENCE, || {
             let found = self.send(&request).topics.into_iter().next()?;
             let topic = Topic { name: name.clone(), id: found.topic_id, partitions };

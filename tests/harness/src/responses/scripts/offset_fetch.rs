@@ -1,10 +1,8 @@
 //! OffsetFetch while offsets are pending in a transaction, and after it has ended.
 
-use varve_protocol::messages::offset_commit::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
 use varve_protocol::messages::{DeleteGroupsRequest, OffsetCommitRequest, OffsetFetchRequest};
 
+use crate::connection::commit_request;
 use crate::responses::requests::{Topic, offset_fetch};
 use crate::responses::script_run::ScriptRun;
 
@@ -36,21 +34,9 @@ pub(super) fn run(session: &mut ScriptRun) {
 }
 
 fn offset_commit(group: &str, topic: &Topic, offsets: &[(i32, i64)]) -> OffsetCommitRequest {
-    let partitions =
-        offsets.iter().map(|&(partition_index, committed_offset)| OffsetCommitRequestPartition {
-            partition_index,
-            committed_offset,
-            ..OffsetCommitRequestPartition::default()
-        });
-    OffsetCommitRequest {
-        group_id: group.to_owned(),
-        topics: vec![OffsetCommitRequestTopic {
-            name: topic.name.clone(),
-            topic_id: topic.id,
-            partitions: partitions.collect(),
-        }],
-        ..OffsetCommitRequest::default()
-    }
+    let mut request = commit_request(group, &topic.name, offsets);
+    request.topics[0].topic_id = topic.id;
+    request
 }
 
 fn fetch_all(session: &mut ScriptRun, topic: &Topic, when: &str) {
