@@ -184,13 +184,9 @@ mod tests {
                 id: BrokerId(*id),
                 incarnation: IncarnationId(1),
                 epoch: BrokerEpoch(epoch),
-                unfenced_epoch: None,
-                rack: None,
-                endpoints: Vec::new(),
                 directory: DirectoryId(100 + id.unsigned_abs() as u128),
                 is_fenced: dead.contains(id),
-                in_controlled_shutdown: false,
-                is_draining: false,
+                ..RegisterBrokerRecord::default()
             };
             image.apply_all(&[MetadataRecord::RegisterBroker(record)]).unwrap();
         }

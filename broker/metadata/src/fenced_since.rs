@@ -54,13 +54,9 @@ mod tests {
             id: ID,
             incarnation: IncarnationId(1),
             epoch: BrokerEpoch(epoch),
-            unfenced_epoch: None,
-            rack: None,
-            endpoints: Vec::new(),
             directory: DirectoryId(1),
             is_fenced,
-            in_controlled_shutdown: false,
-            is_draining: false,
+            ..RegisterBrokerRecord::default()
         };
         let mut image = MetadataImage::default();
         image.apply_all(&[MetadataRecord::RegisterBroker(record)]).unwrap();

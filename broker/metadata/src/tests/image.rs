@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use varve_protocol::vocabulary::{
-    BrokerEpoch, BrokerId, DirectoryId, IncarnationId, LeaderEpoch, PartitionIndex, TopicId,
+    BrokerEpoch, BrokerId, DirectoryId, IncarnationId, PartitionIndex, TopicId,
 };
 
 use super::codec::records;
@@ -29,13 +29,8 @@ fn broker_record(id: i32) -> MetadataRecord {
         id: BrokerId(id),
         incarnation: IncarnationId(7),
         epoch: BrokerEpoch(i64::from(id)),
-        unfenced_epoch: None,
-        rack: None,
-        endpoints: Vec::new(),
         directory: DirectoryId(70),
-        is_fenced: false,
-        in_controlled_shutdown: false,
-        is_draining: false,
+        ..RegisterBrokerRecord::default()
     };
     record.into()
 }
@@ -51,12 +46,7 @@ fn topic_records(id: TopicId, name: &str, partitions: i32) -> Vec<MetadataRecord
             replicas: vec![BrokerId(1)],
             isr: vec![BrokerId(1)],
             leader: Some(BrokerId(1)),
-            leader_epoch: LeaderEpoch(0),
-            partition_epoch: 0,
-            elr: Vec::new(),
-            adding: Vec::new(),
-            removing: Vec::new(),
-            recovery: None,
+            ..PartitionRecord::default()
         })
     }));
     records

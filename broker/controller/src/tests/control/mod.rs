@@ -15,7 +15,7 @@ use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{
-    BrokerEpoch, BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition,
+    BrokerEpoch, BrokerId, PartitionIndex, TopicId, TopicIdPartition,
 };
 
 use super::{apply, image_with, registration};
@@ -51,12 +51,7 @@ fn world(partitions: &[&[i32]], configs: &[(&str, &str)]) -> MetadataImage {
             replicas: ids(replicas),
             isr: ids(replicas),
             leader: Some(BrokerId(replicas[0])),
-            leader_epoch: LeaderEpoch(0),
-            partition_epoch: 0,
-            elr: Vec::new(),
-            adding: Vec::new(),
-            removing: Vec::new(),
-            recovery: None,
+            ..PartitionRecord::default()
         })
     }));
     records.extend(configs.iter().map(|(name, value)| topic_config(name, value)));

@@ -276,13 +276,8 @@ fn a_stale_epoch_is_rejected() {
         id: BrokerId(1),
         incarnation: identity(1).incarnation,
         epoch: BrokerEpoch(5),
-        unfenced_epoch: None,
-        rack: None,
-        endpoints: Vec::new(),
         directory: DirectoryId(201),
-        is_fenced: false,
-        in_controlled_shutdown: false,
-        is_draining: false,
+        ..RegisterBrokerRecord::default()
     };
     image.apply_all(&[MetadataRecord::RegisterBroker(registered)]).unwrap();
     let mut hello = identity(1).hello(&image, &new_log(), Lane::Control);

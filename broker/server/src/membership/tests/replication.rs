@@ -121,13 +121,9 @@ impl SharedMetadata {
             id: BrokerId(id),
             incarnation: IncarnationId(epoch.unsigned_abs().into()),
             epoch: BrokerEpoch(epoch),
-            unfenced_epoch: None,
-            rack: None,
             endpoints: vec![endpoint],
             directory: DirectoryId(0),
-            is_fenced: false,
-            in_controlled_shutdown: false,
-            is_draining: false,
+            ..RegisterBrokerRecord::default()
         };
         let mut image = self.image.lock();
         let mut next = MetadataImage::clone(&image);
