@@ -182,7 +182,7 @@ impl Accumulator {
             let index =
                 u32::try_from(self.topics.len()).expect("a producer writes to fewer topics");
             self.names.insert(Arc::clone(&metadata.name), index);
-            let queues = metadata.partitions.iter().map(|_| PartitionQueue::new()).collect();
+            let queues = metadata.partitions.iter().map(|_| PartitionQueue::default()).collect();
             let sticky = StickyPartition::default();
             self.topics.push(Topic {
                 metadata: Arc::clone(metadata),
@@ -201,7 +201,7 @@ impl Accumulator {
         }
         let previous = std::mem::replace(&mut topic.metadata, Arc::clone(metadata));
         if topic.queues.len() < metadata.partitions.len() {
-            topic.queues.resize_with(metadata.partitions.len(), PartitionQueue::new);
+            topic.queues.resize_with(metadata.partitions.len(), PartitionQueue::default);
         }
         let mut moved = Vec::new();
         for (partition, queue) in (0..).zip(&mut topic.queues) {

@@ -19,7 +19,7 @@ use std::time::Duration;
 use varve_protocol::records::HEADER_BYTES;
 
 /// One partition's batches. A value.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct PartitionQueue {
     /// Oldest first; those with a sequence come before those without; only the last may be open.
     pub(super) waiting: VecDeque<Batch>,
@@ -48,23 +48,6 @@ pub(super) struct PartitionQueue {
 }
 
 impl PartitionQueue {
-    pub(super) fn new() -> Self {
-        PartitionQueue {
-            waiting: VecDeque::new(),
-            in_flight: Vec::new(),
-            retry_at: None,
-            entry: None,
-            added_to: 0,
-            batch_bytes: 0,
-            identity: None,
-            next_sequence: 0,
-            acknowledged: None,
-            is_established: false,
-            is_unresolved: false,
-            must_restart: false,
-        }
-    }
-
     /// Whether the newest batch is open and has room for a record.
     pub(super) fn has_room(&self, record_bytes: usize, batch_size: usize) -> bool {
         self.waiting.back().is_some_and(|batch| batch.fits(record_bytes, batch_size))

@@ -22,7 +22,7 @@ pub(super) const CLEANUP_POLICY: &str = "cleanup.policy";
 pub(super) const COMPACT: &str = "compact";
 
 /// A request for a new topic.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NewTopic {
     pub name: String,
     /// How many partitions; none for the default.
@@ -37,13 +37,7 @@ pub struct NewTopic {
 impl NewTopic {
     /// A topic with all defaults.
     pub fn named(name: impl Into<String>) -> Self {
-        Self {
-            name: name.into(),
-            partition_count: None,
-            replication_factor: None,
-            assignments: Vec::new(),
-            configs: Vec::new(),
-        }
+        Self { name: name.into(), ..Self::default() }
     }
 }
 
