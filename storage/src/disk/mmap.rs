@@ -76,11 +76,6 @@ impl RealDisk {
         Ok(Self { root: Arc::new(root), latch, space_guard, descriptor_waits, is_tmpfs })
     }
 
-    #[must_use]
-    pub fn root(&self) -> &Path {
-        &self.root
-    }
-
     fn path(&self, path: &str) -> PathBuf {
         if path.is_empty() { self.root.to_path_buf() } else { self.root.join(path) }
     }
