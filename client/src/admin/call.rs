@@ -194,6 +194,11 @@ pub(super) fn rejected(
     }
 }
 
+/// Repeats the call if its target is unavailable, and fails otherwise.
+pub(super) fn again_or<T>(error: AdminError, code: i16) -> Result<ResponseOutcome<T>, AdminError> {
+    if is_target_unavailable(code) { Ok(ResponseOutcome::Retry(error)) } else { Err(error) }
+}
+
 /// Whether the request may succeed at another broker, or later.
 pub(crate) fn is_target_unavailable(code: i16) -> bool {
     matches!(

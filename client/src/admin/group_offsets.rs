@@ -1,6 +1,6 @@
 //! Offsets that a group has committed: list, alter, delete.
 
-use super::call::{ResponseOutcome, check, is_target_unavailable};
+use super::call::{ResponseOutcome, again_or, check, is_target_unavailable};
 use super::{Admin, PerSubject};
 use crate::error::{AdminError, ErrorContext};
 use crate::net::Target;
@@ -50,12 +50,10 @@ impl Admin {
             |version| fetch_request(group, asked.as_ref(), version),
             |response, attempt| {
                 let fetched = FetchedOffsets::from_wire(response, attempt.version);
-                match check(WHAT, fetched.error_code, None, ErrorContext::group(group)) {
-                    Err(error) if is_target_unavailable(fetched.error_code) => {
-                        return Ok(ResponseOutcome::Retry(error));
-                    }
-                    Err(error) => return Err(error),
-                    Ok(()) => {}
+                if let Err(error) =
+                    check(WHAT, fetched.error_code, None, ErrorContext::group(group))
+                {
+                    return again_or(error, fetched.error_code);
                 }
                 let results = fetched.partitions.into_iter().filter_map(|(at, code, committed)| {
                     let context = ErrorContext::partition(&at.topic, at.partition);
@@ -160,12 +158,10 @@ impl Admin {
                 ..Default::default()
             },
             |response, _| {
-                match check(WHAT, response.error_code, None, ErrorContext::group(group)) {
-                    Err(error) if is_target_unavailable(response.error_code) => {
-                        return Ok(ResponseOutcome::Retry(error));
-                    }
-                    Err(error) => return Err(error),
-                    Ok(()) => {}
+                if let Err(error) =
+                    check(WHAT, response.error_code, None, ErrorContext::group(group))
+                {
+                    return again_or(error, response.error_code);
                 }
                 let mut results = Vec::new();
                 for topic in response.topics {
@@ -184,7 +180,7 @@ impl Admin {
     }
 }
 
-fn by_topic(partitions: &[TopicPartition]) -> BTreeMap<String, Vec<i32>> {
+pub(super) fn by_topic(partitions: &[TopicPartition]) -> BTreeMap<String, Vec<i32>> {
     let mut topics: BTreeMap<String, Vec<i32>> = BTreeMap::new();
     for at in partitions {
         topics.entry(at.topic.to_string()).or_default().push(at.partition);

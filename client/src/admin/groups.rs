@@ -1,6 +1,6 @@
 //! Groups: list, describe, delete.
 
-use super::call::{ResponseOutcome, check, is_target_unavailable};
+use super::call::{ResponseOutcome, again_or, check, is_target_unavailable};
 use super::{Admin, PerSubject, only};
 use crate::consumer_protocol::Assignment;
 use crate::error::{AdminError, ErrorContext};
@@ -98,10 +98,7 @@ impl Admin {
                             ErrorContext { broker: Some(broker.id), ..Default::default() };
                         match check(WHAT, response.error_code, None, context) {
                             Ok(()) => Ok(ResponseOutcome::Done(response.groups)),
-                            Err(error) if is_target_unavailable(response.error_code) => {
-                                Ok(ResponseOutcome::Retry(error))
-                            }
-                            Err(error) => Err(error),
+                            Err(error) => again_or(error, response.error_code),
                         }
                     },
                 )
@@ -163,10 +160,7 @@ impl Admin {
                             coordinator,
                         )))
                     }
-                    Err(error) if is_target_unavailable(described.error_code) => {
-                        Ok(ResponseOutcome::Retry(error))
-                    }
-                    Err(error) => Err(error),
+                    Err(error) => again_or(error, described.error_code),
                 }
             },
         )

@@ -1,6 +1,6 @@
 //! Deleting the oldest records of partitions.
 
-use super::call::{ResponseOutcome, check, is_target_unavailable};
+use super::call::{ResponseOutcome, again_or, check};
 use super::{Admin, PerSubject};
 use crate::error::{AdminError, ErrorContext};
 use crate::net::Target;
@@ -54,10 +54,7 @@ impl Admin {
                 let context = ErrorContext::partition(&at.topic, at.partition).at(before);
                 match check(WHAT, result.error_code, None, context) {
                     Ok(()) => Ok(ResponseOutcome::Done(result.low_watermark)),
-                    Err(error) if is_target_unavailable(result.error_code) => {
-                        Ok(ResponseOutcome::Retry(error))
-                    }
-                    Err(error) => Err(error),
+                    Err(error) => again_or(error, result.error_code),
                 }
             },
         )

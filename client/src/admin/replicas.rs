@@ -1,6 +1,7 @@
 //! Replicas of partitions: eligible leaders, elections, and reassignments.
 
-use super::call::{ResponseOutcome, check, is_target_unavailable};
+use super::call::{ResponseOutcome, again_or, check};
+use super::group_offsets::by_topic;
 use super::topic_description::{PartitionDescription, TopicDescription};
 use super::{Admin, PerSubject};
 use crate::error::{AdminError, ErrorContext};
@@ -110,7 +111,7 @@ impl Admin {
     ) -> Result<PerSubject<TopicPartition, ()>, AdminError> {
         const WHAT: &str = "electing leaders";
         let timeout_ms = self.client.cluster().timeout_ms();
-        let by_topic = partitions.map(|partitions| by_topic(partitions.iter()));
+        let by_topic = partitions.map(by_topic);
         let request = |_version| ElectLeadersRequest {
             election_type: match election {
                 ElectionType::Preferred => 0,
@@ -223,20 +224,6 @@ impl Admin {
         })
         .await
     }
-}
-
-fn again_or<T>(error: AdminError, code: i16) -> Result<ResponseOutcome<T>, AdminError> {
-    if is_target_unavailable(code) { Ok(ResponseOutcome::Retry(error)) } else { Err(error) }
-}
-
-fn by_topic<'a>(
-    partitions: impl Iterator<Item = &'a TopicPartition>,
-) -> BTreeMap<String, Vec<i32>> {
-    let mut topics: BTreeMap<String, Vec<i32>> = BTreeMap::new();
-    for at in partitions {
-        topics.entry(at.topic.to_string()).or_default().push(at.partition);
-    }
-    topics
 }
 
 impl PartitionDescription {
