@@ -123,17 +123,10 @@ fn unknown_files_are_reported_and_harmless() {
     disk.create_dir(&format!("{dir}.deleted-3")).unwrap();
     let report = check(&disk, SHARDS, |_| {}).unwrap();
     assert!(report.is_intact());
-    let reported: Vec<_> = report.problems.iter().map(|problem| problem.severity()).collect();
-    assert_eq!(
-        reported.iter().filter(|reported| **reported == Severity::Repaired).count(),
-        2,
-        "{report:#?}"
-    );
-    assert_eq!(
-        reported.iter().filter(|reported| **reported == Severity::Note).count(),
-        2,
-        "{report:#?}"
-    );
+    for severity in [Severity::Repaired, Severity::Note] {
+        let problems = report.problems.iter().filter(|problem| problem.severity() == severity);
+        assert_eq!(problems.count(), 2, "{report:#?}");
+    }
 }
 
 #[test]

@@ -115,8 +115,7 @@ fn corruption_is_detected_after_a_restart() {
             let disk = fixture.disk.after_kill();
             disk.flip_bit(path, starts[starts.len() / 2] + byte, 4);
             let shard = open(&disk);
-            let log = shard.log(&partition(0)).unwrap();
-            let reader = log.reader();
+            let reader = shard.log(&partition(0)).unwrap().reader();
             let (given, rejected) = read_around(&reader);
             assert!(!rejected.is_empty(), "{path}, byte {byte}");
             assert!(given.values().all(|batch| whole.contains(batch)), "{path}, byte {byte}");
@@ -312,7 +311,7 @@ fn followers_receive_unchecked_only_batches_of_this_process() {
 #[test]
 fn followers_never_receive_a_last_batch_with_a_corrupt_offset() {
     let world = Fixture::filled();
-    let reader = world.shard.as_ref().unwrap().log(&partition(0)).unwrap().reader();
+    let reader = world.reader(0);
     let read_all = || {
         (0..reader.log_end().0).step_by(10).flat_map(|from| {
             [1, 700, 1 << 20].map(|max_bytes| {
