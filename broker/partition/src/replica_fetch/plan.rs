@@ -379,6 +379,17 @@ mod tests {
         format!("{}|{}", fetched.join(","), gone.join(","))
     }
 
+    fn progress(partition: i32, end: i64) -> FollowerProgress {
+        FollowerProgress {
+            partition: tp(partition),
+            leader_epoch: LeaderEpoch(1),
+            log_end: Offset(end),
+            durable_end: Offset(end),
+            log_start: Offset(0),
+            compacted_end: Offset(0),
+        }
+    }
+
     #[test]
     fn positions_are_sent_once() {
         let mut plan = FetchPlan::default();
@@ -422,14 +433,7 @@ mod tests {
         request(&mut plan, 1);
         plan.on_response(1, records(1), MonotonicMs(0));
         plan.on_unfollow(&tp(2));
-        let progress = FollowerProgress {
-            partition: tp(0),
-            leader_epoch: LeaderEpoch(1),
-            log_end: Offset(5),
-            durable_end: Offset(5),
-            log_start: Offset(0),
-            compacted_end: Offset(0),
-        };
+        let progress = progress(0, 5);
         assert!(plan.on_progress(progress));
         assert_eq!(plan.on_connected(), [progress]);
         assert_eq!(request(&mut plan, 2), "0@5|");
@@ -440,14 +444,6 @@ mod tests {
     #[test]
     fn progress_is_repeated_until_the_leader_has_it() {
         let mut plan = FetchPlan::default();
-        let progress = |partition, durable_end| FollowerProgress {
-            partition: tp(partition),
-            leader_epoch: LeaderEpoch(1),
-            log_end: Offset(durable_end),
-            durable_end: Offset(durable_end),
-            log_start: Offset(0),
-            compacted_end: Offset(0),
-        };
         for partition in 0..3 {
             plan.on_follow(at(partition, 3));
             assert!(plan.on_progress(progress(partition, 3)));
