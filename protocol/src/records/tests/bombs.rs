@@ -108,49 +108,27 @@ fn check_malformed(codec: Compression, input: &[u8], expected: &str) {
 
 #[test]
 fn wrong_lengths() {
+    let check_snappy = |data: &[u8], reason| check_malformed(Compression::Snappy, data, reason);
+    let check_lz4 = |data: &[u8], reason| check_malformed(Compression::Lz4, data, reason);
     // A raw Snappy block that claims 4 GiB.
     let claim = [0xff, 0xff, 0xff, 0xff, 0x0f, 0, 0];
-    check_malformed(
-        Compression::Snappy,
-        &claim,
-        "a block's stated size is larger than its data can hold",
-    );
+    check_snappy(&claim, "a block's stated size is larger than its data can hold");
     // The same claim in Xerial's framing, and invalid framing.
     let framed = |blocks: &[u8]| [b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01".as_slice(), blocks].concat();
     let block = [&[0, 0, 0, 7], claim.as_slice()].concat();
-    check_malformed(
-        Compression::Snappy,
-        &framed(&block),
-        "a block's stated size is larger than its data can hold",
-    );
-    check_malformed(
-        Compression::Snappy,
-        &framed(&[0x7f, 0xff, 0xff, 0xff]),
-        "a block extends past the end of the data",
-    );
-    check_malformed(Compression::Snappy, &framed(&[0xff; 4]), "a block length is negative");
-    check_malformed(Compression::Snappy, &framed(&[0; 3]), "a block length is truncated");
+    check_snappy(&framed(&block), "a block's stated size is larger than its data can hold");
+    check_snappy(&framed(&[0x7f, 0xff, 0xff, 0xff]), "a block extends past the end of the data");
+    check_snappy(&framed(&[0xff; 4]), "a block length is negative");
+    check_snappy(&framed(&[0; 3]), "a block length is truncated");
     // LZ4: a block larger than the header allows, one longer than the input, dependent blocks.
     let header = [0x04, 0x22, 0x4d, 0x18, 0x60, 0x40, 0x82];
     let lz4 = |blocks: &[u8]| [header.as_slice(), blocks].concat();
-    check_malformed(
-        Compression::Lz4,
-        &lz4(&[0, 0, 2, 0]),
-        "a block is larger than the frame header allows",
-    );
-    check_malformed(
-        Compression::Lz4,
-        &lz4(&[16, 0, 0, 0, 1]),
-        "a block extends past the end of the data",
-    );
-    check_malformed(Compression::Lz4, &header, "the frame is truncated");
+    check_lz4(&lz4(&[0, 0, 2, 0]), "a block is larger than the frame header allows");
+    check_lz4(&lz4(&[16, 0, 0, 0, 1]), "a block extends past the end of the data");
+    check_lz4(&header, "the frame is truncated");
     let dependent = [0x04, 0x22, 0x4d, 0x18, 0x40, 0x40, 0xc0];
-    check_malformed(
-        Compression::Lz4,
-        &dependent,
-        "dependent blocks, which Kafka's clients cannot read",
-    );
-    check_malformed(Compression::Lz4, b"hello", "no LZ4 frame magic");
+    check_lz4(&dependent, "dependent blocks, which Kafka's clients cannot read");
+    check_lz4(b"hello", "no LZ4 frame magic");
     check_malformed(Compression::Gzip, b"hello, not gzip", "invalid gzip header");
     check_malformed(Compression::Zstd, b"hello", "Unknown frame descriptor");
     // A zstd frame with a window of 2^30, and one that is not finished.

@@ -169,52 +169,38 @@ fn what_may_follow_a_batch() {
 
 #[test]
 fn records_with_wrong_lengths() {
+    let check_one = |record: &[u8], expected| check(&with_records(1, record), expected);
     // Length, attributes, timestamp delta, offset delta, key, value, header count.
-    check(&with_records(1, &[12, 0, 0, 0, 1, 1, 0]), "valid");
+    check_one(&[12, 0, 0, 0, 1, 1, 0], "valid");
     check(&with_records(2, &[12, 0, 0, 0, 1, 1, 0, 12, 0, 0, 2, 1, 1, 0]), "valid");
     check(
         &with_records(2, &[12, 0, 0, 0, 1, 1, 0, 12, 0, 0, 0, 1, 1, 0]),
         "record 1 has the offset delta 0, expected 1",
     );
-    check(&with_records(1, &[12, 0, 0, 2, 1, 1, 0]), "record 0 has the offset delta 1, expected 0");
-    check(&with_records(1, &[1]), "record 0: invalid record length -1");
-    check(
-        &with_records(1, &[14, 0, 0, 0, 1, 1, 0]),
+    check_one(&[12, 0, 0, 2, 1, 1, 0], "record 0 has the offset delta 1, expected 0");
+    check_one(&[1], "record 0: invalid record length -1");
+    check_one(
+        &[14, 0, 0, 0, 1, 1, 0],
         "record 0: the record is truncated: the batch has no more bytes",
     );
-    check(
-        &with_records(1, &[10, 0, 0, 0, 1, 1]),
-        "record 0: the header count extends past the record's length",
-    );
-    check(
-        &with_records(1, &[14, 0, 0, 0, 1, 1, 0, 0]),
-        "record 0: 1 bytes remain after the record's last field",
-    );
-    check(&with_records(1, &[12, 0, 0, 0, 3, 1, 0]), "record 0: the key has the invalid length -2");
-    check(
-        &with_records(1, &[12, 0, 0, 0, 1, 3, 0]),
-        "record 0: the value has the invalid length -2",
-    );
-    check(
-        &with_records(1, &[12, 0, 0, 0, 1, 8, 0]),
-        "record 0: the value extends past the record's length",
-    );
-    check(&with_records(1, &[12, 0, 0, 0, 1, 1, 1]), "record 0: invalid header count -1");
-    check(&with_records(1, &[12, 0, 0, 0, 1, 1, 100]), "record 0: invalid header count 50");
+    check_one(&[10, 0, 0, 0, 1, 1], "record 0: the header count extends past the record's length");
+    check_one(&[14, 0, 0, 0, 1, 1, 0, 0], "record 0: 1 bytes remain after the record's last field");
+    check_one(&[12, 0, 0, 0, 3, 1, 0], "record 0: the key has the invalid length -2");
+    check_one(&[12, 0, 0, 0, 1, 3, 0], "record 0: the value has the invalid length -2");
+    check_one(&[12, 0, 0, 0, 1, 8, 0], "record 0: the value extends past the record's length");
+    check_one(&[12, 0, 0, 0, 1, 1, 1], "record 0: invalid header count -1");
+    check_one(&[12, 0, 0, 0, 1, 1, 100], "record 0: invalid header count 50");
     // One header with a null key; with a null value.
-    check(
-        &with_records(1, &[16, 0, 0, 0, 1, 1, 2, 1, 1]),
-        "record 0: a header's key has the invalid length -1",
-    );
-    check(&with_records(1, &[16, 0, 0, 0, 1, 1, 2, 0, 1]), "valid");
+    check_one(&[16, 0, 0, 0, 1, 1, 2, 1, 1], "record 0: a header's key has the invalid length -1");
+    check_one(&[16, 0, 0, 0, 1, 1, 2, 0, 1], "valid");
     // Varints may be longer than necessary, but not longer than five or ten bytes.
-    check(
-        &with_records(1, &[0x80, 0x80, 0x80, 0x80, 0x80, 0]),
+    check_one(
+        &[0x80, 0x80, 0x80, 0x80, 0x80, 0],
         "record 0: the length extends past the record's length",
     );
-    check(&with_records(1, &[0x8c, 0x80, 0x80, 0x80, 0, 0, 0, 0, 1, 1, 0]), "valid");
+    check_one(&[0x8c, 0x80, 0x80, 0x80, 0, 0, 0, 0, 1, 1, 0], "valid");
     let long = [32, 0, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0, 0, 1, 1, 0];
-    check(&with_records(1, &long), "record 0: the timestamp extends past the record's length");
+    check_one(&long, "record 0: the timestamp extends past the record's length");
 }
 
 #[test]
