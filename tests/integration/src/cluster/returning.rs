@@ -2,6 +2,8 @@
 //! their place. It truncates its records by leader epoch (KIP-101, KIP-279), and is in sync again
 //! without help.
 
+use varve_protocol::ErrorCode;
+
 use super::{compare_replicas, produce, produce_all, produce_to, read_from, start};
 
 const TOPIC: &str = "diverging";
@@ -15,9 +17,10 @@ fn a_returning_leader_truncates_uncommitted_records() {
     for id in &others {
         cluster.broker(*id).pause();
     }
-    // Only the leader has these records, and only the leader has acknowledged them.
+    // Only the leader has these records. It acknowledges them until its lease ends.
     for number in 100..105 {
-        assert_eq!(produce_to(&cluster, leader, TOPIC, 1, number).error_code, 0);
+        let code = ErrorCode::from_code(produce_to(&cluster, leader, TOPIC, 1, number).error_code);
+        assert!(matches!(code, ErrorCode::None | ErrorCode::RequestTimedOut), "{code:?}");
     }
     // Uncommitted records are not visible.
     let committed = ["record 0", "record 1", "record 2"];
