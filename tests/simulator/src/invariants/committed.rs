@@ -63,7 +63,9 @@ impl Committed {
                 log.agreeing += 1;
                 continue;
             }
-            if known.base < high_watermark {
+            // The batches are from before the step, in which a follower may have discarded its log.
+            let is_discarded = view.role.name != ReplicaRole::Leader && own.next <= view.log.0.0;
+            if known.base < high_watermark && !is_discarded {
                 let what = format!("{tp} on {}: {own:?} where {known:?} is committed", seen.id);
                 return violated("committed records never change", what);
             }
