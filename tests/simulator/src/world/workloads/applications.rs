@@ -71,6 +71,8 @@ pub(crate) struct Applications {
 struct Member {
     consumer: Option<(Consumer, Events)>,
     is_building: bool,
+    /// The consumer has stopped at a corrupt batch. The application restarts it after the faults.
+    is_stalled: bool,
     /// Records that were returned but are not processed yet.
     open: Vec<ConsumerRecord>,
 }

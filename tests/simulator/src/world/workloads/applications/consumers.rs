@@ -71,7 +71,11 @@ impl World {
         if marks(index) {
             self.process_records(index);
         }
-        if !self.is_healed && self.random.one_in(60) {
+        let restarts = match self.is_healed {
+            true => std::mem::take(&mut self.applications.members[index].is_stalled),
+            false => self.random.one_in(60),
+        };
+        if restarts {
             // Closing commits the records of a consumer that does not mark them.
             self.process_records(index);
             let (consumer, _) = self.applications.members[index].consumer.take().expect("checked");
@@ -110,6 +114,7 @@ impl World {
             Poll::Ready(Err(ConsumeError::Corrupt { context, .. }))
                 if self.was_last_in_sync_and_damaged(&context) =>
             {
+                self.applications.members[index].is_stalled = true;
                 return Ok(false);
             }
             ended => {
