@@ -75,12 +75,12 @@ impl MemoryBudget {
         is_taken.then(|| self.permit(bytes))
     }
 
-    /// Counts memory that is in use already, even above the limit. Later requests then have to
-    /// wait.
+    /// Counts memory that is in use already, even above the limit. Later requests are then handled
+    /// one at a time.
     #[must_use]
     pub fn hold(&self, bytes: u64) -> MemoryPermit {
         self.pool.ledger.lock().add(bytes);
-        self.permit(bytes)
+        MemoryPermit { budget: self.clone(), bytes, is_queued: false }
     }
 
     /// Counts `bytes` until the last slice of them is dropped.
@@ -112,14 +112,17 @@ impl MemoryBudget {
     }
 
     fn permit(&self, bytes: u64) -> MemoryPermit {
-        MemoryPermit { budget: self.clone(), bytes }
+        MemoryPermit { budget: self.clone(), bytes, is_queued: true }
     }
 
-    fn release(&self, bytes: u64) {
+    fn release(&self, bytes: u64, is_queued: bool) {
         let (woken, has_room) = {
             let mut ledger = self.pool.ledger.lock();
             let was_full = ledger.is_full();
-            ledger.release(bytes);
+            match is_queued {
+                true => ledger.release(bytes),
+                false => ledger.remove(bytes),
+            }
             (ledger.grant(), was_full && !ledger.is_full())
         };
         wake(woken);
@@ -158,6 +161,8 @@ fn wake(woken: Vec<oneshot::Sender<()>>) {
 pub struct MemoryPermit {
     budget: MemoryBudget,
     bytes: u64,
+    /// False if the memory comes from [`MemoryBudget::hold`].
+    is_queued: bool,
 }
 
 impl MemoryPermit {
@@ -165,7 +170,7 @@ impl MemoryPermit {
     pub fn split(&mut self, bytes: u64) -> MemoryPermit {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
-        self.budget.permit(bytes)
+        MemoryPermit { budget: self.budget.clone(), bytes, is_queued: self.is_queued }
     }
 
     /// Returns the memory to the budget when the last slice of `bytes` is dropped.
@@ -176,7 +181,7 @@ impl MemoryPermit {
 
 impl Drop for MemoryPermit {
     fn drop(&mut self) {
-        self.budget.release(self.bytes);
+        self.budget.release(self.bytes, self.is_queued);
     }
 }
 
@@ -254,7 +259,7 @@ impl Drop for RequestReservation {
         if !self.has_ended {
             let (held, woken) = self.end();
             wake(woken);
-            self.budget.release(held);
+            drop(self.budget.permit(held));
         }
     }
 }
@@ -307,7 +312,7 @@ mod tests {
     #[tokio::test]
     async fn a_release_wakes_waiters() {
         let budget = MemoryBudget::new(1_000);
-        let first = budget.hold(1_000);
+        let first = budget.try_take(1_000).unwrap();
         assert!(budget.try_take(1).is_none() && !budget.is_short());
         let mut second = budget.begin(500);
         let (grown, (), ()) = tokio::join!(
@@ -331,7 +336,7 @@ mod tests {
     #[tokio::test]
     async fn a_wait_can_be_cancelled_and_repeated() {
         let budget = MemoryBudget::new(1_000);
-        let first = budget.hold(1_000);
+        let first = budget.try_take(1_000).unwrap();
         let mut second = budget.begin(500);
         for _ in 0..3 {
             tokio::select! {

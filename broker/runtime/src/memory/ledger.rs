@@ -28,6 +28,8 @@ pub(super) struct MemoryReservations<W> {
     bytes_max: u64,
     /// Bytes in use, by arriving requests and by all others.
     held: u64,
+    /// The part of `held` that did not wait for its turn. It may never fall to zero.
+    unqueued: u64,
     /// Arriving requests by age, the oldest first.
     arriving: BTreeMap<u64, Arriving>,
     /// The target sizes of waiting requests, by the same ages.
@@ -40,6 +42,7 @@ impl<W> MemoryReservations<W> {
         Self {
             bytes_max: bytes_max.max(1),
             held: 0,
+            unqueued: 0,
             arriving: BTreeMap::new(),
             waiting: BTreeMap::new(),
             next_age: 0,
@@ -66,17 +69,29 @@ impl<W> MemoryReservations<W> {
     /// Takes memory for a request that has arrived completely. Returns false if there is not
     /// enough, or if other requests wait already.
     pub(super) fn take(&mut self, bytes: u64) -> bool {
-        let fits = self.held + bytes <= self.bytes_max || self.held == 0;
-        let is_taken = fits && self.waiting.is_empty();
+        let is_taken = self.fits(0, bytes) && self.waiting.is_empty();
         if is_taken {
             self.held += bytes;
         }
         is_taken
     }
 
+    /// Whether a request that holds `own` bytes may take `more`. One request may exceed the limit if
+    /// no other one holds memory that it has waited for.
+    fn fits(&self, own: u64, more: u64) -> bool {
+        self.held + more <= self.bytes_max || self.held - self.unqueued == own
+    }
+
     /// Counts memory that is in use already, even above the limit.
     pub(super) fn add(&mut self, bytes: u64) {
         self.held += bytes;
+        self.unqueued += bytes;
+    }
+
+    /// Releases memory that [`Self::add`] has counted.
+    pub(super) fn remove(&mut self, bytes: u64) {
+        self.unqueued = self.unqueued.checked_sub(bytes).expect("what is removed was added");
+        self.release(bytes);
     }
 
     /// Registers a request of `size` bytes that begins to arrive. Returns its age.
@@ -98,9 +113,8 @@ impl<W> MemoryReservations<W> {
         // A request larger than the budget is counted with the size of the budget.
         let more = target.min(own.size).saturating_sub(own.held);
         if more > 0 {
-            let fits = self.held + more <= self.bytes_max || self.held == own.held;
             let is_next = self.waiting.first_key_value().is_none_or(|(oldest, _)| *oldest >= age);
-            if !fits || !is_next || !self.is_safe(age, more) {
+            if !self.fits(own.held, more) || !is_next || !self.is_safe(age, more) {
                 return false;
             }
             self.held += more;
@@ -208,6 +222,17 @@ mod tests {
         let large = ledger.begin(5_000);
         assert!(ledger.grow(large, 5_000));
         assert_eq!(ledger.end(large), 100);
+    }
+
+    /// Regression: the waiting fetches of followers always held some memory. A large response of
+    /// a leader never got its turn, and replication stopped.
+    #[test]
+    fn memory_that_skips_the_queue_starves_no_request() {
+        let mut ledger = MemoryReservations::<u32>::new(100);
+        ledger.add(5);
+        let large = ledger.begin(100);
+        assert!(ledger.grow(large, 100));
+        assert!(!ledger.take(1));
     }
 
     /// Requests of random sizes arrive in random steps, and some stall for a while. None of them
