@@ -150,9 +150,10 @@ fn start_log(config: &LogOutputConfig) -> Result<SetFilter, CliError> {
 /// Adds a hint to an error that prevented the start of the broker.
 fn start_failed(error: StartError) -> CliError {
     let help = match &error {
-        StartError::Bind { key, .. } => {
-            format!("another process may use this address; choose another one with --set {key}=…")
-        }
+        StartError::Bind { key, .. } => format!(
+            "another process may use this address; choose another one with --set {key}=…, or with \
+             --port for `varve dev`"
+        ),
         StartError::DataDir(_) => {
             "check that no other broker uses this data directory, and that it is writable"
                 .to_owned()

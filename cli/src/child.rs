@@ -32,6 +32,8 @@ pub(crate) struct BrokerChild {
     input: Option<ChildStdin>,
     output: Option<BufReader<ChildStdout>>,
     log: PathBuf,
+    /// The size of the log before this process started.
+    log_start: u64,
 }
 
 impl BrokerChild {
@@ -46,6 +48,7 @@ impl BrokerChild {
             .append(true)
             .open(log)
             .map_err(|error| CliError::failed(format!("{}: {error}", log.display())))?;
+        let log_start = log_file.metadata()?.len();
         let mut command = Command::new(program);
         command
             .args(["broker", "--supervised", "-c"])
@@ -62,7 +65,7 @@ impl BrokerChild {
         })?;
         let input = child.stdin.take();
         let output = child.stdout.take().map(BufReader::new);
-        Ok(Self { child, input, output, log: log.to_owned() })
+        Ok(Self { child, input, output, log: log.to_owned(), log_start })
     }
 
     pub(crate) fn id(&self) -> u32 {
@@ -142,12 +145,12 @@ impl BrokerChild {
     pub(crate) fn start_error(&mut self) -> CliError {
         let status = self.child.try_wait().ok().flatten();
         let code = status.and_then(|status| status.code());
-        let tail = tail_of(&self.log).unwrap_or_default();
+        let tail = tail_of(&self.log, self.log_start).unwrap_or_default();
         let message = format!("the broker did not start:\n{}", tail.trim_end());
         let mut error = CliError::failed(message);
         error.code =
             code.and_then(|code| u8::try_from(code).ok()).filter(|code| *code != 0).unwrap_or(1);
-        error.help(format!("see its log: {}", self.log.display()))
+        error
     }
 }
 
@@ -169,10 +172,10 @@ fn read_ports(mut output: BufReader<ChildStdout>) -> Option<Ports> {
     serde_json::from_str(&line).ok()
 }
 
-fn tail_of(path: &Path) -> std::io::Result<String> {
+fn tail_of(path: &Path, start: u64) -> std::io::Result<String> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(4_096)))?;
+    file.seek(SeekFrom::Start(length.saturating_sub(4_096).max(start)))?;
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes).into_owned();
