@@ -15,7 +15,8 @@ const DEFAULT_BROKER: &str = "127.0.0.1:9092";
 pub(crate) struct ConnectionArgs {
     /// Bootstrap brokers, separated by commas: host:port, tls://host:port or quic://host:port
     /// [default: VARVE_BROKERS, the profile, or 127.0.0.1:9092]
-    #[arg(long, global = true, value_name = "LIST", value_delimiter = ',')]
+    #[arg(short, long, alias = "bootstrap-server")]
+    #[arg(global = true, value_name = "LIST", value_delimiter = ',')]
     pub(crate) brokers: Vec<String>,
     /// A client property with Kafka's name, such as request.timeout.ms=5000; also brokers=LIST
     #[arg(short = 'X', global = true, value_name = "KEY=VALUE")]
