@@ -6,16 +6,16 @@ use std::fmt;
 ///
 /// It is displayed as `12.00 (9.50 to 15.20)`, or as `12.00` if all values are the same.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Spread {
+pub(crate) struct Spread {
     /// The value in the middle, or the mean of the two values there.
-    pub median: f64,
-    pub lowest: f64,
-    pub highest: f64,
+    pub(crate) median: f64,
+    pub(crate) lowest: f64,
+    pub(crate) highest: f64,
 }
 
 impl Spread {
     /// `None` if there are no values.
-    pub fn of(mut values: Vec<f64>) -> Option<Spread> {
+    pub(crate) fn of(mut values: Vec<f64>) -> Option<Spread> {
         values.sort_by(f64::total_cmp);
         let (lowest, highest) = (*values.first()?, *values.last()?);
         let median = values[(values.len() - 1) / 2].midpoint(values[values.len() / 2]);
@@ -23,7 +23,7 @@ impl Spread {
     }
 
     /// The median divided by that of `reference`. `None` if the reference is not positive.
-    pub fn ratio(&self, reference: &Spread) -> Option<f64> {
+    pub(crate) fn ratio(&self, reference: &Spread) -> Option<f64> {
         (reference.median > 0.0).then(|| self.median / reference.median)
     }
 }

@@ -35,7 +35,7 @@ pub(crate) const TRANSACTIONS: &str = "transactions";
 pub struct Arguments {
     /// Takes less time at the cost of accuracy; without --only, runs two tests.
     #[arg(long)]
-    short: bool,
+    pub(crate) short: bool,
     /// The tests to run.
     #[arg(long, value_delimiter = ',', value_parser = TESTS, default_values = TESTS)]
     #[arg(default_values_if("short", "true", SHORT_TESTS))]

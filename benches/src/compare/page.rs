@@ -163,7 +163,7 @@ pub(crate) fn charts(
     for (name, latencies) in varve {
         let peer = kafka.iter_mut().find(|peer| peer.0 == *name);
         charts.push(Chart {
-            name: *name,
+            name,
             varve: curve(latencies),
             kafka: peer.map(|peer| curve(&mut peer.1)).unwrap_or_default(),
         });

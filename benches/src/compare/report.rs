@@ -93,7 +93,7 @@ pub(crate) fn rows(varve: &[Figure], kafka: &[Figure]) -> Vec<Row> {
             Some(row) => row.varve.push(*value),
             None => rows.push(Row {
                 name: name.clone(),
-                unit: *unit,
+                unit,
                 better: *better,
                 varve: vec![*value],
                 kafka: kafka
