@@ -1,10 +1,11 @@
 //! Zigzag variable-length integers in records (protobuf's `sint32` and `sint64`).
 //!
 //! Like Kafka, the reader accepts encodings that are longer than necessary, up to 5 bytes for 32
-//! bits and 10 bytes for 64 bits.
+//! bits and 10 bytes for 64 bits. Unlike Kafka, it rejects excess bits, because clients disagree
+//! about their value. A consumer could otherwise skip records.
 
 /// Reads a 32-bit integer at `*position` and advances the position past it. Returns `None` if the
-/// bytes end first or the integer is longer than 5 bytes. `*position` is then unspecified.
+/// bytes end first or the integer is too large. `*position` is then unspecified.
 #[inline]
 pub(super) fn read_i32(bytes: &[u8], position: &mut usize) -> Option<i32> {
     let first = *bytes.get(*position)?;
@@ -25,18 +26,17 @@ fn read_i32_long(bytes: &[u8], position: &mut usize) -> Option<i32> {
     let mut value = 0_u32;
     for index in 0..5 {
         let byte = *bytes.get(*position + index)?;
-        // Bits after the 32nd are dropped, as in Kafka.
         value |= u32::from(byte & 0x7f) << (7 * index);
         if byte < 0x80 {
             *position += index + 1;
-            return Some(unzigzag32(value));
+            return (index < 4 || byte < 0x10).then(|| unzigzag32(value));
         }
     }
     None
 }
 
 /// Reads a 64-bit integer at `*position` and advances the position past it. Returns `None` if the
-/// bytes end first or the integer is longer than 10 bytes. `*position` is then unspecified.
+/// bytes end first or the integer is too large. `*position` is then unspecified.
 #[inline]
 pub(super) fn read_i64(bytes: &[u8], position: &mut usize) -> Option<i64> {
     let first = *bytes.get(*position)?;
@@ -50,7 +50,7 @@ pub(super) fn read_i64(bytes: &[u8], position: &mut usize) -> Option<i64> {
         value |= u64::from(byte & 0x7f) << (7 * index);
         if byte < 0x80 {
             *position += index + 1;
-            return Some(unzigzag64(value));
+            return (index < 9 || byte < 0x02).then(|| unzigzag64(value));
         }
     }
     None

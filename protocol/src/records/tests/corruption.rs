@@ -199,6 +199,9 @@ fn records_with_wrong_lengths() {
         "record 0: the length extends past the record's length",
     );
     check_one(&[0x8c, 0x80, 0x80, 0x80, 0, 0, 0, 0, 1, 1, 0], "valid");
+    // Regression: librdkafka read this offset as 2³², and its group skipped records.
+    let excess = [20, 0, 0, 0x80, 0x80, 0x80, 0x80, 0x20, 1, 1, 0];
+    check_one(&excess, "record 0: the offset extends past the record's length");
     let long = [32, 0, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0, 0, 1, 1, 0];
     check_one(&long, "record 0: the timestamp extends past the record's length");
 }
