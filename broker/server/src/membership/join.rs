@@ -20,6 +20,8 @@ const REJECTED_ATTEMPTS_MAX: u32 = 60;
 /// The start fails if the controller reports a duplicate so many times in a row. A new controller
 /// cannot distinguish a running process from a dead one before it has missed its heartbeats.
 const DUPLICATE_ATTEMPTS_MAX: u32 = 200;
+/// How long the only voter waits for a response from the other brokers in `cluster.voters`.
+const FIRST_RESPONSE_WAIT_MS: i64 = 3_000;
 
 /// How often the log reports what the start waits for.
 const WAITING_LOG_INTERVAL_MS: i64 = 5_000;
@@ -47,7 +49,13 @@ impl Membership {
             if let Some(rejection) = rejection.filter(|_| rejections > REJECTED_ATTEMPTS_MAX) {
                 return Err(JoinError::Rejected(rejection.to_string()));
             }
-            let Some(cluster_id) = self.cluster_id() else {
+            // The only voter needs nobody's consent, but its data may be of another cluster than
+            // the voters in its configuration.
+            let may_be_foreign = self.expects_voters
+                && self.metadata.quorum_status().membership.voters.len() == 1
+                && self.peers.connected_count() == 0
+                && (rejections > 0 || waited_ms < FIRST_RESPONSE_WAIT_MS);
+            let Some(cluster_id) = self.cluster_id().filter(|_| !may_be_foreign) else {
                 tokio::time::sleep(REGISTER_BACKOFF).await;
                 continue;
             };

@@ -41,6 +41,8 @@ pub(crate) struct Membership {
     pub(super) peers: Peers,
     pub(super) metadata: MetadataHandle,
     pub(crate) forwarder: Arc<Forwarder>,
+    /// Whether `cluster.voters` lists other brokers.
+    pub(super) expects_voters: bool,
     partitions: watch::Sender<Option<Partitions>>,
     broker: watch::Sender<Option<Arc<Broker>>>,
     fetcher_manager: OnceLock<Arc<ReplicaFetcherManager>>,
@@ -61,6 +63,7 @@ impl Membership {
         let host: Arc<dyn PeerHost> = Arc::clone(&peer_host) as _;
         let identity = options.identity.clone();
         let names = port.transport().trust().map(|trust| trust.names.clone());
+        let expects_voters = options.voters.len() > 1;
         let peers = Peers::start(options, Arc::clone(&host));
         let shared = Arc::new(peers.clone());
         let first =
@@ -89,7 +92,16 @@ impl Membership {
         metadata.set_gateway(Arc::downgrade(&forwarder) as _);
         let metadata = metadata.clone();
         let fetcher_manager = OnceLock::new();
-        Ok(Membership { peers, metadata, forwarder, partitions, broker, fetcher_manager, stop })
+        Ok(Membership {
+            peers,
+            metadata,
+            forwarder,
+            expects_voters,
+            partitions,
+            broker,
+            fetcher_manager,
+            stop,
+        })
     }
 
     /// Starts replication once there are logs. Must be called before the shards receive their
