@@ -180,6 +180,13 @@ impl MetadataImage {
         self.cluster_settings.as_deref()
     }
 
+    /// The number of voters that default replication factors follow. Two voters are a step in the
+    /// replacement of one, which must not leave topics with too few replicas.
+    #[must_use]
+    pub fn nominal_voter_count(&self, voter_count: usize) -> usize {
+        if voter_count == 2 && self.brokers().count() > 2 { 3 } else { voter_count }
+    }
+
     /// The configuration layers below a topic's own values, for `broker`. `None` leaves out the
     /// dynamic values of single brokers: the controller decides by values that apply to all brokers.
     #[must_use]

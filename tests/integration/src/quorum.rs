@@ -213,6 +213,25 @@ fn voters_are_added_and_removed_by_command() {
     survivor.create_replicated_topic("later", 1, 3, &[]).unwrap();
 }
 
+/// Regression: such a topic had two replicas for ever, and acknowledged records with one copy.
+#[test]
+fn a_topic_gets_three_replicas_while_a_voter_is_replaced() {
+    let cluster = Cluster::temporary(3, &[]);
+    change_voter(&cluster, &["remove-voter", "3", "--allow-even"]).unwrap();
+    cluster.connect_except(None).create_replicated_topic(TOPIC, 1, -1, &[]).unwrap();
+    cluster.wait_for_isr(TOPIC, 0, 3);
+}
+
+/// Regression: the broker served as a cluster of its own, and took a part of the records.
+#[test]
+fn a_broker_that_was_started_alone_does_not_serve_beside_its_voters() {
+    let mut cluster = Cluster::temporary(3, &[]);
+    cluster.broker(1).kill();
+    assert!(cluster.begin_alone(1, "new-disk").wait().terminate().success());
+    let message = cluster.begin_join(1, "new-disk", &[]).wait_rejected();
+    assert!(message.contains("belongs to cluster"), "{message}");
+}
+
 /// Runs the command line, and returns its output and its duration.
 fn cluster_command(cluster: &Cluster, arguments: &[&str]) -> (String, std::time::Duration) {
     let mut command = Command::new(varve_harness::process::binary());

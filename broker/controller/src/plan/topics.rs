@@ -220,12 +220,11 @@ fn automatic_replicas(
     request: &NewTopic,
 ) -> Result<Vec<Vec<BrokerId>>, TopicError> {
     let layers = image.config_layers(None, &settings.fixed);
+    let voter_count = image.nominal_voter_count(settings.voter_count);
     let replication_factor = match request.replication_factor {
         Some(found) => usize::try_from(found).unwrap_or(0),
-        None if is_internal_topic(&request.name) => {
-            layers.internal_replication_factor(settings.voter_count)
-        }
-        None => layers.default_replication_factor(settings.voter_count),
+        None if is_internal_topic(&request.name) => layers.internal_replication_factor(voter_count),
+        None => layers.default_replication_factor(voter_count),
     };
     if replication_factor == 0 {
         return Err(TopicError::NoReplicas);

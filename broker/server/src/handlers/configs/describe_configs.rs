@@ -111,7 +111,7 @@ fn describe_resource(
     }
     let image = metadata.load();
     let layers = metadata.layers(&image);
-    let voter_count = metadata.quorum_status().membership.voters.len();
+    let voter_count = image.nominal_voter_count(metadata.quorum_status().membership.voters.len());
     match parse_own_resource(metadata, resource.resource_type, &resource.resource_name)? {
         ConfigResource::Topic(name) => {
             check_topic_name(&name).map_err(ConfigError::from)?;
