@@ -61,7 +61,8 @@ fn create(image: &mut MetadataImage, voter_count: usize, request: &NewTopic) -> 
 fn new_topics_follow_the_number_of_voters() {
     let mut image = image_with(5, &[]);
     let mut factor = |voters| create(&mut image, voters, &NewTopic::named(format!("t{voters}")));
-    assert_eq!([1, 2, 3, 5].map(&mut factor), [1, 2, 3, 3]);
+    assert_eq!([1, 2, 3, 5].map(&mut factor), [1, 3, 3, 3]);
+    assert_eq!(create(&mut image_with(2, &[]), 2, &NewTopic::named("pair".to_owned())), 2);
 }
 
 #[test]
