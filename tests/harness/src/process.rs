@@ -285,6 +285,10 @@ impl StartingBroker {
         tail(&self.folder.join("broker.log"))
     }
 
+    pub fn has_ended(&mut self) -> bool {
+        matches!(self.spawned.child().try_wait(), Ok(Some(_)))
+    }
+
     /// Waits until the log contains this text.
     ///
     /// # Panics

@@ -333,8 +333,11 @@ fn brokers_with_different_voters_do_not_form_a_cluster() {
         let voters = voters_setting(voters.into_iter().map(|id| (id, address(id))));
         begin_member(&folder.path().join(format!("broker-{id}")), id, *address(id), &voters, &[])
     };
-    let (one, other) = (begin(1, [1, 2, 3]), begin(2, [1, 2, 4]));
-    for message in [one.wait_rejected(), other.wait_rejected()] {
-        assert!(message.contains("give all brokers the same cluster.voters"), "{message}");
-    }
+    let advice = "give all brokers the same cluster.voters";
+    let mut brokers = vec![begin(1, [1, 2, 3]), begin(2, [1, 2, 4])];
+    brokers.iter().for_each(|broker| broker.wait_for_log(advice));
+    // Once one has exited, the other may wait for its voters again.
+    let first = wait_for("an exit", PATIENCE, || brokers.iter_mut().position(|it| it.has_ended()));
+    let message = brokers.swap_remove(first).wait_rejected();
+    assert!(message.contains(advice), "{message}");
 }
