@@ -124,7 +124,8 @@ impl Bug {
             .only_if(|run| run.groups > 0)
             .slow(),
         storage("no timestamp is 1970", StorageSabotage::MissingTimestampIsZero, 500)
-            .only_if(|run| matches!(run.timestamps, Timestamps::Missing | Timestamps::Odd)),
+            .only_if(|run| matches!(run.timestamps, Timestamps::Missing | Timestamps::Odd))
+            .slow(),
         storage("replace the journal early", StorageSabotage::ReplaceJournalEarly, 1_500)
             .only_if(|run| run.resizes && run.has(Fault::PowerCutAtSync))
             .slow(),
