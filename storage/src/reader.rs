@@ -183,6 +183,25 @@ impl<D: Disk> LogReader<D> {
         at_least_one: bool,
     ) -> Result<ReadSlices<D>, ReadError> {
         let request = ReadRequest { max_bytes, upper, at_least_one, is_for_replica: true };
+        self.replicate(from, request)
+    }
+
+    /// Like [`Self::read_for_follower`], but checks all batches.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub fn read_checked_for_follower(
+        &self,
+        from: Offset,
+        max_bytes: usize,
+        upper: Offset,
+        at_least_one: bool,
+    ) -> Result<ReadSlices<D>, ReadError> {
+        self.replicate(from, ReadRequest { max_bytes, upper, at_least_one, is_for_replica: false })
+    }
+
+    /// A follower keeps more of the log in the page cache only if it is behind.
+    fn replicate(&self, from: Offset, request: ReadRequest) -> Result<ReadSlices<D>, ReadError> {
         let read = self.read_with_retries(from, request)?;
         if read.slices.first().is_some_and(FileSlice::is_released) {
             self.shared.note_read();

@@ -213,6 +213,11 @@ fn a_log_without_consumers_does_not_displace_other_data() {
     assert_eq!(cached_batches(|_| {}), [1, 1]);
     assert_eq!(cached_batches(|log| assert!(log.scrub(Offset(0), 1).is_ok())), [1, 1]);
     assert_eq!(cached_batches(|log| follow(log, log.log_end().0 - 1)), [1, 1]);
+    let check = |log: &LogReader<SimDisk>| {
+        let last = Offset(log.log_end().0 - 1);
+        assert!(log.read_checked_for_follower(last, 1, log.log_end(), true).is_ok());
+    };
+    assert_eq!(cached_batches(check), [1, 1]);
 }
 
 #[test]

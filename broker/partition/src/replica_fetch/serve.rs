@@ -441,7 +441,7 @@ fn read(
     let has_one_epoch = position.last_fetched_epoch == position.leader_epoch;
     let read = match *has_positions && has_one_epoch {
         true => reader.read_for_follower(from, bytes_max, log_end, is_first),
-        false => reader.read(from, bytes_max, log_end, is_first),
+        false => reader.read_checked_for_follower(from, bytes_max, log_end, is_first),
     };
     read.map(record_set).inspect_err(|error| handle.report(error))
 }
