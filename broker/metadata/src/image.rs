@@ -180,8 +180,8 @@ impl MetadataImage {
         self.cluster_settings.as_deref()
     }
 
-    /// The number of voters that default replication factors follow. Two voters are a step in the
-    /// replacement of one, which must not leave topics with too few replicas.
+    /// The number of voters that default replication factors follow. A cluster has two voters while
+    /// one of three is replaced. Topics that are created then must still get three replicas.
     #[must_use]
     pub fn nominal_voter_count(&self, voter_count: usize) -> usize {
         if voter_count == 2 && self.brokers().count() > 2 { 3 } else { voter_count }

@@ -28,7 +28,7 @@ pub(super) struct MemoryReservations<W> {
     bytes_max: u64,
     /// Bytes in use, by arriving requests and by all others.
     held: u64,
-    /// The part of `held` that did not wait for its turn. It may never fall to zero.
+    /// The part of `held` that skipped the queue. On a busy broker, it does not fall to zero.
     unqueued: u64,
     /// Arriving requests by age, the oldest first.
     arriving: BTreeMap<u64, Arriving>,

@@ -49,8 +49,8 @@ impl Membership {
             if let Some(rejection) = rejection.filter(|_| rejections > REJECTED_ATTEMPTS_MAX) {
                 return Err(JoinError::Rejected(rejection.to_string()));
             }
-            // The only voter needs nobody's consent, but its data may be of another cluster than
-            // the voters in its configuration.
+            // A single voter can register alone. It first waits for the voters in its
+            // configuration, because they may belong to another cluster.
             let may_be_foreign = self.expects_voters
                 && self.metadata.quorum_status().membership.voters.len() == 1
                 && self.peers.connected_count() == 0
