@@ -119,7 +119,7 @@ settings! {
         /// Number of partitions of topics that are created without one.
         num_partitions: i32 = 1;
         /// Number of replicas of topics that are created without one. "auto": the number of voters,
-        /// but at most 3.
+        /// but at most 3. Two voters among more brokers count as three.
         default_replication_factor: Option<ReplicaCount> = None;
         sections {
         /// The identity of this broker.
