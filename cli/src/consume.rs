@@ -7,6 +7,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
+use tokio::signal::unix::{SignalKind, signal};
 use varve_client::{
     Admin, CommitPolicy, Consumer, ConsumerRecord, IsolationLevel, OffsetReset, OffsetSpec,
     PartitionBounds, TopicPartition,
@@ -111,12 +112,14 @@ pub(crate) async fn run(
         from = plan.from;
         ends = plan.to;
     }
-    let mut consumer = builder.build().await.map_err(CliError::failed)?;
+    let mut consumer = builder.build().await?;
     for (at, offset) in &from {
         consumer.seek(at, *offset).map_err(CliError::failed)?;
     }
-    let mut reader = Reader { printer, ends, left: arguments.num, printed: 0, buffer: Vec::new() };
-    let outcome = reader.read(&mut consumer).await;
+    let first = if let Position::Exact(offset) = arguments.offset.from { offset } else { 0 };
+    let mut reader =
+        Reader { printer, first, ends, left: arguments.num, printed: 0, output: Output::default() };
+    let outcome = reader.read(&mut consumer, arguments.group.is_some()).await;
     // Commits the printed records and leaves the group, even if reading has failed.
     let closed = consumer.close().await;
     outcome?;
@@ -166,8 +169,10 @@ impl Assignment {
                     to.insert(at(number), bounded);
                 }
             }
-            for (number, offset) in positions::resolve(admin, topic, &numbers, &start).await? {
-                from.push((at(number), offset));
+            // A consumer that starts beyond the end would return to the start of the partition.
+            let starts = positions::resolve(admin, topic, &numbers, &start).await?;
+            for (number, end) in positions::resolve(admin, topic, &numbers, &Position::End).await? {
+                from.push((at(number), starts.get(&number).map_or(end, |start| end.min(*start))));
             }
         }
         Ok(Self { from, to })
@@ -183,30 +188,57 @@ impl Assignment {
 /// Prints records up to the end of the range, the requested number of records, or Ctrl-C.
 struct Reader {
     printer: Printer,
+    /// Records before this offset are skipped.
+    first: i64,
     ends: Option<BTreeMap<TopicPartition, i64>>,
     left: Option<u64>,
     printed: u64,
-    buffer: Vec<u8>,
+    output: Output,
+}
+
+/// The records that are not written to standard output yet, and their text.
+#[derive(Default)]
+struct Output {
+    records: Vec<ConsumerRecord>,
+    text: Vec<u8>,
+}
+
+impl Output {
+    fn is_full(&self) -> bool {
+        self.text.len() > 1 << 16 || self.records.len() > 1 << 10
+    }
+
+    /// Marks the records only after the write, so that a group never commits what was not printed.
+    fn flush(&mut self, consumer: &Consumer) -> Result<(), CliError> {
+        let mut out = std::io::stdout().lock();
+        quiet_pipe(out.write_all(&self.text).and_then(|()| out.flush()))?;
+        self.text.clear();
+        self.records.drain(..).for_each(|record| consumer.mark(&record));
+        Ok(())
+    }
 }
 
 impl Reader {
-    async fn read(&mut self, consumer: &mut Consumer) -> Result<(), CliError> {
-        let interrupt = tokio::signal::ctrl_c();
-        tokio::pin!(interrupt);
+    async fn read(&mut self, consumer: &mut Consumer, is_member: bool) -> Result<(), CliError> {
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        // A member must commit and leave its group. Any other consumer can simply be terminated.
+        let mut terminate =
+            signal(if is_member { SignalKind::terminate() } else { SignalKind::interrupt() })?;
         while self.left != Some(0) && !self.is_at_end(consumer) {
             let record = tokio::select! {
                 biased;
-                _ = &mut interrupt => break,
+                _ = interrupt.recv() => break,
+                _ = terminate.recv() => break,
                 record = consumer.recv() => record.map_err(CliError::failed)?,
                 // No record is available now, so the command writes its buffer to standard output.
-                () = std::future::ready(()), if !self.buffer.is_empty() => {
-                    self.flush()?;
+                () = std::future::ready(()), if !self.output.records.is_empty() => {
+                    self.output.flush(consumer)?;
                     continue;
                 }
                 () = tokio::time::sleep(END_CHECK), if self.ends.is_some() => continue,
             };
             let Some(record) = record else { break };
-            if self.is_behind_end(&record) {
+            if record.offset < self.first || self.is_behind_end(&record) {
                 continue;
             }
             self.printed += 1;
@@ -214,23 +246,16 @@ impl Reader {
                 true => consumer.bounds(&record.topic_partition()),
                 false => None,
             };
-            self.printer.print(&record, bounds, self.printed, &mut self.buffer)?;
+            self.printer.print(&record, bounds, self.printed, &mut self.output.text)?;
             if let Some(left) = &mut self.left {
                 *left -= 1;
             }
-            consumer.mark(&record);
-            if self.buffer.len() > 1 << 16 {
-                self.flush()?;
+            self.output.records.push(record);
+            if self.output.is_full() {
+                self.output.flush(consumer)?;
             }
         }
-        self.flush()
-    }
-
-    fn flush(&mut self) -> Result<(), CliError> {
-        let mut out = std::io::stdout().lock();
-        let outcome = out.write_all(&self.buffer).and_then(|()| out.flush());
-        self.buffer.clear();
-        quiet_pipe(outcome)
+        self.output.flush(consumer)
     }
 
     /// Whether every partition has reached its end offset. The last offsets of a range may have no

@@ -82,6 +82,16 @@ impl From<AdminError> for CliError {
     }
 }
 
+impl From<ConnectError> for CliError {
+    fn from(error: ConnectError) -> Self {
+        match error {
+            ConnectError::Config(_) => Self::usage(error),
+            _ if is_connect_unreachable(&error) => Self::unreachable(error),
+            _ => Self::failed(error),
+        }
+    }
+}
+
 impl From<std::io::Error> for CliError {
     fn from(error: std::io::Error) -> Self {
         Self::failed(error)

@@ -94,7 +94,7 @@ pub(crate) async fn run(
             }
         }
     }
-    let producer = builder.build().await.map_err(|error| CliError::usage(error.to_string()))?;
+    let producer = builder.build().await?;
     let mut records = open_input(arguments, &plan)?;
     let mut acknowledged = Acknowledged::new(plan.output.clone(), Receipts::new(client.admin()));
     let began = clock::now();

@@ -93,9 +93,10 @@ pub enum ConnectError {
         source: Arc<RequestError>,
     },
     /// The broker rejected a first request.
-    #[error("{what} failed: {code:?}{}; check the broker's configuration and this client's \
-             permissions",
-            message.as_ref().map(|m| format!(" ({m})")).unwrap_or_default())]
+    #[error("{what} failed: {code:?}{}; check {}",
+            message.as_ref().map(|m| format!(" ({m})")).unwrap_or_default(),
+            if code.is_retriable() { "that enough brokers are running" }
+            else { "the broker's configuration and this client's permissions" })]
     Rejected {
         /// What was being asked.
         what: &'static str,
