@@ -298,11 +298,47 @@ fn a_first_hour() {
 }
 
 #[test]
+fn a_group_commits_only_what_was_printed() {
+    let dev = Dev::start(&[]);
+    dev.says(&["produce", "t"], "1\n");
+    let consume = ["consume", "t", "-g", "g", "-f", "%v\\n"];
+    let full = std::fs::File::create("/dev/full").expect("Linux has it");
+    let status = command(&consume, dev.home.path()).stdout(full).status();
+    assert_eq!(status.expect("it starts").code(), Some(1));
+
+    let child = command(&consume, dev.home.path()).stdout(Stdio::piped()).spawn();
+    let mut child = child.expect("it starts");
+    let mut line = String::new();
+    let mut output = std::io::BufReader::new(child.stdout.take().expect("piped"));
+    output.read_line(&mut line).expect("it prints");
+    assert_eq!(line, "1\n");
+    kill_process(Pid::from_child(&child), Signal::TERM).expect("it is there");
+    assert!(output_of(child, &consume).status.success());
+    let described = dev.says(&["group", "describe", "g", "--format", "json"], "");
+    let described: serde_json::Value = serde_json::from_str(&described).expect("JSON");
+    assert_eq!((&described[0]["total_lag"], &described[0]["state"]), (&0.into(), &"Empty".into()));
+}
+
+#[test]
+fn an_offset_beyond_the_end_waits_for_its_record() {
+    let dev = Dev::start(&[]);
+    dev.says(&["produce", "t", "-p", "0"], "0\n");
+    let consume = ["consume", "t", "-o", "3", "-n", "1", "-f", "%o"];
+    let child = command(&consume, dev.home.path()).stdout(Stdio::piped()).spawn();
+    for _ in 0..3 {
+        dev.says(&["produce", "t", "-p", "0"], "x\n");
+    }
+    assert_eq!(output_of(child.expect("it starts"), &consume).stdout, b"3");
+}
+
+#[test]
 fn dev_ends_in_order_and_resumes() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = folder.path().to_str().expect("UTF-8");
     let dev = Dev::start(&["--persist", path, "--no-profile"]);
     assert!(!dev.home.path().join(".config").exists(), "the profile is left alone");
+    check(&["dev", "--persist", path], 1, "", "another `varve dev` is running");
+    check(&["dev", "--persist", &format!("{path}/broker-1")], 2, "", "data directory of a broker");
     let brokers = std::fs::read_to_string(folder.path().join("brokers.json")).expect("written");
     let brokers: serde_json::Value = serde_json::from_str(&brokers).expect("JSON");
     assert_eq!(brokers[0]["id"], 1);

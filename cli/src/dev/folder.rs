@@ -1,5 +1,6 @@
 //! The directory of `varve dev`: configuration files, logs, data, and files for scripts.
 
+use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -47,6 +48,24 @@ impl Folder {
                     CliError::failed(format!("failed to create a temporary directory: {error}"))
                         .help("set TMPDIR to a directory with free space, or use --persist DIR")
                 }),
+        }
+    }
+
+    /// Claims the directory for this process, until the returned file is closed.
+    pub(super) fn lock(&self) -> Result<File, CliError> {
+        let folder = self.path().display();
+        if self.path().join("varve.format").exists() {
+            return Err(CliError::usage(format!("{folder} is the data directory of a broker"))
+                .help("use --persist with a new directory"));
+        }
+        let file = File::create(self.path().join("dev.lock"))?;
+        match file.try_lock() {
+            Ok(()) => Ok(file),
+            Err(TryLockError::Error(error)) => Err(CliError::failed(format!("{folder}: {error}"))),
+            Err(TryLockError::WouldBlock) => {
+                Err(CliError::failed(format!("another `varve dev` is running with {folder}"))
+                    .help("stop it, or use --persist with another directory"))
+            }
         }
     }
 

@@ -77,6 +77,7 @@ fn serve(arguments: &DevArgs) -> Result<(), CliError> {
             .help("an even number of brokers tolerates no more failures than one broker less"));
     }
     let folder = Folder::open(arguments.persist.as_deref())?;
+    let _lock = folder.lock()?;
     let nodes = node_count(arguments.nodes, &folder)?;
     check_sets(&arguments.sets, nodes)?;
     let port = if arguments.any_port { 0 } else { arguments.port };
