@@ -67,7 +67,7 @@ pub enum ChangeError {
     ShuttingDown,
     /// This broker is not the controller. A change that was pending when it lost that role may
     /// still be applied.
-    #[error("this broker is not the controller")]
+    #[error("no controller has confirmed the change; check that a majority of the voters runs")]
     NotController,
     /// A name or a value does not fit into a record. Nothing has changed.
     #[error("failed to change the metadata: {0}")]
@@ -93,15 +93,6 @@ impl From<ProposeError> for ChangeError {
 }
 
 impl ChangeError {
-    /// The Kafka error code for each topic or resource of the request.
-    #[must_use]
-    pub fn item_code(&self) -> ErrorCode {
-        match self {
-            Self::TooManyItems(_) => self.code(),
-            _ => ErrorCode::KafkaStorageError,
-        }
-    }
-
     /// The Kafka error code.
     #[must_use]
     pub fn code(&self) -> ErrorCode {

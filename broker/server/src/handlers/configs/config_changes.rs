@@ -63,7 +63,7 @@ pub(crate) async fn apply_changes(
         Ok(results) => results,
         Err(error) => indexes
             .iter()
-            .map(|_| Err(ConfigError::Unavailable(error.item_code(), error.to_string())))
+            .map(|_| Err(ConfigError::Unavailable(error.code(), error.to_string())))
             .collect(),
     };
     for (index, result) in indexes.into_iter().zip(results) {

@@ -61,8 +61,7 @@ pub(crate) async fn respond(
         match metadata.submit(change).await {
             Ok(outcomes) => outcomes,
             Err(error) => {
-                let rejected =
-                    |_| Err(TopicError::Unavailable(error.item_code(), error.to_string()));
+                let rejected = |_| Err(TopicError::Unavailable(error.code(), error.to_string()));
                 names.iter().map(rejected).collect()
             }
         }

@@ -63,8 +63,7 @@ pub(crate) async fn respond(
         match metadata.create_topics(new_topics, request.validate_only).await {
             Ok(results) => results,
             Err(error) => {
-                let rejected =
-                    |_| Err(TopicError::Unavailable(error.item_code(), error.to_string()));
+                let rejected = |_| Err(TopicError::Unavailable(error.code(), error.to_string()));
                 names.iter().map(rejected).collect()
             }
         }

@@ -102,8 +102,7 @@ pub(crate) async fn respond(
         match metadata.submit(DeleteTopics(selectors.clone())).await {
             Ok(results) => results,
             Err(error) => {
-                let rejected =
-                    |_| Err(TopicError::Unavailable(error.item_code(), error.to_string()));
+                let rejected = |_| Err(TopicError::Unavailable(error.code(), error.to_string()));
                 selectors.iter().map(rejected).collect()
             }
         }
