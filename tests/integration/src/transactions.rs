@@ -87,6 +87,28 @@ async fn receive(consumer: &mut Consumer, count: usize) -> Vec<String> {
     values
 }
 
+/// The connections for verifications and markers stayed with the frozen process.
+#[test]
+fn transactions_reach_the_replacement_of_a_frozen_broker() {
+    let mut cluster = crate::cluster::start("first", 3, &[]);
+    cluster.process(2).pause();
+    let replacement = cluster.begin_join(2, "replacement", &[]).wait();
+    let _frozen = std::mem::replace(cluster.broker(2), replacement);
+    cluster.wait_for_isr("first", 0, 3);
+    block_on(async {
+        let client = connect(&cluster.bootstrap()).await;
+        create(&client, ORDERS, 3).await;
+        let producer = transactional(&client).await;
+        let transaction = producer.begin().await.unwrap();
+        for partition in 0..3 {
+            transaction.send(ProducerRecord::new(ORDERS, "a").partition(partition)).await.unwrap();
+        }
+        transaction.commit().await.unwrap();
+        let mut committed = reader(&client, ORDERS, 3, IsolationLevel::ReadCommitted).await;
+        assert_eq!(receive(&mut committed, 3).await, ["a"; 3]);
+    });
+}
+
 #[test]
 fn consumers_receive_committed_transactions_only() {
     let broker = BrokerProcess::temporary(&SETTINGS);

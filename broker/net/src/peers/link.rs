@@ -6,6 +6,7 @@
 //! for the connection.
 
 use std::collections::BTreeMap;
+use std::mem::replace;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::Duration;
@@ -184,6 +185,9 @@ pub(super) struct Link {
     incarnations: Arc<Mutex<Incarnations>>,
     addresses: watch::Receiver<Vec<String>>,
     redial: Arc<Notify>,
+    /// The process that the peer's control link reached last. The other lanes follow it, because
+    /// their connections to a frozen process never break.
+    process: watch::Sender<IncarnationId>,
     stop: watch::Receiver<bool>,
 }
 
@@ -193,13 +197,14 @@ impl Link {
         peer: BrokerId,
         lane: Lane,
         addresses: Vec<String>,
-        stop: watch::Receiver<bool>,
+        process: watch::Sender<IncarnationId>,
     ) -> (Link, LinkHandle) {
+        let stop = dialer.shared.stop.subscribe();
         let (sender, queue) = mpsc::channel(QUEUE_FRAMES_MAX);
         let (state, stands) = watch::channel(LinkState::default());
         let incarnations = Arc::default();
         let redial = Arc::new(Notify::new());
-        let (addresses, known) = watch::channel(addresses);
+        let (known, addresses) = watch::channel(addresses);
         let handle = LinkHandle {
             peer,
             queue: sender,
@@ -207,11 +212,22 @@ impl Link {
             correlation: Arc::new(AtomicI32::new(1)),
             state: stands,
             incarnations: Arc::clone(&incarnations),
-            addresses: Arc::new(addresses),
+            addresses: Arc::new(known),
             redial: Arc::clone(&redial),
         };
         (
-            Link { dialer, peer, lane, queue, state, incarnations, addresses: known, redial, stop },
+            Link {
+                dialer,
+                peer,
+                lane,
+                queue,
+                state,
+                incarnations,
+                addresses,
+                redial,
+                process,
+                stop,
+            },
             handle,
         )
     }
@@ -228,6 +244,7 @@ impl Link {
             }
             let addresses = self.addresses.borrow_and_update().clone();
             let claimant = self.incarnations.lock().claimant;
+            let process = self.process.subscribe();
             let mut failures = Vec::with_capacity(addresses.len());
             let on_failed = |address: &str, error: &DialError| {
                 tracing::debug!(
@@ -259,7 +276,10 @@ impl Link {
                 self.incarnations.lock().duplicate = claimant;
                 self.dialer.shared.host.on_peer_address(self.peer, &address);
                 last_connected_address = address;
-                self.exchange(incoming, outgoing).await;
+                if self.lane == Lane::Control {
+                    self.process.send_if_modified(|it| replace(it, incarnation) != incarnation);
+                }
+                self.exchange(incoming, outgoing, replaced(process, incarnation)).await;
                 continue;
             }
             self.incarnations.lock().connected = IncarnationId::ZERO;
@@ -300,7 +320,12 @@ impl Link {
     }
 
     /// Writes and reads until the connection breaks. Pending requests then fail.
-    async fn exchange(&mut self, incoming: PeerIncoming, outgoing: PeerOutgoing) {
+    async fn exchange(
+        &mut self,
+        incoming: PeerIncoming,
+        outgoing: PeerOutgoing,
+        replaced: impl Future<Output = ()>,
+    ) {
         // Frames that were queued while the last connection broke are obsolete.
         while self.queue.try_recv().is_ok() {}
         let pending = Mutex::new(BTreeMap::new());
@@ -312,6 +337,7 @@ impl Link {
             why = read_responses(FrameReader::new(incoming, budget, limits, received), &pending) => why,
             why = write_queued(&mut self.queue, outgoing, &pending, sent) => why,
             () = redial_requested(&self.redial) => "another process has the same broker id".to_owned(),
+            () = replaced => "another process has replaced the broker".to_owned(),
             () = wait_until_hello_due(&self.dialer.shared, self.lane) => "the broker has not joined a cluster".to_owned(),
         };
         self.state.send_replace(LinkState::Lost);
@@ -327,6 +353,11 @@ impl Link {
 async fn redial_requested(redial: &Notify) {
     tokio::time::sleep(REDIAL_MIN).await;
     redial.notified().await;
+}
+
+/// Returns when the control link reaches another process than `connected`.
+async fn replaced(mut process: watch::Receiver<IncarnationId>, connected: IncarnationId) {
+    while process.changed().await.is_ok() && *process.borrow_and_update() == connected {}
 }
 
 /// Returns when another hello is needed. A connection that was opened before the cluster existed

@@ -107,14 +107,15 @@ impl Peers {
         let known: BTreeSet<BrokerId> = addresses.keys().copied().collect();
         links.retain(|(peer, _), _| known.contains(peer));
         for (peer, addresses) in addresses {
+            let process = watch::Sender::default();
             for lane in LANES {
                 if let Some(link) = links.get(&(peer, lane)) {
                     link.set_addresses(&addresses);
                     continue;
                 }
-                let stop = self.dialer.shared.stop.subscribe();
                 let dialer = Arc::clone(&self.dialer);
-                let (link, handle) = Link::new(dialer, peer, lane, addresses.clone(), stop);
+                let (link, handle) =
+                    Link::new(dialer, peer, lane, addresses.clone(), process.clone());
                 links.insert((peer, lane), handle);
                 spawn::critical_on(&*self.links.workers, "link", link.run());
             }
