@@ -126,6 +126,23 @@ fn a_leader_gives_up_an_uncommitted_range_that_nobody_has() {
     }
 }
 
+/// It resigned at once, and was elected again because its log was the longest, without end.
+#[test]
+fn the_last_in_sync_replica_leads_until_a_follower_has_its_readable_records() {
+    let mut cluster = ShardCluster::with_records();
+    cluster.min_in_sync = 2;
+    cluster.assign(&[1]);
+    cluster.produce(1, NOBODY, Acks::Leader, &value("f"));
+    cluster.produce(1, NOBODY, Acks::Leader, &value("g"));
+    cluster.node(1).flush();
+    cluster.elect(1, &[1]);
+    cluster.corrupt(1, 6, 1_000);
+    cluster.run(&[1], 4);
+    assert!(cluster.proposed(1).is_empty());
+    cluster.run(&[1, 2], 4);
+    assert!(cluster.proposed(1).contains(&Vec::new()));
+}
+
 /// The later batch may be the last good copy.
 #[test]
 fn a_truncation_after_an_unreadable_batch_keeps_the_readable_ones() {

@@ -110,15 +110,19 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     /// Asks the controller to remove a damaged replica from the ISR. The last one asks only if
-    /// followers may be unable to catch up with it.
+    /// a follower has reached a range that it may be unable to pass. Before that, the election
+    /// would choose the damaged replica again.
     fn leave_isr(&mut self, tp: &TopicIdPartition, now: Now) {
         let broker = self.settings.broker;
         let (Some(partition), Some(log)) = (self.partitions.get_mut(tp), self.logs.log(tp)) else {
             return;
         };
         let view = partition.view();
-        let is_blocking = log.first_unreadable(partition.high_watermark()).is_some();
-        let may_leave = view.isr.len() > 1 || (is_blocking && partition.has_followers());
+        let blocked = log.first_unreadable(partition.high_watermark()).zip(partition.leader());
+        let is_blocking = blocked.is_some_and(|(offset, leader)| {
+            leader.followers().any(|(_, progress)| progress.log_end() >= offset)
+        });
+        let may_leave = view.isr.len() > 1 || is_blocking;
         if !log.has_unreadable_range() || !view.isr.contains(&broker) || !may_leave {
             return;
         }
