@@ -169,10 +169,8 @@ impl Assignment {
                     to.insert(at(number), bounded);
                 }
             }
-            // A consumer that starts beyond the end would return to the start of the partition.
-            let starts = positions::resolve(admin, topic, &numbers, &start).await?;
-            for (number, end) in positions::resolve(admin, topic, &numbers, &Position::End).await? {
-                from.push((at(number), starts.get(&number).map_or(end, |start| end.min(*start))));
+            for (number, offset) in positions::resolve(admin, topic, &numbers, &start).await? {
+                from.push((at(number), offset));
             }
         }
         Ok(Self { from, to })
@@ -188,7 +186,7 @@ impl Assignment {
 /// Prints records up to the end of the range, the requested number of records, or Ctrl-C.
 struct Reader {
     printer: Printer,
-    /// Records before this offset are skipped.
+    /// Earlier records are skipped. A consumer that starts beyond the end returns to the start.
     first: i64,
     ends: Option<BTreeMap<TopicPartition, i64>>,
     left: Option<u64>,
