@@ -298,14 +298,8 @@ impl Network {
         }
     }
 
+    /// The owner writes no more. Held requests arrive before the end of the stream.
     pub(crate) fn finish(&mut self, id: EndId) {
-        if self.open_connection(id).is_ok() {
-            self.send(id.peer(), Segment::Finish);
-        }
-    }
-
-    /// The owner has closed its end.
-    pub(crate) fn drop_end(&mut self, id: EndId) {
         let delayed_us = self.now_us + self.random.skewed(HELD_US);
         let Ok(connection) = self.open_connection(id) else { return };
         let held = std::mem::take(&mut connection.held);
@@ -317,6 +311,11 @@ impl Network {
             self.send(id.peer(), Segment::Data(frame));
         }
         self.send(id.peer(), Segment::Finish);
+    }
+
+    /// The owner has closed its end.
+    pub(crate) fn drop_end(&mut self, id: EndId) {
+        self.finish(id);
         self.forget_end(id);
     }
 
