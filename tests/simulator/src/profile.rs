@@ -89,6 +89,8 @@ pub struct Profile {
     pub fills_disks: bool,
     /// Whether there are transactional producers.
     pub transactions: bool,
+    /// Whether the network often delays the retries of the client crate's producer.
+    pub delays_retries: bool,
     /// The timestamps of the records.
     pub timestamps: Timestamps,
     /// The interval of the corruption check of all logs on a broker, in runs with damaged disks.
@@ -254,6 +256,7 @@ impl Profile {
             changes_addresses: pick(&[0, 0, 1]) == 1,
             fills_disks: pick(&[0, 0, 0, 0, 1]) == 1,
             transactions: false,
+            delays_retries: false,
             rolls_often: pick(&[0, 1]) == 1,
             repeats_damage: pick(&[0, 1]) == 1,
             election_wait_ms: pick(&[300, 2_000, 10_000, u64::MAX]).try_into().unwrap_or(-1),
@@ -278,8 +281,10 @@ impl Profile {
         }
         // The excuses for lost metadata count the first voters.
         profile.changes_voters &= profile.brokers > 3 && !profile.has_damage();
-        // A draw from a copy, so that seeds without transactions do not depend on it.
-        profile.transactions = random.clone().one_in(3);
+        // Draws from a copy, so that seeds without these features do not depend on them.
+        let mut copy = random.clone();
+        profile.transactions = copy.one_in(3);
+        profile.delays_retries = copy.one_in(8);
         profile
     }
 
@@ -307,6 +312,13 @@ impl Profile {
     #[must_use]
     pub fn tests_one_disk(&self) -> bool {
         self.repeats_damage && self.damaged_disks_max == 1 && self.min_insync > 1
+    }
+
+    /// Whether two disks are damaged often, and elections do not wait long for the third.
+    #[must_use]
+    pub fn may_outvote_last_copy(&self) -> bool {
+        let is_impatient = (0..=2_000).contains(&self.election_wait_ms);
+        self.repeats_damage && self.damaged_disks_max > 1 && is_impatient && !self.retains
     }
 
     /// Whether this fault can occur.

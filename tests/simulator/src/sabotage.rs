@@ -101,14 +101,15 @@ impl Bug {
         storage("no dedup", StorageSabotage::NoDedup, 50),
         core("confirm DeleteRecords without the followers", Sabotage::DeleteAlone, 100)
             .only_if(|run| run.deletes),
-        // Several connections must break in a row, which is more likely with many batches.
+        // A batch must expire, and a later one must arrive late on a connection that was closed.
         client(
             "renumber batches that may be written",
             ClientSabotage::RenumberWhatMayBeWritten,
-            3_000,
+            600,
         )
         .only_if(|run| {
-            run.in_flight_max > 1 && run.produce_every_us <= 10_000 && has_long_faults(run)
+            let is_calm = run.fault_every_us >= 1_500_000 && !run.repeats_damage;
+            run.delays_retries && run.in_flight_max > 1 && is_calm && has_long_faults(run)
         })
         .slow(),
         client(
@@ -185,7 +186,7 @@ impl Bug {
         storage("repair without copies", StorageSabotage::RepairWithoutCopies, 200)
             .only_if(Profile::tests_one_disk),
         storage("delete instead of setting aside", StorageSabotage::SkipSetAside, 1_000)
-            .only_if(|run| run.damaged_disks_max > 1)
+            .only_if(Profile::may_outvote_last_copy)
             .slow(),
     ];
 

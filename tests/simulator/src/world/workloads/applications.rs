@@ -48,6 +48,7 @@ enum Report {
 struct Inbox {
     reports: VecDeque<Report>,
     has_faults: bool,
+    delays_retries: bool,
 }
 
 #[derive(Debug)]
@@ -87,8 +88,10 @@ impl Member {
 impl Applications {
     pub(crate) fn new(profile: &Profile) -> Self {
         let member_count = if profile.groups > 0 { profile.members } else { 0 };
+        let delays_retries = profile.delays_retries;
+        let inbox = Inbox { has_faults: true, delays_retries, ..Inbox::default() };
         Self {
-            inbox: Arc::new(Mutex::new(Inbox { reports: VecDeque::new(), has_faults: true })),
+            inbox: Arc::new(Mutex::new(inbox)),
             has_begun: false,
             producer: None,
             delivery_timeout: Duration::ZERO,

@@ -25,8 +25,13 @@ const TIMER_TOLERANCE: Duration = Duration::from_millis(2);
 impl World {
     fn build_producer(&mut self, tp: TopicIdPartition) {
         self.invariants.committed.records.set_topic(tp.topic_id);
-        let request_timeout = Duration::from_millis([1_500, 2_500][self.random.index(2)]);
-        let delivery_timeout = Duration::from_secs([3, 10][self.random.index(2)]);
+        let (request_ms, delivery_ms) = match self.profile.delays_retries {
+            // Records often expire between two attempts.
+            true => (2_500, 3_000),
+            false => ([1_500, 2_500][self.random.index(2)], [3_000, 10_000][self.random.index(2)]),
+        };
+        let request_timeout = Duration::from_millis(request_ms);
+        let delivery_timeout = Duration::from_millis(delivery_ms);
         self.applications.delivery_timeout = delivery_timeout;
         let in_flight_max = self.profile.in_flight_max;
         self.build_client(move |client| async move {

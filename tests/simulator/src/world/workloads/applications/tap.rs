@@ -17,11 +17,12 @@ pub(super) struct ReportingTap {
     random: Random,
     /// The Produce requests without a response, by their correlation IDs.
     pending: BTreeMap<Bytes, Bytes>,
+    produce_count: u64,
 }
 
 impl ReportingTap {
     pub(super) fn new(machine: usize, inbox: Arc<Mutex<Inbox>>, random: Random) -> Self {
-        Self { machine, inbox, random, pending: BTreeMap::new() }
+        Self { machine, inbox, random, pending: BTreeMap::new(), produce_count: 0 }
     }
 }
 
@@ -33,7 +34,10 @@ impl Tap for ReportingTap {
             return Verdict::Pass;
         }
         self.pending.insert(frame.slice(4..8), frame);
-        match self.random.below(80) {
+        self.produce_count += 1;
+        // A new connection begins with retries, and then has batches that are about to expire.
+        let is_delayed = inbox.delays_retries && self.produce_count <= 10;
+        match self.random.below(if is_delayed { 8 } else { 80 }) {
             0 if inbox.has_faults => Verdict::Hold,
             1 if inbox.has_faults => Verdict::PassAndReset,
             _ => Verdict::Pass,
