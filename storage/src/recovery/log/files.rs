@@ -245,6 +245,10 @@ impl<'a, D: Disk> SegmentFiles<'a, D> {
     pub(super) fn remove_void(&mut self, identities: &[SegmentIdentity]) -> io::Result<()> {
         let void: Vec<_> =
             self.segments.extract_if(.., |it| is_void(identities, &it.identity())).collect();
+        if !void.is_empty() {
+            // The name of the segment that replaces them may not be durable after a kill.
+            self.dir.disk().sync_dir(self.dir.path())?;
+        }
         void.iter().try_for_each(|segment| self.remove(&segment.path))
     }
 

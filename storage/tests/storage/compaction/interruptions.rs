@@ -33,6 +33,33 @@ fn survives_a_power_cut_at_every_sync() {
     assert!(cuts > 300, "{cuts}");
 }
 
+/// A process is killed before the name of a compacted segment is durable. The next one removed the
+/// replaced files first, and a power failure during its start then lost their records.
+#[test]
+fn survives_a_power_cut_during_the_start_after_a_kill() {
+    let mut run = Run::with(SimDisk::new(0), few_keys(), config()).unwrap();
+    for step in 0..40 {
+        for key in 0..10 {
+            run.append(vec![(format!("key-{key}"), Some(format!("{step:60}")))], false).unwrap();
+        }
+        run.flush().unwrap();
+        run.now += 1_500;
+        let now = TimestampMs(run.now);
+        for job in run.shard().maintain(now) {
+            run.shard().finish_maintenance(job.run()).unwrap();
+        }
+        let (shard, disk) = (run.shard.take(), run.disk.clone());
+        for (nth, image) in (0..8).flat_map(|nth| (0..4).map(move |image| (nth, image))) {
+            run.disk = disk.after_kill();
+            run.disk.power_cut_at_sync(nth);
+            run.open();
+            run.restart(run.disk.after_power_cut(image));
+            run.check(&format!("step {step}, sync {nth}, image {image}"));
+        }
+        (run.shard, run.disk) = (shard, disk);
+    }
+}
+
 /// Kills and power failures interrupt rounds at any point while tombstones expire. No key gets an
 /// older value back.
 #[test]

@@ -86,7 +86,7 @@ pub(super) struct Run {
     pub(super) disk: SimDisk,
     options: ShardOptions,
     config: LogConfig,
-    shard: Option<LogShard<SimDisk>>,
+    pub(super) shard: Option<LogShard<SimDisk>>,
     pub(super) written: Records,
     /// The last batch of the idempotent producer: its records, first sequence and base offset.
     pub(super) last: Option<(Vec<Record>, i32, i64)>,
@@ -120,7 +120,7 @@ impl Run {
         Some(run)
     }
 
-    fn open(&mut self) -> Option<()> {
+    pub(super) fn open(&mut self) -> Option<()> {
         self.shard = None;
         let now = TimestampMs(self.now);
         let opened = LogShard::open(self.disk.clone(), ShardId(0), self.options.clone(), now);
