@@ -134,6 +134,7 @@ pub(crate) async fn run(
             Ok(delivery) => acknowledged.await_later(delivery),
             Err(error) => {
                 acknowledged.rejected(&error);
+                eprintln!("stopped at record {sent} of the input; later records were not sent");
                 break;
             }
         }

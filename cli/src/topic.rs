@@ -129,7 +129,7 @@ pub(crate) struct DeleteArgs {
     /// Treat topics as regular expressions
     #[arg(short = 'r', long)]
     regex: bool,
-    /// Do not ask for confirmation
+    /// Do not ask for confirmation on a terminal
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
@@ -147,7 +147,7 @@ pub(crate) struct TrimPrefixArgs {
     /// Only these partitions
     #[arg(short, long, value_delimiter = ',', value_name = "LIST")]
     partitions: Vec<i32>,
-    /// Do not ask for confirmation
+    /// Do not ask for confirmation on a terminal
     #[arg(short, long, visible_alias = "no-confirm")]
     yes: bool,
     #[command(flatten)]

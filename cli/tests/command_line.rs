@@ -277,6 +277,8 @@ fn a_first_hour() {
     assert_eq!(described[0]["total_lag"], 1, "{described}");
     assert_eq!(described[0]["state"], "Empty");
     assert_eq!(dev.says(&[&group[..], &["1"]].concat(), ""), "3\n");
+    let beyond = dev.varve(&["group", "seek", "billing", "--to", "9"], "");
+    assert!(String::from_utf8_lossy(&beyond.stderr).contains("before 9"), "{beyond:?}");
     let sought = dev.says(&["group", "seek", "billing", "--to", "start"], "");
     assert!(sought.contains("CURRENT-OFFSET"), "{sought}");
     assert_eq!(dev.says(&[&group[..], &["1"]].concat(), ""), "1\n");
@@ -317,6 +319,19 @@ fn a_group_commits_only_what_was_printed() {
     let described = dev.says(&["group", "describe", "g", "--format", "json"], "");
     let described: serde_json::Value = serde_json::from_str(&described).expect("JSON");
     assert_eq!((&described[0]["total_lag"], &described[0]["state"]), (&0.into(), &"Empty".into()));
+}
+
+#[test]
+fn a_second_dev_leaves_the_profile_of_the_first() {
+    let dev = Dev::start(&[]);
+    let mut second = command(&["dev", "--nodes", "1", "--any-port"], dev.home.path());
+    let mut second = second.stdout(Stdio::piped()).spawn().expect("it starts");
+    let mut output = std::io::BufReader::new(second.stdout.take().expect("piped"));
+    output.read_line(&mut String::new()).expect("it is ready");
+    kill_process(Pid::from_child(&second), Signal::TERM).expect("it is there");
+    second.wait().expect("it ends");
+    let port = dev.address.rsplit(':').next().expect("a port");
+    assert!(dev.says(&["cluster", "info"], "").contains(port));
 }
 
 #[test]

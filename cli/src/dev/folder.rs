@@ -10,6 +10,8 @@ use crate::exit::CliError;
 /// The largest cluster that `varve dev` starts.
 const NODES_MAX: u16 = 5;
 
+const LOCK_FILE: &str = "dev.lock";
+
 /// A broker in `brokers.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct BrokerEntry {
@@ -58,7 +60,7 @@ impl Folder {
             return Err(CliError::usage(format!("{folder} is the data directory of a broker"))
                 .help("use --persist with a new directory"));
         }
-        let file = File::create(self.path().join("dev.lock"))?;
+        let file = File::create(self.path().join(LOCK_FILE))?;
         match file.try_lock() {
             Ok(()) => Ok(file),
             Err(TryLockError::Error(error)) => Err(CliError::failed(format!("{folder}: {error}"))),
@@ -67,6 +69,12 @@ impl Folder {
                     .help("stop it, or use --persist with another directory"))
             }
         }
+    }
+
+    /// Whether `other` is the directory of another running `varve dev`.
+    pub(super) fn is_other_in_use(&self, other: &Path) -> bool {
+        other != self.path()
+            && File::open(other.join(LOCK_FILE)).is_ok_and(|it| it.try_lock().is_err())
     }
 
     pub(super) fn path(&self) -> &Path {

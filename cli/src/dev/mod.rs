@@ -135,16 +135,19 @@ fn node_count(asked: Option<u16>, folder: &Folder) -> Result<u16, CliError> {
     }
 }
 
-fn save_profile(folder: &Folder, brokers: &[BrokerEntry]) {
+/// Returns whether other commands now find these brokers.
+fn save_profile(folder: &Folder, brokers: &[BrokerEntry]) -> bool {
+    let other = Profile::load().ok().flatten().and_then(|profile| profile.dev_folder);
+    if let Some(other) = other.filter(|other| folder.is_other_in_use(other.as_ref())) {
+        eprintln!("commands without --brokers still use the `varve dev` in {other}");
+        return false;
+    }
     let profile = Profile {
         brokers: brokers.iter().map(|broker| broker.kafka.clone()).collect(),
         written_by: Some(std::process::id()),
         dev_folder: folder.path().to_str().map(str::to_owned),
     };
-    if let Err(error) = profile.save() {
-        let brokers = profile.brokers.join(",");
-        eprintln!("failed to write the profile, use --brokers {brokers}: {error}");
-    }
+    profile.save().inspect_err(|error| eprintln!("failed to write the profile: {error}")).is_ok()
 }
 
 fn welcome(folder: &Folder, brokers: &[BrokerEntry], no_profile: bool, has_prompt: bool) {
@@ -335,10 +338,8 @@ async fn watch(
         if !is_ready && cluster.is_serving() {
             is_ready = true;
             let brokers = cluster.entries();
-            if !no_profile {
-                save_profile(folder, &brokers);
-            }
-            welcome(folder, &brokers, no_profile, events.lines.is_some());
+            let has_profile = !no_profile && save_profile(folder, &brokers);
+            welcome(folder, &brokers, !has_profile, events.lines.is_some());
         }
         match events.next().await {
             Event::CheckBrokers => {}

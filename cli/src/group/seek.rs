@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use varve_client::{Admin, AdminError, CommittedOffset, TopicPartition};
+use varve_client::{
+    Admin, AdminError, CommittedOffset, IsolationLevel, OffsetSpec, TopicPartition,
+};
 
 use crate::connection::ConnectionArgs;
 use crate::exit::{CliError, EXIT_FAILED};
@@ -52,6 +54,9 @@ pub(super) async fn seek(
         }
     }
     let wanted = wanted_offsets(&admin, arguments, &prior).await?;
+    if wanted.is_empty() && arguments.to.is_none() {
+        return Err(CliError::failed("the source has no offsets for these topics"));
+    }
     if wanted.is_empty() {
         return Err(CliError::failed(format!(
             "group {} has no committed offsets to change",
@@ -59,6 +64,7 @@ pub(super) async fn seek(
         ))
         .help("to commit offsets of new topics, use --topics LIST --allow-new-topics"));
     }
+    check_ends(&admin, &wanted).await?;
     let offsets: Vec<(TopicPartition, CommittedOffset)> =
         wanted.iter().map(|(at, offset)| (at.clone(), CommittedOffset::new(*offset))).collect();
     let results: Vec<(TopicPartition, Result<(), AdminError>)> = if arguments.dry_run {
@@ -132,6 +138,20 @@ async fn wanted_offsets(
         .help("to commit offsets of new topics, use --allow-new-topics"));
     }
     Ok(wanted)
+}
+
+/// A group whose offset is beyond the end of a partition would skip the next records.
+async fn check_ends(admin: &Admin, wanted: &BTreeMap<TopicPartition, i64>) -> Result<(), CliError> {
+    let asked: Vec<_> = wanted.keys().map(|at| (at.clone(), OffsetSpec::Latest)).collect();
+    for (at, end) in admin.list_offsets(&asked, IsolationLevel::ReadUncommitted).await? {
+        let (offset, end) = (wanted[&at], end?.offset);
+        if offset > end {
+            let message =
+                format!("{at} ends at offset {end}, before {offset}; nothing was changed");
+            return Err(CliError::failed(message).help("use --to end to skip all present records"));
+        }
+    }
+    Ok(())
 }
 
 fn is_chosen(arguments: &SeekArgs, topic: &str) -> bool {
