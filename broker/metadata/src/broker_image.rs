@@ -19,6 +19,8 @@ pub struct BrokerImage {
     pub endpoints: Vec<Endpoint>,
     /// The id of its data directory.
     pub directory: DirectoryId,
+    /// The other directories with which it has registered. Their processes may still exist.
+    pub replaced_directories: Vec<DirectoryId>,
     /// Whether it is fenced: it leads no partition, and is in sync only where it has the only
     /// replica.
     pub is_fenced: bool,

@@ -8,7 +8,7 @@ use varve_harness::clock::now;
 use varve_harness::cluster::{Cluster, voters_setting};
 use varve_harness::ports::free_addresses;
 
-use crate::cluster::start;
+use crate::cluster::{restart, start};
 
 const TOPIC: &str = "moved";
 const CONFIGS: [(&str, &str); 1] = [("min.insync.replicas", "2")];
@@ -67,6 +67,29 @@ fn brokers_reconnect_after_swapping_addresses() {
     cluster.restart_all();
     cluster.produce(TOPIC, None, "record");
     cluster.wait_for_isr(TOPIC, 0, 3);
+}
+
+/// The old processes elected a leader. The third voter followed it after a restart, and set aside
+/// everything that the real cluster had committed since.
+#[test]
+fn a_restarted_voter_rejects_two_replaced_ones() {
+    let mut cluster = start(TOPIC, 3, &CONFIGS);
+    let replaced = [1, 2].map(|id| {
+        cluster.process(id).pause();
+        let replacement = cluster.begin_join(id, &format!("replacement-{id}"), &[]).wait();
+        let old = std::mem::replace(cluster.broker(id), replacement);
+        cluster.wait_for_isr(TOPIC, 0, 3);
+        old
+    });
+    assert_eq!(cluster.produce(TOPIC, None, "record"), 0);
+    cluster.kill_all();
+    replaced.iter().for_each(|old| old.resume());
+    let third = cluster.process(3).begin_restart();
+    third.wait_for_log("has the stale broker epoch");
+    drop(replaced);
+    restart(&mut cluster, &[1, 2]);
+    *cluster.broker(3) = third.wait();
+    assert_eq!(cluster.produce(TOPIC, None, "record"), 1);
 }
 
 /// The brokers move one after the other, until no address in the configuration files is correct.

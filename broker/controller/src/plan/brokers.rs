@@ -102,17 +102,24 @@ fn register_record(
     registration: &BrokerRegistration,
     is_fenced: bool,
 ) -> MetadataRecord {
+    let known = image.broker(registration.id);
+    let directories =
+        known.iter().flat_map(|it| it.replaced_directories.iter().chain([&it.directory]));
     MetadataRecord::RegisterBroker(RegisterBrokerRecord {
         id: registration.id,
         incarnation: registration.incarnation,
         epoch: BrokerEpoch(image.broker_epoch_last().0 + 1),
-        unfenced_epoch: image.broker(registration.id).and_then(|known| known.unfenced_epoch),
+        unfenced_epoch: known.and_then(|known| known.unfenced_epoch),
         rack: registration.rack.clone(),
         endpoints: registration.endpoints.clone(),
         directory: registration.directory,
+        replaced_directories: directories
+            .filter(|it| **it != registration.directory)
+            .copied()
+            .collect(),
         is_fenced,
         in_controlled_shutdown: false,
-        is_draining: image.broker(registration.id).is_some_and(|known| known.is_draining),
+        is_draining: known.is_some_and(|known| known.is_draining),
     })
 }
 

@@ -27,6 +27,7 @@ message! {
         endpoints: Vec<Endpoint> = Vec::new(), 0..;
         /// The id of its data directory.
         directory: DirectoryId = DirectoryId::ZERO, 0..;
+        replaced_directories: Vec<DirectoryId> = Vec::new(), 0..;
         /// Whether it is fenced until it sends heartbeats.
         is_fenced: bool = false, 0..;
         /// Whether it is shutting down; only in snapshots.
@@ -49,6 +50,7 @@ impl RecordKind for RegisterBrokerRecord {
             rack: rack.clone(),
             endpoints: self.endpoints.clone(),
             directory: self.directory,
+            replaced_directories: self.replaced_directories.clone(),
             is_fenced: self.is_fenced,
             in_controlled_shutdown: self.in_controlled_shutdown,
             is_draining: self.is_draining,

@@ -52,13 +52,14 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             rack: Some("r".to_owned()),
             endpoints: vec![Endpoint { listener: "k".to_owned(), host: "h".to_owned(), port: 4 }],
             directory: DirectoryId(6),
+            replaced_directories: vec![DirectoryId(6)],
             is_fenced: true,
             in_controlled_shutdown: false,
             is_draining: true,
         },
         &format!(
             "0002 0000 00000001 {incarnation} 0000000000000003 0000000000000002 0001 72 \
-             00000001 0001 6b 0001 68 0004 {directory} 01 00 01"
+             00000001 0001 6b 0001 68 0004 {directory} 00000001 {directory} 01 00 01"
         ),
     );
     check(
@@ -209,6 +210,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                     rack,
                     endpoints: endpoints.into_iter().map(endpoint).collect(),
                     directory: DirectoryId(directory),
+                    replaced_directories: vec![DirectoryId(incarnation)],
                     is_fenced: state[0],
                     in_controlled_shutdown: state[1],
                     is_draining: state[2],

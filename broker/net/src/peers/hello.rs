@@ -162,10 +162,13 @@ impl LocalIdentity {
         }
         let theirs = LogExtent::read(hello.log_last, hello.log_commit, &hello.first_voters);
         check_voters(broker, log, &theirs)?;
-        let registered = image.broker(broker).map(|known| known.epoch);
-        // If this broker's metadata has diverged, only a leader's messages can show that.
-        let needs_leader = log.is_leaderless && lane == Lane::Control;
-        if let Some((theirs, registered)) = hello.epoch.zip(registered)
+        let known = image.broker(broker);
+        // If this broker's metadata has diverged, only a leader's messages can show that. But
+        // replaced voters can elect a leader of their own, which this broker must not follow.
+        let is_replaced =
+            known.is_some_and(|it| it.replaced_directories.contains(&hello.directory_id));
+        let needs_leader = log.is_leaderless && lane == Lane::Control && !is_replaced;
+        if let Some((theirs, registered)) = hello.epoch.zip(known.map(|known| known.epoch))
             && theirs < registered
             && !needs_leader
         {

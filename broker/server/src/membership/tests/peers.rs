@@ -277,6 +277,7 @@ fn a_stale_epoch_is_rejected() {
         incarnation: identity(1).incarnation,
         epoch: BrokerEpoch(5),
         directory: DirectoryId(201),
+        replaced_directories: vec![DirectoryId(9)],
         ..RegisterBrokerRecord::default()
     };
     image.apply_all(&[MetadataRecord::RegisterBroker(registered)]).unwrap();
@@ -288,6 +289,8 @@ fn a_stale_epoch_is_rejected() {
     // Without a leader, the epoch in this broker's metadata may be one that the cluster has lost.
     let leaderless = LogExtent { is_leaderless: true, ..new_log() };
     assert!(identity(2).check_hello(&image, &leaderless, &hello).is_ok());
+    hello.directory_id = DirectoryId(9);
+    assert!(identity(2).check_hello(&image, &leaderless, &hello).is_err(), "it was replaced");
 }
 
 /// Writes raw requests. Returns whether the listener responded to the last one.
