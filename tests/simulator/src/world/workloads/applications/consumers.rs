@@ -110,9 +110,8 @@ impl World {
             Poll::Pending => return Ok(false),
             Poll::Ready(Ok(Some(record))) => record,
             // No replica may be left that can read the records.
-            Poll::Ready(Err(ConsumeError::Corrupt { .. })) if self.may_stop() => return Ok(false),
             Poll::Ready(Err(ConsumeError::Corrupt { context, .. }))
-                if self.was_last_in_sync_and_damaged(&context) =>
+                if self.may_stop() || self.was_last_in_sync_and_damaged(&context) =>
             {
                 self.applications.members[index].is_stalled = true;
                 return Ok(false);
