@@ -1,4 +1,4 @@
-//! Request handlers, one request per file, in a folder for each subject.
+//! Request handlers, in a folder for each subject.
 //!
 //! Each request implements [`Handler`]. `dispatcher` decodes a request, authorizes or forwards it,
 //! calls its handler and encodes the response.
