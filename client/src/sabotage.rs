@@ -20,7 +20,6 @@ pub enum Sabotage {
     DeliverFromBefore,
 }
 
-#[cfg(feature = "sabotage")]
 thread_local! {
     static ACTIVE: std::cell::Cell<Option<Sabotage>> = const { std::cell::Cell::new(None) };
 }
@@ -31,14 +30,7 @@ pub fn set(sabotage: Option<Sabotage>) {
     ACTIVE.set(sabotage);
 }
 
-/// Whether a bug is on.
-#[cfg(feature = "sabotage")]
+/// Whether a bug is enabled: never without the feature `sabotage`.
 pub(crate) fn is_on(sabotage: Sabotage) -> bool {
-    ACTIVE.get() == Some(sabotage)
-}
-
-/// Whether a bug is on: never.
-#[cfg(not(feature = "sabotage"))]
-pub(crate) const fn is_on(_: Sabotage) -> bool {
-    false
+    cfg!(feature = "sabotage") && ACTIVE.get() == Some(sabotage)
 }

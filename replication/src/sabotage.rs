@@ -92,7 +92,6 @@ pub enum Sabotage {
     WakeNoReaders,
 }
 
-#[cfg(feature = "sabotage")]
 thread_local! {
     static ACTIVE: std::cell::Cell<Option<Sabotage>> = const { std::cell::Cell::new(None) };
 }
@@ -103,16 +102,8 @@ pub fn set(sabotage: Option<Sabotage>) {
     ACTIVE.set(sabotage);
 }
 
-/// Whether a bug is enabled.
-#[cfg(feature = "sabotage")]
+/// Whether a bug is enabled: never without the feature `sabotage`.
 #[must_use]
 pub fn is_on(sabotage: Sabotage) -> bool {
-    ACTIVE.get() == Some(sabotage)
-}
-
-/// Whether a bug is enabled: never without the feature `sabotage`.
-#[cfg(not(feature = "sabotage"))]
-#[must_use]
-pub const fn is_on(_: Sabotage) -> bool {
-    false
+    cfg!(feature = "sabotage") && ACTIVE.get() == Some(sabotage)
 }

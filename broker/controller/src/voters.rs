@@ -171,7 +171,8 @@ fn plan_voter(
 
 #[cfg(test)]
 mod tests {
-    use varve_metadata::record::{MetadataRecord, RegisterBrokerRecord};
+    use varve_metadata::BrokerImage;
+    use varve_metadata::record::MetadataRecord;
     use varve_protocol::vocabulary::{BrokerEpoch, IncarnationId};
     use varve_replication::quorum::{Membership, QuorumRole};
 
@@ -180,13 +181,13 @@ mod tests {
     fn image(alive: &[i32], dead: &[i32]) -> MetadataImage {
         let mut image = MetadataImage::default();
         for (epoch, id) in (1..).zip(alive.iter().chain(dead)) {
-            let record = RegisterBrokerRecord {
+            let record = BrokerImage {
                 id: BrokerId(*id),
                 incarnation: IncarnationId(1),
                 epoch: BrokerEpoch(epoch),
                 directory: DirectoryId(100 + id.unsigned_abs() as u128),
                 is_fenced: dead.contains(id),
-                ..RegisterBrokerRecord::default()
+                ..BrokerImage::default()
             };
             image.apply_all(&[MetadataRecord::RegisterBroker(record)]).unwrap();
         }

@@ -3,33 +3,35 @@
 use varve_protocol::codec::{NEVER, message};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId};
 
-/// A registered broker.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct BrokerImage {
-    pub id: BrokerId,
-    /// Of the run of its process that registered.
-    pub incarnation: IncarnationId,
-    /// Of its registration; grows in the whole cluster.
-    pub epoch: BrokerEpoch,
-    /// The last epoch in which it was unfenced. A broker stores its epoch with its logs
-    /// before that, so logs with a lower epoch are new or an old copy.
-    pub unfenced_epoch: Option<BrokerEpoch>,
-    /// Its failure domain.
-    pub rack: Option<String>,
-    pub endpoints: Vec<Endpoint>,
-    /// The id of its data directory.
-    pub directory: DirectoryId,
-    /// The other directories with which it has registered. Their processes may still exist.
-    pub replaced_directories: Vec<DirectoryId>,
-    /// Whether it is fenced: it leads no partition, and is in sync only where it has the only
-    /// replica.
-    pub is_fenced: bool,
-    /// Whether it is shutting down. Until its next registration it is no candidate for
-    /// leadership or for an in-sync set.
-    pub in_controlled_shutdown: bool,
-    /// Whether it is in maintenance: it stays in sync, but leads only partitions that no other
-    /// broker can lead. Maintenance continues after a restart of the broker.
-    pub is_draining: bool,
+message! {
+    /// A registered broker, and the record of its registration.
+    #[derive(Eq)]
+    pub struct BrokerImage, versions 0..=0, flexible NEVER {
+        id: BrokerId = BrokerId(-1), 0..;
+        /// Of the run of its process that registered.
+        incarnation: IncarnationId = IncarnationId::ZERO, 0..;
+        /// Of its registration; grows in the whole cluster.
+        epoch: BrokerEpoch = BrokerEpoch(0), 0..;
+        /// The last epoch in which it was unfenced. A broker stores its epoch with its logs
+        /// before that, so logs with a lower epoch are new or an old copy.
+        unfenced_epoch: Option<BrokerEpoch> = None, 0..;
+        /// Its failure domain.
+        rack: Option<String> = None, 0..;
+        endpoints: Vec<Endpoint> = Vec::new(), 0..;
+        /// The id of its data directory.
+        directory: DirectoryId = DirectoryId::ZERO, 0..;
+        /// The other directories with which it has registered. Their processes may still exist.
+        replaced_directories: Vec<DirectoryId> = Vec::new(), 0..;
+        /// Whether it is fenced: it leads no partition, and is in sync only where it has the only
+        /// replica.
+        is_fenced: bool = false, 0..;
+        /// Whether it is shutting down. Until its next registration it is no candidate for
+        /// leadership or for an in-sync set.
+        in_controlled_shutdown: bool = false, 0..;
+        /// Whether it is in maintenance: it stays in sync, but leads only partitions that no other
+        /// broker can lead. Maintenance continues after a restart of the broker.
+        is_draining: bool = false, 0..;
+    }
 }
 
 impl BrokerImage {

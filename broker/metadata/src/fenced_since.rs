@@ -45,18 +45,18 @@ mod tests {
     use varve_protocol::vocabulary::{BrokerEpoch, DirectoryId, IncarnationId};
 
     use super::*;
-    use crate::record::{MetadataRecord, RegisterBrokerRecord};
+    use crate::record::MetadataRecord;
 
     const ID: BrokerId = BrokerId(3);
 
     fn image(epoch: i64, is_fenced: bool) -> MetadataImage {
-        let record = RegisterBrokerRecord {
+        let record = BrokerImage {
             id: ID,
             incarnation: IncarnationId(1),
             epoch: BrokerEpoch(epoch),
             directory: DirectoryId(1),
             is_fenced,
-            ..RegisterBrokerRecord::default()
+            ..BrokerImage::default()
         };
         let mut image = MetadataImage::default();
         image.apply_all(&[MetadataRecord::RegisterBroker(record)]).unwrap();

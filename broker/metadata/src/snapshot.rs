@@ -7,7 +7,7 @@ use super::codec::encode_batch;
 use super::image::{MetadataImage, ProducerIdsImage};
 use super::record::{
     ClusterIdRecord, ClusterSettingsRecord, ConfigRecord, ConfigTarget, MetadataRecord,
-    PartitionRecord, ProducerIdBlockRecord, RegisterBrokerRecord, TopicRecord, TopicsCreatedRecord,
+    PartitionRecord, ProducerIdBlockRecord, TopicRecord, TopicsCreatedRecord,
 };
 use super::topic_image::{PartitionImage, TopicImage};
 use crate::topic_config::ConfigMap;
@@ -44,7 +44,7 @@ impl MetadataImage {
         // By epoch, so that replay meets each registration in the order in which it happened.
         let mut brokers: Vec<_> = brokers.values().collect();
         brokers.sort_by_key(|broker| broker.epoch);
-        records.extend(brokers.into_iter().map(|broker| broker_record(broker)));
+        records.extend(brokers.into_iter().map(|broker| BrokerImage::clone(broker).into()));
         records.extend(config_records(ConfigTarget::Cluster, cluster_configs));
         for (id, configs) in broker_configs {
             records.extend(config_records(ConfigTarget::Broker(*id), configs));
@@ -78,36 +78,6 @@ impl MetadataImage {
             (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
         })
     }
-}
-
-fn broker_record(broker: &BrokerImage) -> MetadataRecord {
-    let BrokerImage {
-        id,
-        incarnation,
-        epoch,
-        unfenced_epoch,
-        rack,
-        endpoints,
-        directory,
-        replaced_directories,
-        is_fenced,
-        in_controlled_shutdown,
-        is_draining,
-    } = broker.clone();
-    let record = RegisterBrokerRecord {
-        id,
-        incarnation,
-        epoch,
-        unfenced_epoch,
-        rack,
-        endpoints,
-        directory,
-        replaced_directories,
-        is_fenced,
-        in_controlled_shutdown,
-        is_draining,
-    };
-    record.into()
 }
 
 fn config_records(

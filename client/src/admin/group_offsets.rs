@@ -237,44 +237,27 @@ pub(crate) struct FetchedOffsets {
 impl FetchedOffsets {
     pub(crate) fn from_wire(mut response: OffsetFetchResponse, version: i16) -> Self {
         let mut partitions = Vec::new();
-        let mut add = |topic: &str, index, code, offset, leader_epoch, metadata: Option<String>| {
-            let metadata = metadata.unwrap_or_default();
-            let committed = CommittedOffset { offset, leader_epoch, metadata };
-            partitions.push((TopicPartition::new(topic, index), code, committed));
-        };
-        let mut error_code = response.error_code;
-        if version >= 8 {
-            let Some(group) = response.groups.pop() else {
-                return FetchedOffsets { error_code, partitions };
+        // Versions before and from 8 on have the same fields in different types.
+        macro_rules! add {
+            ($topics:expr) => {
+                for topic in $topics {
+                    for it in topic.partitions {
+                        let (offset, leader_epoch) =
+                            (it.committed_offset, it.committed_leader_epoch);
+                        let metadata = it.metadata.unwrap_or_default();
+                        let committed = CommittedOffset { offset, leader_epoch, metadata };
+                        let at = TopicPartition::new(topic.name.as_str(), it.partition_index);
+                        partitions.push((at, it.error_code, committed));
+                    }
+                }
             };
+        }
+        let mut error_code = response.error_code;
+        if version < 8 {
+            add!(response.topics);
+        } else if let Some(group) = response.groups.pop() {
             error_code = group.error_code;
-            for topic in group.topics {
-                for p in topic.partitions {
-                    let epoch = p.committed_leader_epoch;
-                    add(
-                        &topic.name,
-                        p.partition_index,
-                        p.error_code,
-                        p.committed_offset,
-                        epoch,
-                        p.metadata,
-                    );
-                }
-            }
-        } else {
-            for topic in response.topics {
-                for p in topic.partitions {
-                    let epoch = p.committed_leader_epoch;
-                    add(
-                        &topic.name,
-                        p.partition_index,
-                        p.error_code,
-                        p.committed_offset,
-                        epoch,
-                        p.metadata,
-                    );
-                }
-            }
+            add!(group.topics);
         }
         FetchedOffsets { error_code, partitions }
     }

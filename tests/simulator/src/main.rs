@@ -185,10 +185,6 @@ fn totals(summary: &Summary, from: u64, took: Duration) -> String {
 }
 
 fn search(arguments: &Arguments) -> ExitCode {
-    if cfg!(not(feature = "sabotage")) {
-        eprintln!("bugs need `--features sabotage`");
-        return ExitCode::from(2);
-    }
     let rounds = arguments.rounds;
     let threads = arguments.threads;
     let is_wanted = |bug: &&Bug| arguments.bug.is_none_or(|only| only.name == bug.name);

@@ -218,7 +218,6 @@ impl Bug {
 pub(super) struct Armed(());
 
 impl Armed {
-    #[cfg(feature = "sabotage")]
     pub(super) fn new(bug: Option<Bug>) -> Self {
         use varve_replication::sabotage as core;
         use varve_storage::sabotage as storage;
@@ -236,23 +235,12 @@ impl Armed {
         });
         Self(())
     }
-
-    /// # Panics
-    /// If there is a bug, because bugs need the feature `sabotage`.
-    #[cfg(not(feature = "sabotage"))]
-    pub(super) fn new(bug: Option<Bug>) -> Self {
-        assert!(bug.is_none(), "bugs need the feature `sabotage`");
-        Self(())
-    }
 }
 
 impl Drop for Armed {
     fn drop(&mut self) {
-        #[cfg(feature = "sabotage")]
-        {
-            varve_replication::sabotage::set(None);
-            varve_storage::sabotage::set(None);
-            varve_client::set_sabotage(None);
-        }
+        varve_replication::sabotage::set(None);
+        varve_storage::sabotage::set(None);
+        varve_client::set_sabotage(None);
     }
 }

@@ -145,9 +145,6 @@ pub struct RunOptions {
 }
 
 /// Runs a seed.
-///
-/// # Panics
-/// If there is a bug, but not the feature `sabotage`.
 #[must_use]
 pub fn simulate(seed: u64, options: RunOptions) -> Outcome {
     let _armed = Armed::new(options.bug);

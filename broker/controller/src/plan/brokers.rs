@@ -1,8 +1,8 @@
 //! Registration and removal of brokers (KIP-631, KIP-903).
 
+use varve_metadata::BrokerImage;
 use varve_metadata::record::{
-    ConfigRecord, ConfigTarget, MetadataRecord, PartitionChangeRecord, RegisterBrokerRecord,
-    RemoveBrokerRecord,
+    ConfigRecord, ConfigTarget, MetadataRecord, PartitionChangeRecord, RemoveBrokerRecord,
 };
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{Endpoint, MetadataImage};
@@ -105,7 +105,7 @@ fn register_record(
     let known = image.broker(registration.id);
     let directories =
         known.iter().flat_map(|it| it.replaced_directories.iter().chain([&it.directory]));
-    MetadataRecord::RegisterBroker(RegisterBrokerRecord {
+    MetadataRecord::RegisterBroker(BrokerImage {
         id: registration.id,
         incarnation: registration.incarnation,
         epoch: BrokerEpoch(image.broker_epoch_last().0 + 1),

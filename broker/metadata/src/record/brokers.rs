@@ -3,60 +3,20 @@
 use std::sync::Arc;
 
 use varve_protocol::codec::{NEVER, message};
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 
 use super::kind::RecordKind;
-use crate::broker_image::{BrokerImage, Endpoint};
+use crate::broker_image::BrokerImage;
 use crate::delta::Delta;
 use crate::image::{ApplyError, MetadataImage};
 
-message! {
-    /// A broker has started.
-    #[derive(Eq)]
-    pub struct RegisterBrokerRecord, versions 0..=0, flexible NEVER {
-        id: BrokerId = BrokerId(-1), 0..;
-        /// Of this run of the process.
-        incarnation: IncarnationId = IncarnationId::ZERO, 0..;
-        /// Grows with every registration in the cluster.
-        epoch: BrokerEpoch = BrokerEpoch(0), 0..;
-        /// The last epoch in which the broker was unfenced.
-        unfenced_epoch: Option<BrokerEpoch> = None, 0..;
-        /// Its failure domain.
-        rack: Option<String> = None, 0..;
-        /// Where it listens, by listener name.
-        endpoints: Vec<Endpoint> = Vec::new(), 0..;
-        /// The id of its data directory.
-        directory: DirectoryId = DirectoryId::ZERO, 0..;
-        replaced_directories: Vec<DirectoryId> = Vec::new(), 0..;
-        /// Whether it is fenced until it sends heartbeats.
-        is_fenced: bool = false, 0..;
-        /// Whether it is shutting down; only in snapshots.
-        in_controlled_shutdown: bool = false, 0..;
-        /// Whether it is in maintenance.
-        is_draining: bool = false, 0..;
-    }
-}
-
-impl RecordKind for RegisterBrokerRecord {
+impl RecordKind for BrokerImage {
     const KIND: i16 = 2;
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let Self { id, epoch, rack, .. } = self;
-        let registered = BrokerImage {
-            id: *id,
-            incarnation: self.incarnation,
-            epoch: *epoch,
-            unfenced_epoch: self.unfenced_epoch,
-            rack: rack.clone(),
-            endpoints: self.endpoints.clone(),
-            directory: self.directory,
-            replaced_directories: self.replaced_directories.clone(),
-            is_fenced: self.is_fenced,
-            in_controlled_shutdown: self.in_controlled_shutdown,
-            is_draining: self.is_draining,
-        };
         image.broker_epoch_last = image.broker_epoch_last.max(*epoch);
-        let before = image.brokers.insert(*id, Arc::new(registered));
+        let before = image.brokers.insert(*id, Arc::new(self.clone()));
         delta.brokers.insert(*id);
         if before.is_some_and(|before| before.rack != *rack) {
             delta.racks_changed.insert(*id);

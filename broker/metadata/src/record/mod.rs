@@ -11,7 +11,7 @@ mod kind;
 mod partitions;
 mod topics;
 
-pub use brokers::{BrokerChangeRecord, RegisterBrokerRecord, RemoveBrokerRecord};
+pub use brokers::{BrokerChangeRecord, RemoveBrokerRecord};
 pub use cluster::{ClusterIdRecord, ClusterSettingsRecord, ProducerIdBlockRecord};
 pub use configs::{ConfigRecord, ConfigTarget};
 pub use partitions::{PartitionChangeRecord, PartitionRecord};
@@ -21,6 +21,7 @@ use bytes::Bytes;
 use varve_protocol::codec::{DecodeError, EncodeError, Message, NEVER, Reader, Writer, message};
 
 use self::kind::RecordKind;
+use super::broker_image::BrokerImage;
 use super::delta::Delta;
 use super::image::{ApplyError, MetadataImage};
 
@@ -88,7 +89,7 @@ records! {
         /// The first values of the settings that apply to the whole cluster.
         ClusterSettings(ClusterSettingsRecord),
         /// A broker has started: its identity and where it listens.
-        RegisterBroker(RegisterBrokerRecord),
+        RegisterBroker(BrokerImage),
         /// The state of a registered broker has changed.
         BrokerChange(BrokerChangeRecord),
         /// A broker was removed from the cluster.

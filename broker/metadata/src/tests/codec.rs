@@ -6,10 +6,11 @@ use varve_protocol::vocabulary::{
 };
 use varve_replication::{LogEnd, Recovery};
 
+use crate::BrokerImage;
 use crate::record::{
     BrokerChangeRecord, ClusterIdRecord, ClusterSettingsRecord, ConfigRecord, ConfigTarget,
     MetadataRecord, PartitionChangeRecord, PartitionRecord, ProducerIdBlockRecord,
-    RegisterBrokerRecord, RemoveBrokerRecord, RemoveTopicRecord, TopicRecord, TopicsCreatedRecord,
+    RemoveBrokerRecord, RemoveTopicRecord, TopicRecord, TopicsCreatedRecord,
 };
 use crate::{DecodeError, Endpoint, decode_batch, encode_batch};
 
@@ -44,7 +45,7 @@ fn the_bytes_of_each_record_stay_what_they_are() {
         ("00000000000000000000000000000005", "00000000000000000000000000000006");
     check(ClusterIdRecord { id: "c".to_owned() }, "0001 0000 0001 63");
     check(
-        RegisterBrokerRecord {
+        BrokerImage {
             id: BrokerId(1),
             incarnation: IncarnationId(5),
             epoch: BrokerEpoch(3),
@@ -202,7 +203,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
         )
             .prop_map(|(id, incarnation, epoch, rack, endpoints, directory, state)| {
                 let endpoint = |(listener, host, port)| Endpoint { listener, host, port };
-                MetadataRecord::RegisterBroker(RegisterBrokerRecord {
+                MetadataRecord::RegisterBroker(BrokerImage {
                     id: BrokerId(id),
                     incarnation: IncarnationId(incarnation),
                     epoch: BrokerEpoch(epoch),

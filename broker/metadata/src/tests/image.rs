@@ -6,9 +6,10 @@ use varve_protocol::vocabulary::{
 };
 
 use super::codec::records;
+use crate::BrokerImage;
 use crate::record::{
-    ClusterIdRecord, MetadataRecord, PartitionChangeRecord, PartitionRecord, RegisterBrokerRecord,
-    RemoveTopicRecord, TopicRecord,
+    ClusterIdRecord, MetadataRecord, PartitionChangeRecord, PartitionRecord, RemoveTopicRecord,
+    TopicRecord,
 };
 use crate::{ApplyError, Delta, MetadataImage};
 
@@ -25,12 +26,12 @@ fn image_records(brokers: i32, topics: &[(&str, i32)]) -> Vec<MetadataRecord> {
 }
 
 fn broker_record(id: i32) -> MetadataRecord {
-    let record = RegisterBrokerRecord {
+    let record = BrokerImage {
         id: BrokerId(id),
         incarnation: IncarnationId(7),
         epoch: BrokerEpoch(i64::from(id)),
         directory: DirectoryId(70),
-        ..RegisterBrokerRecord::default()
+        ..BrokerImage::default()
     };
     record.into()
 }

@@ -1,14 +1,20 @@
 //! AlterConfigs (API 33): sets the given keys of a resource, and resets all others to their
-//! defaults.
+//! defaults. IncrementalAlterConfigs (API 44) changes only the given keys (KIP-339).
 
 use std::sync::Arc;
 
 use varve_controller::ConfigEdits;
+use varve_metadata::topic_config::{AlterOperation, ConfigEdit};
 use varve_protocol::messages::alter_configs::{
     AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse,
 };
+use varve_protocol::messages::incremental_alter_configs::{
+    self as incremental, AlterableConfig, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse,
+};
 
 use super::config_changes::{ResourceChange, apply_changes};
+use super::config_resource::ResourceError;
 use crate::broker::Broker;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
@@ -53,4 +59,56 @@ pub(crate) async fn respond(
         resource_name: outcome.name,
     });
     AlterConfigsResponse { responses: responses.collect(), ..AlterConfigsResponse::default() }
+}
+
+impl Handler for IncrementalAlterConfigsRequest {
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        let resources = self
+            .resources
+            .iter()
+            .map(|resource| Resource::of_config(resource.resource_type, &resource.resource_name));
+        Operation::AlterConfigs.on(resources)
+    }
+
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let response = context.remotely(respond_incremental(&broker.metadata, self)).await;
+        context.note_codes(response.responses.iter().map(|resource| resource.error_code));
+        response
+    }
+}
+
+pub(crate) async fn respond_incremental(
+    metadata: &MetadataHandle,
+    request: IncrementalAlterConfigsRequest,
+) -> IncrementalAlterConfigsResponse {
+    let change = |resource: incremental::AlterConfigsResource| {
+        let edits: Result<Vec<_>, _> = resource.configs.into_iter().map(edit).collect();
+        ResourceChange {
+            kind: resource.resource_type,
+            name: resource.resource_name,
+            edits: edits.map(ConfigEdits::Incremental),
+        }
+    };
+    let changes = request.resources.into_iter().map(change).collect();
+    let outcomes = apply_changes(metadata, changes, request.validate_only).await;
+    let responses = outcomes.into_iter().map(|outcome| incremental::AlterConfigsResourceResponse {
+        error_code: outcome.error_code,
+        error_message: outcome.error_message,
+        resource_type: outcome.kind,
+        resource_name: outcome.name,
+    });
+    IncrementalAlterConfigsResponse {
+        responses: responses.collect(),
+        ..IncrementalAlterConfigsResponse::default()
+    }
+}
+
+fn edit(config: AlterableConfig) -> Result<ConfigEdit, ResourceError> {
+    let AlterableConfig { name, config_operation: operation, value, .. } = config;
+    match AlterOperation::from_code(operation) {
+        Some(operation) => Ok(ConfigEdit { name, operation, value }),
+        None => Err(ResourceError::UnknownOperation { operation, name }),
+    }
 }

@@ -4,7 +4,6 @@ pub(crate) mod alter_configs;
 pub(crate) mod config_changes;
 pub(crate) mod config_resource;
 pub(crate) mod describe_configs;
-pub(crate) mod incremental_alter_configs;
 pub(crate) mod list_config_resources;
 
 #[cfg(test)]

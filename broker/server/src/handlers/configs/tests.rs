@@ -6,7 +6,7 @@ use varve_protocol::messages::describe_configs::{
 };
 use varve_protocol::messages::{alter_configs as alter, incremental_alter_configs as incremental};
 
-use super::{alter_configs, describe_configs, incremental_alter_configs};
+use super::{alter_configs, describe_configs};
 use crate::metadata_log::MetadataHandle;
 use crate::metadata_log::tests::world::with_topic;
 
@@ -183,7 +183,7 @@ fn configurations_are_edited() {
         };
         let respond = async |resources, validate_only| {
             let request = incremental::IncrementalAlterConfigsRequest { resources, validate_only };
-            let response = incremental_alter_configs::respond(&handle, request).await;
+            let response = alter_configs::respond_incremental(&handle, request).await;
             let reported = response.responses.into_iter();
             reported
                 .map(|reported| (reported.error_code, reported.error_message))

@@ -9,8 +9,9 @@ use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 use varve_config::{MemoryConfig, Voter};
+use varve_metadata::BrokerImage;
 use varve_metadata::MetadataImage;
-use varve_metadata::record::{ClusterIdRecord, MetadataRecord, RegisterBrokerRecord};
+use varve_metadata::record::{ClusterIdRecord, MetadataRecord};
 use varve_net::listener::{self, FrameReader, Outgoing as _, ServerLimits};
 use varve_net::peers::*;
 use varve_protocol::messages::{
@@ -272,13 +273,13 @@ fn a_newcomer_may_name_other_voters() {
 #[test]
 fn a_stale_epoch_is_rejected() {
     let mut image = MetadataImage::default();
-    let registered = RegisterBrokerRecord {
+    let registered = BrokerImage {
         id: BrokerId(1),
         incarnation: identity(1).incarnation,
         epoch: BrokerEpoch(5),
         directory: DirectoryId(201),
         replaced_directories: vec![DirectoryId(9)],
-        ..RegisterBrokerRecord::default()
+        ..BrokerImage::default()
     };
     image.apply_all(&[MetadataRecord::RegisterBroker(registered)]).unwrap();
     let mut hello = identity(1).hello(&image, &new_log(), Lane::Control);

@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 use varve_config::MemoryConfig;
-use varve_metadata::record::{MetadataRecord, RegisterBrokerRecord};
+use varve_metadata::BrokerImage;
+use varve_metadata::record::MetadataRecord;
 use varve_metadata::{Endpoint, MetadataImage};
 use varve_net::listener::{self, ServerLimits};
 use varve_net::peers::{INTERNAL_LISTENER, LocalIdentity, PeerHost, Peers, PeersOptions};
@@ -117,13 +118,13 @@ impl SharedMetadata {
             host: address.ip().to_string(),
             port: address.port(),
         };
-        let record = RegisterBrokerRecord {
+        let record = BrokerImage {
             id: BrokerId(id),
             incarnation: IncarnationId(epoch.unsigned_abs().into()),
             epoch: BrokerEpoch(epoch),
             endpoints: vec![endpoint],
             directory: DirectoryId(0),
-            ..RegisterBrokerRecord::default()
+            ..BrokerImage::default()
         };
         let mut image = self.image.lock();
         let mut next = MetadataImage::clone(&image);
