@@ -135,8 +135,11 @@ fn the_last_in_sync_replica_leads_until_a_follower_has_its_readable_records() {
     cluster.produce(1, NOBODY, Acks::Leader, &value("f"));
     cluster.produce(1, NOBODY, Acks::Leader, &value("g"));
     cluster.node(1).flush();
-    cluster.elect(1, &[1]);
     cluster.corrupt(1, 6, 1_000);
+    assert_eq!(cluster.proposed(1), [[0; 0]], "the controller does not know of the range yet");
+    cluster.lose_leader();
+    cluster.proposed(1);
+    cluster.elect(1, &[1]);
     cluster.run(&[1], 4);
     assert!(cluster.proposed(1).is_empty());
     cluster.run(&[1, 2], 4);

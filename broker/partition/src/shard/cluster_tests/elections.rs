@@ -27,7 +27,7 @@ impl ShardCluster {
     }
 
     /// The partition loses its leader.
-    fn lose_leader(&mut self) {
+    pub(super) fn lose_leader(&mut self) {
         (self.leader_epoch, self.partition_epoch) =
             (self.leader_epoch + 1, self.partition_epoch + 1);
         let (role, now_ms) = (PartitionRole { leader: None, ..self.role(&[]) }, self.now_ms);

@@ -20,6 +20,9 @@ impl<D: Disk, A> ShardCore<D, A> {
         let (Some(report), Some(view)) = (self.log_report(tp, now), self.role(tp)) else {
             return false;
         };
+        if let Some(repair) = self.partitions.get_mut(tp).and_then(|it| it.repair.as_mut()) {
+            repair.reported_end = Some(report.end.offset);
+        }
         self.effects.push(Effect::ProposeIsr(ProposedIsr {
             partition: *tp,
             leader_epoch: view.leader_epoch,

@@ -110,8 +110,8 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     /// Asks the controller to remove a damaged replica from the ISR. The last one asks only if
-    /// a follower has reached a range that it may be unable to pass. Before that, the election
-    /// would choose the damaged replica again.
+    /// followers may be unable to catch up with it, and an election can have another result: it has
+    /// reported another end, or a follower has all its readable records by now.
     fn leave_isr(&mut self, tp: &TopicIdPartition, now: Now) {
         let broker = self.settings.broker;
         let (Some(partition), Some(log)) = (self.partitions.get_mut(tp), self.logs.log(tp)) else {
@@ -120,7 +120,8 @@ impl<D: Disk, A> ShardCore<D, A> {
         let view = partition.view();
         let blocked = log.first_unreadable(partition.high_watermark()).zip(partition.leader());
         let is_blocking = blocked.is_some_and(|(offset, leader)| {
-            leader.followers().any(|(_, progress)| progress.log_end() >= offset)
+            let reported_end = partition.repair.as_ref().and_then(|it| it.reported_end);
+            leader.followers().any(|(_, it)| reported_end != Some(offset) || it.log_end() >= offset)
         });
         let may_leave = view.isr.len() > 1 || is_blocking;
         if !log.has_unreadable_range() || !view.isr.contains(&broker) || !may_leave {

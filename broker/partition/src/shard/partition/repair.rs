@@ -37,6 +37,8 @@ pub(crate) struct Repair {
     deadline: Option<MonotonicMs>,
     /// The last replica whose copies were usable. It is asked first.
     source: Option<BrokerId>,
+    /// The end of the readable records in the replica's last report for an election.
+    pub(crate) reported_end: Option<Offset>,
 }
 
 impl Repair {
