@@ -53,27 +53,7 @@ compare-answers *options:
     tests/suites/compare-answers {{options}}
 
 # Runs the complete test suites of other Kafka clients and tools, and prints the result of each test
-suites: suite-kafka-tools suite-librdkafka suite-kafka-python suite-rdkafka suite-kafkajs
-
-# Apache Kafka's own command-line tools and Java clients (needs Java 17 and Maven)
-suite-kafka-tools:
-    tests/suites/kafka-tools
-
-# librdkafka through the confluent-kafka wheel
-suite-librdkafka:
-    tests/suites/librdkafka
-
-# kafka-python's own integration tests, from its sdist
-suite-kafka-python:
-    tests/suites/kafka-python
-
-# The rdkafka crate's own tests
-suite-rdkafka:
-    tests/suites/rdkafka
-
-# kafkajs (needs Node)
-suite-kafkajs:
-    tests/suites/kafkajs
+suites: (suite "kafka-tools") (suite "librdkafka") (suite "kafka-python") (suite "rdkafka") (suite "kafkajs")
 
 # Fuzzes one decoder for some seconds (needs a nightly toolchain and a C++ compiler)
 fuzz target seconds="600":
@@ -82,10 +62,6 @@ fuzz target seconds="600":
 # Fuzzes every decoder for some seconds each
 fuzz-all seconds="30":
     .ci/fuzz {{seconds}}
-
-# Checks the lock-free end position of a segment with loom, in every interleaving that the memory model allows
-loom:
-    .ci/nightly loom
 
 # Tests under the thread or the address sanitizer (needs a nightly toolchain); by default those of storage
 sanitize sanitizer *arguments:
