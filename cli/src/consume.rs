@@ -202,10 +202,6 @@ struct Output {
 }
 
 impl Output {
-    fn is_full(&self) -> bool {
-        self.text.len() > 1 << 16 || self.records.len() > 1 << 10
-    }
-
     /// Marks the records only after the write, so that a group never commits what was not printed.
     fn flush(&mut self, consumer: &Consumer) -> Result<(), CliError> {
         let mut out = std::io::stdout().lock();
@@ -249,7 +245,7 @@ impl Reader {
                 *left -= 1;
             }
             self.output.records.push(record);
-            if self.output.is_full() {
+            if self.output.text.len() > 1 << 16 || self.output.records.len() > 1 << 10 {
                 self.output.flush(consumer)?;
             }
         }

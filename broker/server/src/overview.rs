@@ -334,7 +334,9 @@ impl ClusterOverview {
                 .reasons
                 .push(format!("{count} partitions would have too few in-sync replicas")),
         }
-        if self.voters.contains(&id) && self.voters.len() > 1 {
+        if self.controller.is_none() {
+            verdict.reasons.push("no active controller could move its partitions".to_owned());
+        } else if self.voters.contains(&id) && self.voters.len() > 1 {
             let is_alive =
                 |voter: &&i32| self.brokers.iter().any(|one| one.id == **voter && !one.is_fenced);
             let alive = self.voters.iter().filter(is_alive).filter(|voter| **voter != id).count();
@@ -458,5 +460,7 @@ mod tests {
         let verdict = overview.safe_to_stop(1).unwrap();
         assert!(verdict.reasons[0].starts_with("only 1 of 3 voters"), "{verdict:?}");
         assert!(overview.safe_to_stop(3).unwrap().is_safe());
+        overview.controller = None;
+        assert!(!overview.safe_to_stop(3).unwrap().is_safe(), "the metadata is outdated");
     }
 }
