@@ -335,7 +335,7 @@ impl ClusterOverview {
                 .push(format!("{count} partitions would have too few in-sync replicas")),
         }
         if self.controller.is_none() {
-            verdict.reasons.push("no active controller could move its partitions".to_owned());
+            verdict.reasons.push("there is no active controller to elect new leaders".to_owned());
         } else if self.voters.contains(&id) && self.voters.len() > 1 {
             let is_alive =
                 |voter: &&i32| self.brokers.iter().any(|one| one.id == **voter && !one.is_fenced);

@@ -237,7 +237,7 @@ pub(crate) struct FetchedOffsets {
 impl FetchedOffsets {
     pub(crate) fn from_wire(mut response: OffsetFetchResponse, version: i16) -> Self {
         let mut partitions = Vec::new();
-        // Versions before and from 8 on have the same fields in different types.
+        // Version 8 moved the same fields into other types.
         macro_rules! add {
             ($topics:expr) => {
                 for topic in $topics {

@@ -110,8 +110,8 @@ impl<D: Disk, A> ShardCore<D, A> {
     }
 
     /// Asks the controller to remove a damaged replica from the ISR. The last one asks only if
-    /// followers may be unable to catch up with it, and an election can have another result: it has
-    /// reported another end, or a follower has all its readable records by now.
+    /// the range may block its followers. If it reported the range and was still elected, it waits
+    /// until a follower has reached the range. Otherwise it would be elected again.
     fn leave_isr(&mut self, tp: &TopicIdPartition, now: Now) {
         let broker = self.settings.broker;
         let (Some(partition), Some(log)) = (self.partitions.get_mut(tp), self.logs.log(tp)) else {
