@@ -8,10 +8,10 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use varve_client::Compression;
 
-use super::{check, drain, finish_producers, print_times};
-use crate::checker::CheckReport;
+use super::{STUCK_LIMIT, check, drain, finish_producers, print_times};
+use crate::checker::{CheckReport, Event, Line};
 use crate::clients::{ClientContext, Clients, MemberStyle, ProducerStyle, TestTopic};
-use crate::clock::sleep;
+use crate::clock::{retry, sleep};
 use crate::connection::Connection;
 use crate::process::BrokerProcess;
 
@@ -75,6 +75,10 @@ pub fn run(options: &Options, seed: u64, folder: &Path) -> CheckReport {
     print_times("from start to serving", &starts);
     finish_producers(producers);
     drain(&context, Some(&name));
+    // On a slow machine, the kills can leave the consumer no time for a commit.
+    let is_commit = |line: &Line| matches!(line.event, Event::CommitAcked { .. });
+    let commit = || context.recorder.with_lines(|lines| lines.iter().position(is_commit));
+    retry(STUCK_LIMIT, || commit().ok_or_else(String::new)).expect("the consumer commits");
     consumer.finish();
     let mut report = check(&context);
     if let Some(broker) = broker.as_mut().filter(|_| report.has_passed()) {
