@@ -18,12 +18,10 @@
 
 mod controller;
 pub(crate) mod decide;
-
 mod heartbeats;
 mod host;
 mod incoming;
 mod join;
-
 mod member;
 mod registration;
 pub(crate) mod service;
@@ -32,5 +30,4 @@ mod tests;
 mod transaction_requests;
 
 pub(crate) use host::PeersTransport;
-
 pub(crate) use member::{Membership, until_true};

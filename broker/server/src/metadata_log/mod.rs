@@ -15,7 +15,6 @@ mod controller;
 mod exposition;
 mod gateway;
 pub mod handle;
-
 mod hosted;
 mod node;
 mod observer;
