@@ -18,6 +18,8 @@ pub struct Assignment {
     pub replicas: BTreeMap<BrokerId, Domain>,
     /// The in-sync replicas that the controller committed.
     pub isr: BTreeSet<BrokerId>,
+    /// The replicas on sick brokers. They join the ISR only while it is too small without them.
+    pub ejected: BTreeSet<BrokerId>,
     /// The requirements of `acks=all`.
     pub rule: AckRule,
 }
@@ -74,6 +76,7 @@ mod tests {
             partition_epoch: 0,
             replicas: replicas.collect(),
             isr: [BrokerId(1)].into(),
+            ejected: BTreeSet::new(),
             rule: AckRule { replicas_min: rule.0, domains_min: rule.1 },
         };
         let in_sync = in_sync.iter().map(|id| BrokerId(*id));

@@ -461,6 +461,12 @@ impl LeaderReplica {
     /// high watermark, and up to the start of this leader's epoch (KIP-320).
     fn propose_expansion(&mut self, follower: BrokerId, now: MonotonicMs) {
         let Some(progress) = self.followers.get(&follower) else { return };
+        let assignment = &self.options.assignment;
+        if assignment.ejected.contains(&follower)
+            && assignment.satisfies_min_isr(self.isr.members().iter().copied())
+        {
+            return;
+        }
         let least = match sabotage::is_on(Sabotage::JoinFromAnywhere) {
             true => Offset(0),
             false => self.positions.high_watermark.max(self.epoch_start),

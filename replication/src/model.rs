@@ -154,6 +154,7 @@ impl Model {
             partition_epoch: 0,
             replicas: ids.iter().map(|id| (*id, None)).collect(),
             isr: ids.iter().copied().collect(),
+            ejected: Default::default(),
             rule: AckRule { replicas_min, domains_min: 1 },
         };
         let mut model = Self {

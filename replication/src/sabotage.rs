@@ -90,6 +90,12 @@ pub enum Sabotage {
     IgnoreIsolationLevel,
     /// A shard does not report changes to fetch sessions, so they return no new records.
     WakeNoReaders,
+    /// An ejected broker leaves in-sync sets that are too small without it.
+    EjectBelowMinimum,
+    /// A broker keeps its lease while it is ejected.
+    EjectWithLease,
+    /// An ejected broker never returns.
+    NeverReadmit,
 }
 
 thread_local! {

@@ -8,7 +8,8 @@ use varve_protocol::vocabulary::TimestampMs;
 
 use crate::config::ShardId;
 use crate::disk::{
-    AnyDisk, Disk, RESERVE_FILE, RealDisk, is_full, is_unreadable, read_file, replace_file,
+    AnyDisk, Disk, PROBE_FILE, RESERVE_FILE, RealDisk, is_full, is_unreadable, read_file,
+    replace_file,
 };
 use crate::format::layout::{
     FORMAT_FILE, LOCK_FILE, PARTITIONS_DIR, RESTORED_FILE, SET_ASIDE_DIR, parse_shard_dir,
@@ -17,7 +18,7 @@ use crate::journal::checkpoint::Checkpoint;
 use crate::set_aside::renew_dir;
 
 /// The format version of the data directory. FORMAT.md describes the format.
-pub const FORMAT_VERSION: u32 = 3;
+pub const FORMAT_VERSION: u32 = 4;
 
 /// A data directory that is locked by this process. Dropping the value releases the lock.
 #[derive(Debug)]
@@ -220,7 +221,8 @@ fn read_format(disk: &impl Disk, path: &Path) -> Result<Option<(u32, bool)>, Dat
     let metadata = disk.list("metadata").unwrap_or_default();
     let has_metadata =
         has("metadata.synced") || metadata.iter().any(|it| it.name.starts_with("entries-"));
-    let own_names = [RESERVE_FILE, "metadata", PARTITIONS_DIR, RESTORED_FILE, SET_ASIDE_DIR];
+    let own_names =
+        [RESERVE_FILE, PROBE_FILE, "metadata", PARTITIONS_DIR, RESTORED_FILE, SET_ASIDE_DIR];
     let is_ours = has(FORMAT_FILE) || has_metadata || has_only(disk, &own_names);
     match shard_count {
         None if !is_ours => Err(DataDirError::Foreign { path: path.to_owned() }),

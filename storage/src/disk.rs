@@ -6,6 +6,7 @@ mod descriptors;
 mod file;
 mod mem;
 mod mmap;
+mod probe;
 mod reserve;
 mod small_file;
 mod space;
@@ -17,6 +18,8 @@ pub use file::{DirEntry, DirectoryFailed, Disk, DiskFile, FailureLatch, OpenMode
 pub(crate) use file::{is_full, is_unreadable};
 pub use mem::{DiskFault, SimCounts, SimDisk, SimFile};
 pub use mmap::{RealDisk, RealFile};
+pub use probe::DiskProbe;
+pub(crate) use probe::PROBE_FILE;
 pub use reserve::RESERVE_BYTES;
 pub(crate) use reserve::{RESERVE_FILE, with_reserve};
 pub(crate) use small_file::{read_file, read_lossy, replace_file, replace_unsynced};

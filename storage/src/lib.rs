@@ -59,8 +59,8 @@ pub use config::{
 pub use data_dir::{DataDir, DataDirError, FORMAT_VERSION, inspect, is_in_use};
 pub use disk::{
     AnyDisk, AnyFile, AppendOrigin, DirEntry, DirectoryFailed, Disk, DiskFault, DiskFile,
-    DiskSpace, FailureLatch, OpenMode, RESERVE_BYTES, RealDisk, RealFile, SECTOR_BYTES, SimCounts,
-    SimDisk, SimFile, SpaceGuard, SpaceLimits,
+    DiskProbe, DiskSpace, FailureLatch, OpenMode, RESERVE_BYTES, RealDisk, RealFile, SECTOR_BYTES,
+    SimCounts, SimDisk, SimFile, SpaceGuard, SpaceLimits,
 };
 pub use entry_log::{
     ENTRY_BYTES_MAX, Entry, EntryLog, EntryLogError, EntrySnapshot, RecoveredEntries,

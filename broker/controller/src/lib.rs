@@ -4,7 +4,8 @@
 //! - `planning`: the state in which a request is planned.
 //! - `plan`: the decisions, as pure functions from an image to records. `placement`: which brokers
 //!   get replicas.
-//! - `liveness`: which brokers are alive.
+//! - `liveness`: which brokers are alive. `diagnosis`: which of them are sick. `ejections`: when
+//!   those lose their partitions.
 //! - `reports`: the logs that replicas have reported for elections.
 //! - `voters`: changes of the metadata quorum.
 //!
@@ -14,6 +15,8 @@
 
 mod change;
 mod changes;
+mod diagnosis;
+mod ejections;
 mod liveness;
 mod placement;
 pub mod plan;
@@ -29,6 +32,8 @@ pub use changes::{
     CreatedTopic, DeleteTopics, ElectLeaders, EnsureClusterId, Fencing, GrowInternalTopics,
     LivenessChange, Reassign, RegisterBroker, RegisterMember, RemoveBroker,
 };
+pub use diagnosis::disk_fault;
+pub use ejections::{Ejections, LEASE_WITHHELD_MS, QUIET_MS_MAX};
 pub use liveness::{Heartbeat, HeartbeatOutcome, Liveness};
 pub use plan::{
     AlteredPartition, BrokerRegistration, ConfigChange, ConfigEdits, ConfigError, ConfigResource,

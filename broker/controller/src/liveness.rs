@@ -14,19 +14,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use varve_metadata::MetadataImage;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::broker_heartbeat::HealthReport;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, MonotonicMs};
 
 use super::changes::{Fencing, LivenessChange};
 use super::plan::{leads_nothing_movable, unbalanced};
 
 /// A broker that sends no heartbeat for this long is fenced.
-const SILENCE_MS_MAX: i64 = 1_000;
+pub(crate) const SILENCE_MS_MAX: i64 = 1_000;
 /// Preferred leaders are restored once nothing has changed for this long. librdkafka waits up to 10
 /// s before it reconnects to a broker that was away, and could not produce until then.
 const BALANCE_AFTER_MS: i64 = 15_000;
 
 /// The heartbeat that each broker sends regularly.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heartbeat {
     pub broker: BrokerId,
     /// The epoch of its registration.
@@ -35,6 +36,7 @@ pub struct Heartbeat {
     pub applied: u64,
     /// The sender wants to shut down.
     pub wants_shutdown: bool,
+    pub health: HealthReport,
 }
 
 /// The response to a heartbeat.
@@ -42,18 +44,20 @@ pub struct Heartbeat {
 pub struct HeartbeatOutcome {
     /// Why the heartbeat was rejected, or none.
     pub code: ErrorCode,
-    /// The broker has applied its registration, or the record that fenced it.
+    /// The broker has applied its registration, and the records that fenced or ejected it.
     pub is_caught_up: bool,
     /// The broker is fenced.
     pub is_fenced: bool,
     /// The broker leads no partition that another broker can lead, and may shut down.
     pub may_end: bool,
+    /// The broker gets no lease, although it is not fenced.
+    pub withholds_lease: bool,
 }
 
 impl HeartbeatOutcome {
     /// The response to a rejected heartbeat.
     pub fn rejected(code: ErrorCode) -> Self {
-        Self { code, is_caught_up: false, is_fenced: true, may_end: false }
+        Self { code, is_caught_up: false, is_fenced: true, may_end: false, withholds_lease: false }
     }
 }
 
@@ -100,12 +104,12 @@ impl Liveness {
     /// A broker sent a heartbeat. `last` is the last entry of the log.
     pub fn on_heartbeat(
         &mut self,
-        heartbeat: Heartbeat,
+        heartbeat: &Heartbeat,
         last: u64,
         now: MonotonicMs,
         image: &MetadataImage,
     ) -> (HeartbeatOutcome, Option<LivenessChange>) {
-        let Heartbeat { broker: id, epoch, applied, wants_shutdown } = heartbeat;
+        let Heartbeat { broker: id, epoch, applied, wants_shutdown, .. } = *heartbeat;
         let rejected = HeartbeatOutcome::rejected;
         let Some(broker) = image.broker(id) else {
             return (rejected(ErrorCode::BrokerIdNotRegistered), None);
@@ -113,7 +117,10 @@ impl Liveness {
         let Some(epoch) = epoch.filter(|epoch| *epoch == broker.epoch) else {
             return (rejected(ErrorCode::StaleBrokerEpoch), None);
         };
-        self.last_heartbeat.insert(id, now);
+        // A broker with a failed disk only reports that. It is soon fenced like a dead one.
+        if !heartbeat.health.has_failed {
+            self.last_heartbeat.insert(id, now);
+        }
         self.unheard.remove(&id);
         let is_caught_up = if broker.is_fenced {
             applied >= *self.must_show.entry(id).or_insert(last)
@@ -126,6 +133,7 @@ impl Liveness {
             is_caught_up,
             is_fenced: broker.is_fenced,
             may_end: wants_shutdown && leads_nothing_movable(image, id),
+            withholds_lease: false,
         };
         let change = if wants_shutdown && !broker.in_controlled_shutdown {
             Some(LivenessChange::ShutDown { id, epoch })

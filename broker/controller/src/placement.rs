@@ -9,15 +9,15 @@ pub(crate) fn registered(image: &MetadataImage) -> Vec<Candidate> {
     image.brokers().map(|broker| candidate(broker)).collect()
 }
 
-/// The brokers that are to be given new replicas, by id: those that are alive and not in
-/// maintenance, as long as they are `needed` many; else those that are alive, else all.
+/// The brokers that are to be given new replicas, by id: those that are ready, as
+/// long as they are `needed` many; else those that are alive, else all.
 #[must_use]
 pub(crate) fn candidates(image: &MetadataImage, needed: usize) -> Vec<Candidate> {
     let of = |is_wanted: fn(&BrokerImage) -> bool| {
         let wanted = image.brokers().filter(|broker| is_wanted(broker));
         wanted.map(|broker| candidate(broker)).collect::<Vec<_>>()
     };
-    let ready = of(|broker| broker.is_active() && !broker.is_draining);
+    let ready = of(BrokerImage::is_ready);
     if ready.len() >= needed {
         return ready;
     }

@@ -3,6 +3,8 @@
 use varve_protocol::codec::{NEVER, message};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId};
 
+use crate::broker_fault::BrokerFault;
+
 message! {
     /// A registered broker, and the record of its registration.
     #[derive(Eq)]
@@ -31,6 +33,9 @@ message! {
         /// Whether it is in maintenance: it stays in sync, but leads only partitions that no other
         /// broker can lead. Maintenance continues after a restart of the broker.
         is_draining: bool = false, 0..;
+        /// Set while the broker is ejected: it leads only partitions that no other broker can lead,
+        /// and is in sync only where the minimum needs it. A restart ends this.
+        ejected_for: Option<BrokerFault> = None, 0..;
     }
 }
 
@@ -39,6 +44,17 @@ impl BrokerImage {
     #[must_use]
     pub fn is_active(&self) -> bool {
         !self.is_fenced && !self.in_controlled_shutdown
+    }
+
+    /// Whether nothing speaks against giving it leaderships and new replicas.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.is_active() && !self.is_draining && self.ejected_for.is_none()
+    }
+
+    /// Whether leaders treat its replicas as they treat those of `other`.
+    pub(crate) fn is_same_for_leaders(&self, other: &Self) -> bool {
+        self.rack == other.rack && self.ejected_for.is_some() == other.ejected_for.is_some()
     }
 
     /// The address that a client of the listener called `listener` is to use; else the first.

@@ -13,8 +13,8 @@ use super::topic_image::TopicImage;
 pub struct Delta {
     /// Brokers that registered, changed their state, or were removed.
     pub brokers: BTreeSet<BrokerId>,
-    /// Those of them that were registered and stand in another rack now.
-    pub racks_changed: BTreeSet<BrokerId>,
+    /// Those of them that have another rack now, were ejected, or have returned from an ejection.
+    pub brokers_changed_for_leaders: BTreeSet<BrokerId>,
     /// Topics that exist now and did not before.
     pub topics_created: BTreeSet<TopicId>,
     /// Deleted topics, in their last state.

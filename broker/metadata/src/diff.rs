@@ -53,8 +53,8 @@ fn diff_brokers(
         if before != Some(broker) {
             delta.brokers.insert(*id);
         }
-        if before.is_some_and(|before| before.rack != broker.rack) {
-            delta.racks_changed.insert(*id);
+        if before.is_some_and(|before| !before.is_same_for_leaders(broker)) {
+            delta.brokers_changed_for_leaders.insert(*id);
         }
     }
     delta.brokers.extend(old.keys().filter(|id| !new.contains_key(id)));

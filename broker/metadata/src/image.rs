@@ -263,6 +263,16 @@ impl MetadataImage {
         Some(topic)
     }
 
+    /// The registration that a record changes.
+    pub(crate) fn broker_mut(
+        &mut self,
+        id: BrokerId,
+        epoch: BrokerEpoch,
+    ) -> Result<&mut BrokerImage, ApplyError> {
+        let broker = self.brokers.get_mut(&id).filter(|broker| broker.epoch == epoch);
+        broker.map(Arc::make_mut).ok_or(ApplyError::UnknownBroker(id))
+    }
+
     /// A topic that a record of the kind `record` changes.
     ///
     /// # Errors

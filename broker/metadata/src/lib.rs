@@ -10,6 +10,7 @@
 //! log, and decides which records are written.
 #![forbid(unsafe_code)]
 
+mod broker_fault;
 mod broker_image;
 mod codec;
 mod delta;
@@ -27,6 +28,7 @@ mod topic_name;
 #[cfg(test)]
 mod tests;
 
+pub use broker_fault::BrokerFault;
 pub use broker_image::{BrokerImage, Endpoint};
 pub use codec::{DecodeError, decode_batch, encode_batch};
 pub use delta::Delta;

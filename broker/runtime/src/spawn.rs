@@ -53,7 +53,7 @@ impl Drop for Thread {
 }
 
 /// Call this before a sync that blocks a [`Thread`]; see [`crate::Environment::disk_latency`].
-pub async fn disk_latency() {
+pub(crate) async fn disk_latency() {
     if let Some(latency) = with_environment(|environment| environment.disk_latency()) {
         latency.await;
     }

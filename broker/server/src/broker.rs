@@ -2,21 +2,25 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
+use tokio::sync::watch;
 use varve_config::BrokerConfig;
 use varve_partition::consumer_fetch::session::SessionCache;
 use varve_partition::shard::Partitions;
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::broker_heartbeat::HealthReport;
 use varve_replication::sabotage::{self, Sabotage};
 use varve_runtime::clock;
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
-use varve_storage::AnyDisk;
+use varve_storage::{AnyDisk, AppendOrigin, Disk};
 
 use crate::coordinator::groups::GroupCoordinator;
 use crate::coordinator::transactions::TransactionCoordinator;
 use crate::coordinator::transactions::marker_writer::MarkerWriter;
 use crate::coordinator::transactions::verified_partitions::VerifiedPartitions;
 use crate::forward::Forwarder;
+use crate::health_samples::HealthSamples;
 use crate::lease::Lease;
 use crate::metadata_log::MetadataHandle;
 use crate::response_cache::ResponseCache;
@@ -49,11 +53,26 @@ pub struct Broker {
     pub(crate) forwarder: Option<Arc<Forwarder>>,
     /// Not used in a cluster of one broker.
     pub(crate) lease: Lease,
+    /// Guards the samples; held briefly, and never while the disk is used.
+    pub(crate) health_samples: Mutex<HealthSamples>,
+    /// Whether clients are disconnected, because the disk hangs and other brokers have taken over.
+    pub(crate) is_suspended: watch::Sender<bool>,
     /// Decides which operations clients may perform.
     pub(crate) authorizer: Box<dyn Authorizer>,
 }
 
 impl Broker {
+    /// The state of this broker's disk and links. Does not use the disk.
+    pub(crate) fn health_report(&self) -> HealthReport {
+        let unfinished = self.metrics.storage.syncs.unfinished();
+        HealthReport {
+            has_failed: self.disk.latch().is_closed(),
+            is_full: self.disk.space_guard().refuses(AppendOrigin::Leader),
+            unfinished_sync_ms: i64::try_from(unfinished.as_millis()).unwrap_or(i64::MAX),
+            ..self.health_samples.lock().summary()
+        }
+    }
+
     /// Whether the data directory has failed, and other brokers must take over. The metadata of this
     /// broker no longer changes.
     pub(crate) fn must_hand_over(&self) -> bool {

@@ -33,7 +33,7 @@ use varve_protocol::wire::{
 use varve_runtime::clock;
 
 use crate::metadata_log::{ControllerGateway, KAFKA_LISTENER, MetadataHandle};
-use crate::overview::WARNINGS;
+use crate::overview::{FAULT, SelfReport, WARNINGS};
 use crate::security::Principal;
 
 /// How long a request waits until a controller is known.
@@ -45,7 +45,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 /// How long a response waits for this broker's metadata.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a health check waits for the warnings of another broker.
-const WARNINGS_TIMEOUT: Duration = Duration::from_millis(300);
+const SELF_REPORT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Whether every broker handles this forwarded request, not only the controller.
 pub(crate) fn is_for_any_broker(request: &ForwardRequest) -> bool {
@@ -183,17 +183,19 @@ impl Forwarder {
     }
 
     /// Asks another broker for its warnings. `None` if it has none, or does not respond in time.
-    pub(crate) async fn warnings_of(&self, broker: BrokerId) -> Option<Vec<String>> {
+    pub(crate) async fn self_report_of(&self, broker: BrokerId) -> Option<SelfReport> {
         let resource = DescribeConfigsResource {
             resource_type: BROKER_RESOURCE,
             resource_name: broker.to_string(),
-            configuration_keys: Some(vec![WARNINGS.to_owned()]),
+            configuration_keys: Some(vec![FAULT.to_owned(), WARNINGS.to_owned()]),
         };
         let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
-        let forwarded = self.peers.request(broker, &own_request(&request)?, WARNINGS_TIMEOUT).await;
+        let forwarded =
+            self.peers.request(broker, &own_request(&request)?, SELF_REPORT_TIMEOUT).await;
         let mut response = own_response::<DescribeConfigsRequest>(forwarded.ok()?)?;
-        let warnings = response.results.pop()?.configs.pop()?.value?;
-        Some(warnings.lines().map(str::to_owned).collect())
+        let configs = response.results.pop()?.configs;
+        let value = |name: &str| configs.iter().find(|it| it.name == name)?.value.as_deref();
+        Some(SelfReport::from_configs(value))
     }
 
     async fn create(

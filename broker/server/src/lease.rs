@@ -11,7 +11,7 @@
 //! for as long as no other controller can be elected.
 //!
 //! The controller does not wait if a broker asks it to move its partitions. Such a broker gives up
-//! its lease first.
+//! its lease first. A broker that is ejected gets no lease for a while before that.
 //!
 //! Not covered: a broker that loses a partition by a reassignment or a preferred election and
 //! applies that late, although its heartbeats succeed; and a voter that elects another controller at
@@ -27,6 +27,7 @@ use varve_runtime::clock;
 /// An election timeout (500 ms), minus a margin for reading clocks. A heartbeat is sent every 200
 /// ms and confirmed with a heartbeat of the quorum (100 ms). That leaves 150 ms for the network.
 const LEASE_DURATION_MS: i64 = 450;
+const _: () = assert!(LEASE_DURATION_MS < varve_controller::LEASE_WITHHELD_MS);
 /// How long a request waits for an expired lease. A new controller or a busy machine interrupts the
 /// lease for a moment, and some clients never read again after an error to an OffsetFetch
 /// (librdkafka issue 5586). A broker that is partitioned for longer returns an error or closes the

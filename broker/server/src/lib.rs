@@ -17,6 +17,7 @@ pub mod broker;
 pub mod coordinator;
 mod forward;
 mod handlers;
+mod health_samples;
 pub mod http;
 mod lease;
 pub mod lifecycle;

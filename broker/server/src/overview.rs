@@ -2,7 +2,7 @@
 //! broker can be stopped safely. A broker creates it from its metadata, and the command line from
 //! responses. Both use the rules in this file.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use varve_metadata::MetadataImage;
@@ -11,6 +11,8 @@ use varve_metadata::topic_config::StaticConfig;
 /// The read-only configuration key of a broker that has its warnings, one in each line. It is
 /// missing if there are none.
 pub const WARNINGS: &str = "varve.warnings";
+/// Like [`WARNINGS`], for the fault of the broker's disk.
+pub const FAULT: &str = "varve.fault";
 
 /// The state of a cluster, as far as it is known.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,8 +37,32 @@ pub struct BrokerOverview {
     pub is_fenced: bool,
     /// Whether the broker is in maintenance.
     pub is_draining: bool,
-    /// The warnings that the broker has reported; see [`WARNINGS`].
+    /// The fault for which the controller has ejected the broker, such as "slow disk".
+    pub ejected_for: Option<String>,
+    pub report: SelfReport,
+}
+
+/// What a broker reports about itself. Empty if it does not respond.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SelfReport {
+    /// Why its disk takes no records, such as "full disk".
+    pub fault: Option<String>,
+    /// One sentence for each condition that needs attention, without its subject.
     pub warnings: Vec<String>,
+}
+
+impl SelfReport {
+    /// Reads the report from a broker's configuration values.
+    pub fn from_configs<'a>(value: impl Fn(&str) -> Option<&'a str>) -> Self {
+        let warnings = value(WARNINGS).unwrap_or_default().lines().map(str::to_owned).collect();
+        Self { fault: value(FAULT).map(str::to_owned), warnings }
+    }
+
+    /// The configuration values that contain the report.
+    pub(crate) fn into_configs(self) -> impl Iterator<Item = (&'static str, String)> {
+        let warnings = (!self.warnings.is_empty()).then(|| (WARNINGS, self.warnings.join("\n")));
+        self.fault.map(|fault| (FAULT, fault)).into_iter().chain(warnings)
+    }
 }
 
 impl BrokerOverview {
@@ -45,13 +71,28 @@ impl BrokerOverview {
     pub fn state(&self) -> &'static str {
         match (self.is_fenced, self.is_draining) {
             (true, _) => "down",
+            _ if self.ejected_for.is_some() => "ejected",
             (false, true) => "maintenance",
             (false, false) => "alive",
         }
     }
 
     fn named_warnings(&self) -> impl Iterator<Item = String> {
-        self.warnings.iter().map(|warning| format!("broker {} {warning}", self.id))
+        self.report.warnings.iter().map(|warning| format!("broker {} {warning}", self.id))
+    }
+
+    /// Why the broker is sick, as a sentence.
+    fn sickness(&self) -> Option<String> {
+        match (&self.ejected_for, &self.report.fault) {
+            (Some(fault), _) => Some(format!("broker {} is ejected because of a {fault}", self.id)),
+            (None, Some(fault)) => Some(format!("broker {} has a {fault}", self.id)),
+            (None, None) => None,
+        }
+    }
+
+    /// Whether partitions and the quorum can rely on it.
+    fn is_working(&self) -> bool {
+        !self.is_fenced && self.ejected_for.is_none() && self.report.fault.is_none()
     }
 }
 
@@ -76,6 +117,8 @@ pub struct PartitionOverview {
     pub min_insync_replicas: usize,
     /// The `min.insync.domains` of the topic.
     pub min_insync_domains: usize,
+    /// Whether the in-sync replicas are in fewer racks than that. [`ClusterOverview::new`] sets it.
+    pub lacks_domains: bool,
 }
 
 /// A state of a partition that operators monitor.
@@ -85,8 +128,8 @@ pub enum PartitionState {
     Leaderless,
     /// Some replicas are not in sync.
     UnderReplicated,
-    /// Fewer replicas are in sync than `min.insync.replicas`. The partition rejects records with
-    /// `acks=all`.
+    /// The in-sync replicas do not reach `min.insync.replicas` or `min.insync.domains`. The
+    /// partition rejects records with `acks=all`.
     UnderMinIsr,
     /// Exactly `min.insync.replicas` replicas are in sync. If one more fails, the partition rejects
     /// records with `acks=all`.
@@ -123,7 +166,9 @@ impl PartitionOverview {
                 wanted.any(|id| !self.isr.contains(id))
             }
             PartitionState::UnderMinIsr => {
-                self.isr.len() < self.min_insync_replicas || self.leader.is_none()
+                self.isr.len() < self.min_insync_replicas
+                    || self.lacks_domains
+                    || self.leader.is_none()
             }
             PartitionState::AtMinIsr => has_spare && self.isr.len() == self.least(),
             PartitionState::Reassigning => !self.adding.is_empty() || !self.removing.is_empty(),
@@ -218,6 +263,22 @@ impl SafeToStopResult {
 }
 
 impl ClusterOverview {
+    /// Completes the partitions with what depends on the racks of the brokers.
+    #[must_use]
+    pub fn new(
+        controller: Option<i32>,
+        brokers: Vec<BrokerOverview>,
+        voters: Vec<i32>,
+        mut partitions: Vec<PartitionOverview>,
+    ) -> Self {
+        let cluster = Self { controller, brokers, voters, partitions: Vec::new() };
+        for partition in partitions.iter_mut().filter(|it| it.min_insync_domains > 1) {
+            partition.lacks_domains =
+                cluster.rack_count(&partition.isr) < partition.min_insync_domains;
+        }
+        Self { partitions, ..cluster }
+    }
+
     /// Creates the summary from a broker's metadata.
     #[must_use]
     pub fn of(
@@ -232,7 +293,8 @@ impl ClusterOverview {
             rack: broker.rack.clone(),
             is_fenced: broker.is_fenced,
             is_draining: broker.is_draining,
-            warnings: Vec::new(),
+            ejected_for: broker.ejected_for.map(|fault| fault.to_string()),
+            report: SelfReport::default(),
         });
         let brokers = brokers.collect();
         let mut partitions = Vec::with_capacity(image.partition_count());
@@ -253,10 +315,38 @@ impl ClusterOverview {
                     removing: numbers(&partition.removing),
                     min_insync_replicas: least.replicas(partition.replication_factor()),
                     min_insync_domains: least.domains(),
+                    lacks_domains: false,
                 }
             }));
         }
-        Self { controller, brokers, voters, partitions }
+        Self::new(controller, brokers, voters, partitions)
+    }
+
+    fn broker(&self, id: i32) -> Option<&BrokerOverview> {
+        self.brokers.iter().find(|broker| broker.id == id)
+    }
+
+    /// Brokers without a rack count as one rack.
+    fn rack_count(&self, brokers: &[i32]) -> usize {
+        let racks = brokers.iter().map(|id| self.broker(*id).and_then(|it| it.rack.as_deref()));
+        racks.collect::<BTreeSet<_>>().len()
+    }
+
+    /// Warns if the loss of one rack stops the quorum, although the brokers allow better voters.
+    fn voter_rack_warning(&self) -> Option<String> {
+        let racks: BTreeSet<_> = self.brokers.iter().filter_map(|it| it.rack.as_deref()).collect();
+        let count_in = |rack: &str| {
+            let voters = self.voters.iter().filter_map(|id| self.broker(*id));
+            voters.filter(|voter| voter.rack.as_deref() == Some(rack)).count()
+        };
+        let (count, rack) = racks.iter().map(|rack| (count_in(rack), rack)).max()?;
+        let total = self.voters.len();
+        (2 * count > total && count > total.div_ceil(racks.len())).then(|| {
+            format!(
+                "{count} of {total} voters are in rack {rack}, so its loss stops the cluster; see \
+                 \"Change the metadata quorum\" in docs/operations.md"
+            )
+        })
     }
 
     pub fn in_state(&self, state: PartitionState) -> impl Iterator<Item = &PartitionOverview> {
@@ -284,6 +374,8 @@ impl ClusterOverview {
         if health.controller.is_none() {
             health.reasons.push("no active controller".to_owned());
         }
+        health.reasons.extend(self.brokers.iter().filter_map(BrokerOverview::sickness));
+        health.warnings.extend(self.voter_rack_warning());
         let counts = [
             (health.nodes_down.len(), "broker is down", "brokers are down"),
             (health.leaderless.len(), "partition has no leader", "partitions have no leader"),
@@ -309,17 +401,16 @@ impl ClusterOverview {
     /// majority. Returns `None` if the broker is not registered.
     #[must_use]
     pub fn safe_to_stop(&self, id: i32) -> Option<SafeToStopResult> {
-        self.brokers.iter().find(|broker| broker.id == id)?;
+        self.broker(id)?;
         let mut verdict =
             SafeToStopResult { broker: id, reasons: Vec::new(), partitions: Vec::new() };
-        let racks: BTreeMap<i32, Option<&str>> =
-            self.brokers.iter().map(|broker| (broker.id, broker.rack.as_deref())).collect();
+        let others = self.brokers.iter().filter(|broker| broker.id != id && broker.is_working());
+        let others: BTreeSet<i32> = others.map(|broker| broker.id).collect();
         for partition in self.partitions.iter().filter(|one| one.replicas.contains(&id)) {
-            let rest = partition.isr.iter().filter(|member| **member != id);
-            let domains: BTreeSet<_> =
-                rest.clone().map(|member| racks.get(member).copied().flatten()).collect();
-            let is_enough = rest.count() >= partition.least()
-                && domains.len() >= partition.min_insync_domains.max(1);
+            let rest: Vec<_> =
+                partition.isr.iter().copied().filter(|it| others.contains(it)).collect();
+            let is_enough = rest.len() >= partition.least()
+                && self.rack_count(&rest) >= partition.min_insync_domains;
             if !is_enough {
                 verdict.partitions.push(partition.name());
             }
@@ -337,13 +428,11 @@ impl ClusterOverview {
         if self.controller.is_none() {
             verdict.reasons.push("there is no active controller to elect new leaders".to_owned());
         } else if self.voters.contains(&id) && self.voters.len() > 1 {
-            let is_alive =
-                |voter: &&i32| self.brokers.iter().any(|one| one.id == **voter && !one.is_fenced);
-            let alive = self.voters.iter().filter(is_alive).filter(|voter| **voter != id).count();
+            let alive = self.voters.iter().filter(|voter| others.contains(voter)).count();
             let majority = self.voters.len() / 2 + 1;
             if alive < majority {
                 verdict.reasons.push(format!(
-                    "only {alive} of {} voters of the metadata quorum would be alive; {majority} \
+                    "only {alive} of {} voters of the metadata quorum would be alive and healthy; {majority} \
                      are needed",
                     self.voters.len()
                 ));
@@ -424,6 +513,31 @@ mod tests {
         let names = |state| overview.in_state(state).map(|one| one.partition).collect::<Vec<_>>();
         assert_eq!(names(PartitionState::AtMinIsr), [0]);
         assert_eq!(names(PartitionState::NotPreferred), [0]);
+    }
+
+    #[test]
+    fn sick_brokers_are_named_and_not_relied_on() {
+        let mut overview = overview(&[(&[1, 2, 3], &[1, 2, 3], Some(1), 2)]);
+        overview.brokers[1].ejected_for = Some("slow disk".to_owned());
+        assert!(!overview.safe_to_stop(1).unwrap().is_safe());
+        assert!(overview.safe_to_stop(2).unwrap().is_safe());
+        overview.brokers[2].report.fault = Some("full disk".to_owned());
+        let reasons = ["broker 2 is ejected because of a slow disk", "broker 3 has a full disk"];
+        assert_eq!(overview.health().reasons, reasons);
+    }
+
+    #[test]
+    fn health_counts_the_racks_of_replicas_and_voters() {
+        let ClusterOverview { controller, mut brokers, voters, mut partitions } =
+            overview(&[(&[1, 2, 3], &[1, 2, 3], Some(1), 2)]);
+        brokers[1].rack = Some("r1".to_owned());
+        partitions[0].min_insync_domains = 3;
+        let mut overview = ClusterOverview::new(controller, brokers, voters, partitions);
+        assert_eq!(overview.health().under_min_isr, ["t/0"]);
+        assert_eq!(overview.health().warnings, [""; 0], "two racks allow nothing better");
+        let rack = Some("r4".to_owned());
+        overview.brokers.push(BrokerOverview { id: 4, rack, ..BrokerOverview::default() });
+        assert!(overview.health().warnings[0].starts_with("2 of 3 voters are in rack r1"));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use varve_client::{Admin, ConfigChange, ConfigResource, TopicPartition};
 use varve_metadata::topic_config::MAINTENANCE;
 use varve_server::overview::PartitionOverview;
 
-use super::gather::{Gathered, gather, is_in_maintenance};
+use super::gather::{Gathered, gather};
 use super::health::unknown_broker;
 use super::relocate::relocations;
 use crate::connection::ConnectionArgs;
@@ -309,11 +309,9 @@ async fn status(admin: &Admin, arguments: &StatusArgs) -> Result<(), CliError> {
     for broker in overview.brokers.iter().filter(|broker| wanted(broker.id)) {
         let leads = overview.partitions.iter().filter(|one| one.leader == Some(broker.id)).count();
         let is_safe = overview.safe_to_stop(broker.id).is_some_and(|verdict| verdict.is_safe());
-        let is_draining = match broker.is_fenced {
-            // A broker that is down cannot return its configuration.
-            true => None,
-            false => Some(if is_in_maintenance(admin, broker.id).await? { "yes" } else { "no" }),
-        };
+        // A broker that is down cannot return its configuration.
+        let is_draining =
+            (!broker.is_fenced).then_some(if broker.is_draining { "yes" } else { "no" });
         table.row([
             broker.id.into(),
             is_draining.into(),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use varve_client::{Admin, ClusterDescription, ConfigEntry, ConfigResource, Reassignment};
 use varve_metadata::topic_config::MAINTENANCE;
-use varve_server::overview::{BrokerOverview, ClusterOverview, PartitionOverview, WARNINGS};
+use varve_server::overview::{BrokerOverview, ClusterOverview, PartitionOverview, SelfReport};
 
 use crate::exit::CliError;
 
@@ -32,12 +32,9 @@ pub(super) async fn gather(admin: &Admin) -> Result<Gathered, CliError> {
         partitions(admin)
     );
     let quorum = quorum.ok().and_then(Result::ok);
-    let overview = ClusterOverview {
-        controller: quorum.as_ref().map(|quorum| quorum.leader),
-        voters: quorum.iter().flat_map(|quorum| &quorum.voters).map(|voter| voter.id).collect(),
-        brokers: brokers?,
-        partitions: partitions?,
-    };
+    let controller = quorum.as_ref().map(|quorum| quorum.leader);
+    let voters = quorum.iter().flat_map(|quorum| &quorum.voters).map(|voter| voter.id).collect();
+    let overview = ClusterOverview::new(controller, brokers?, voters, partitions?);
     Ok(Gathered { overview, cluster })
 }
 
@@ -50,15 +47,17 @@ pub(super) async fn describe_brokers(
 ) -> Result<Vec<BrokerOverview>, CliError> {
     let ask = |broker: &varve_client::BrokerDescription| {
         let (id, rack, is_fenced) = (broker.id, broker.rack.clone(), broker.is_fenced);
+        let ejected_for = broker.ejected_for.clone();
         async move {
             let resource = ConfigResource::Broker(id);
             let asked = tokio::time::timeout(timeout, admin.describe_config(&resource));
             let entries = if is_fenced { None } else { asked.await.ok() }.transpose()?;
-            let (is_fenced, entries) = (entries.is_none(), entries.unwrap_or_default());
+            // An ejected broker with a hung disk is alive, but disconnects its clients.
+            let is_fenced = is_fenced || (entries.is_none() && ejected_for.is_none());
+            let entries = entries.unwrap_or_default();
             let is_draining = value(&entries, MAINTENANCE) == Some("true");
-            let warnings = value(&entries, WARNINGS).unwrap_or_default().lines();
-            let warnings = warnings.map(str::to_owned).collect();
-            Ok(BrokerOverview { id, rack, is_fenced, is_draining, warnings })
+            let report = SelfReport::from_configs(|name| value(&entries, name));
+            Ok(BrokerOverview { id, rack, is_fenced, is_draining, ejected_for, report })
         }
     };
     all(cluster.brokers.iter().map(ask)).await.into_iter().collect()
@@ -78,12 +77,6 @@ async fn all<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> 
     })
     .await;
     futures.into_iter().filter_map(|(_, done)| done).collect()
-}
-
-/// Whether a broker is in maintenance. The broker itself handles this request, so it must be alive.
-pub(super) async fn is_in_maintenance(admin: &Admin, id: i32) -> Result<bool, CliError> {
-    let entries = admin.describe_config(&ConfigResource::Broker(id)).await?;
-    Ok(value(&entries, MAINTENANCE) == Some("true"))
 }
 
 fn value<'a>(entries: &'a [ConfigEntry], name: &str) -> Option<&'a str> {
@@ -117,6 +110,7 @@ async fn partitions(admin: &Admin) -> Result<Vec<PartitionOverview>, CliError> {
                 removing: under_way.map(|one| one.removing.clone()).unwrap_or_default(),
                 min_insync_replicas: replicas.get(&name).copied().unwrap_or(1),
                 min_insync_domains: domains.get(&name).copied().unwrap_or(1),
+                lacks_domains: false,
             });
         }
     }

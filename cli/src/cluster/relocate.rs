@@ -14,8 +14,7 @@ pub(super) fn relocations(
     overview: &ClusterOverview,
     id: i32,
 ) -> Result<Vec<(&PartitionOverview, Vec<i32>)>, String> {
-    let is_host =
-        |broker: &&BrokerOverview| broker.id != id && !broker.is_fenced && !broker.is_draining;
+    let is_host = |broker: &&BrokerOverview| broker.id != id && broker.state() == "alive";
     let hosts: Vec<&BrokerOverview> = overview.brokers.iter().filter(is_host).collect();
     let racks: BTreeMap<i32, Option<&str>> =
         overview.brokers.iter().map(|broker| (broker.id, broker.rack.as_deref())).collect();

@@ -32,6 +32,9 @@ pub struct BrokerDescription {
     pub rack: Option<String>,
     /// Whether it is fenced. Only [`Admin::describe_all_brokers`] returns fenced brokers.
     pub is_fenced: bool,
+    /// The fault for which a varve cluster has ejected it, such as "slow disk". Only
+    /// [`Admin::describe_all_brokers`] returns it.
+    pub ejected_for: Option<String>,
 }
 
 /// One log directory of a broker.
@@ -91,6 +94,7 @@ impl Admin {
                         port: broker.port,
                         rack: broker.rack,
                         is_fenced: false,
+                        ejected_for: None,
                     })
                     .collect();
                 brokers.sort_by_key(|broker| broker.id);

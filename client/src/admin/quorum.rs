@@ -103,6 +103,7 @@ impl Admin {
                 port: broker.port,
                 rack: broker.rack,
                 is_fenced: broker.is_fenced,
+                ejected_for: Some(broker.ejected_for).filter(|fault| !fault.is_empty()),
             });
             let mut brokers: Vec<_> = brokers.collect();
             brokers.sort_by_key(|broker| broker.id);

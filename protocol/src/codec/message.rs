@@ -47,7 +47,7 @@ pub const NEVER: i16 = i16::MAX;
 
 /// A type without a length that could say "null". Where it is nullable, it has a byte before it,
 /// which is negative for null. Kafka does this for structs, and varve's own records for ids too.
-pub(crate) trait Prefixed: Field {}
+pub trait Prefixed: Field {}
 
 impl<T: Message> Prefixed for T {}
 impl Prefixed for bool {}

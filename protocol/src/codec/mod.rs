@@ -20,7 +20,7 @@ mod writer;
 
 pub use error::{DecodeError, EncodeError};
 pub use field::{Field, FieldName, FieldValues, Float64, fit_string};
-pub use message::{Message, NEVER};
+pub use message::{Message, NEVER, Prefixed};
 pub use reader::Reader;
 pub use record_set::{FramePiece, RecordPiece, RecordSet, RecordSource};
 pub use writer::{EncodedFrame, Writer};

@@ -3,7 +3,7 @@
 //! Only brokers send this request.
 
 use crate::codec::message;
-use crate::vocabulary::{BrokerEpoch, DirectoryId};
+use crate::vocabulary::{BrokerEpoch, BrokerId, DirectoryId};
 
 message! {
     /// Reports that a broker is alive, and whether it wants to be fenced or to shut down.
@@ -17,6 +17,25 @@ message! {
         0 => offline_log_dirs: Vec<DirectoryId> = Vec::new(), 1..;
         // varve's own: the wall clock of the sender.
         10001 => wall_ms: i64 = -1, 0..;
+        // varve's own.
+        10002 => health: HealthReport = HealthReport::default(), 0..;
+    }
+
+    /// What a broker has measured about its disk and its links to other brokers.
+    #[derive(Eq)]
+    pub struct HealthReport, versions 0..=1, flexible 0 {
+        /// A write or sync has failed.
+        has_failed: bool = false, 0..;
+        /// The broker rejects records for lack of space.
+        is_full: bool = false, 0..;
+        /// The age of the oldest unfinished sync; 0 if none is running.
+        unfinished_sync_ms: i64 = 0, 0..;
+        /// The typical duration of recent syncs.
+        sync_ms: i64 = 0, 0..;
+        /// The recent rate of appended records.
+        appended_bytes_per_second: i64 = 0, 0..;
+        /// The brokers that often respond late to pings, or not at all.
+        slow_peers: Vec<BrokerId> = Vec::new(), 0..;
     }
 }
 
@@ -31,5 +50,7 @@ message! {
     } tagged {
         // varve's own: the time on which a majority of the brokers agrees; -1 if there is none.
         10001 => cluster_time_ms: i64 = -1, 0..;
+        // varve's own: another broker may lead the sender's partitions now, or very soon.
+        10002 => withholds_lease: bool = false, 0..;
     }
 }

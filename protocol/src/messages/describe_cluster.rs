@@ -31,5 +31,8 @@ message! {
         port: i32 = 0, 0..;
         rack: Option<String> = None, 0..;
         is_fenced: bool = false, 2..;
+    } tagged {
+        // varve's own: the fault for which the controller has ejected the broker, or empty.
+        10001 => ejected_for: String = String::new(), 2..;
     }
 }

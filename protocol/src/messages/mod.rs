@@ -90,6 +90,7 @@ macro_rules! with_apis {
         ReplicaFetch = 30002, 0..=0, replica_fetch::{ReplicaFetchRequest, ReplicaFetchResponse};
         ReplicaProgress = 30003, 0..=0, replica_progress::{ReplicaProgressRequest, ReplicaProgressResponse};
         Forward = 30004, 0..=0, forward::{ForwardRequest, ForwardResponse};
+        Ping = 30005, 0..=0, ping::{PingRequest, PingResponse};
     }
     }};
 }

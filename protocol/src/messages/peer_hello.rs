@@ -17,7 +17,7 @@ message! {
         /// The sender's broker epoch; -1 before it is registered.
         epoch: Option<BrokerEpoch> = None, 0..;
         /// What the connection is for: 0 control, 1 fetching, 2 forwarded requests, 3 watching the
-        /// process, 4 requests to transaction coordinators, 5 transaction markers.
+        /// process, 4 requests to transaction coordinators, 5 transaction markers, 6 pings.
         lane: i8 = 0, 0..;
         /// The address at which the sender listens for other brokers. Empty if it is not to be shared.
         address: String = String::new(), 0..;

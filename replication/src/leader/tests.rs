@@ -17,6 +17,7 @@ fn assignment(replicas: &[i32], isr: &[i32], partition_epoch: i32, rule: AckRule
         partition_epoch,
         replicas: replicas.iter().map(|id| (BrokerId(*id), None)).collect(),
         isr: ids(isr),
+        ejected: BTreeSet::new(),
         rule,
     }
 }

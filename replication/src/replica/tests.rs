@@ -12,6 +12,7 @@ fn assignment(leader: Option<i32>, leader_epoch: i32, partition_epoch: i32) -> A
         partition_epoch,
         replicas: [(BrokerId(1), None), (BrokerId(2), None)].into(),
         isr: [BrokerId(1), BrokerId(2)].into(),
+        ejected: Default::default(),
         rule: AckRule::default(),
     }
 }

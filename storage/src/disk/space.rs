@@ -53,7 +53,7 @@ pub enum AppendOrigin {
     MarkerInNewEpoch,
 }
 
-/// Decides whether records are accepted, and manages the reserve. SpaceState by all clones of a disk.
+/// Decides whether records are accepted, and manages the reserve. Shared by all clones of a disk.
 /// Before [`Self::open`] nothing is rejected, and there is no reserve.
 #[derive(Debug, Clone, Default)]
 pub struct SpaceGuard {

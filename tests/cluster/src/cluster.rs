@@ -32,6 +32,8 @@ const INTERNAL_PORT: u16 = 9192;
 const INTERNAL_PARTITIONS: i32 = 6;
 /// How long a cluster may take to start, or to recover from a fault.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// Too little for records, but enough for the metadata.
+const FULL_DISK_FREE_BYTES: u64 = 1 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A cluster of simulated brokers. Cheap to clone. It runs as long as a clone or a client exists.
@@ -154,6 +156,32 @@ impl TestCluster {
     /// Continues a broker after [`stop`](Self::stop). It processes all that it has received since.
     pub fn resume(&self, broker: BrokerId) {
         self.inner.simulation.resume(self.index(broker));
+    }
+
+    /// Lets each sync of a broker take `delay` longer, for the time `lasting`. With
+    /// [`Duration::MAX`] as the delay, its disk hangs.
+    pub fn delay_syncs(&self, broker: BrokerId, delay: Duration, lasting: Duration) {
+        let until_us = as_us(self.now() + lasting);
+        self.inner.simulation.delay_syncs(self.index(broker), as_us(delay), until_us);
+    }
+
+    /// Delays all that a broker sends to other brokers, for the time `lasting`.
+    pub fn delay_links(&self, broker: BrokerId, delay: Duration, lasting: Duration) {
+        let (from, until_us) = (self.index(broker), as_us(self.now() + lasting));
+        for to in self.machines() {
+            self.inner.simulation.delay_link(from, to, as_us(delay), until_us);
+        }
+    }
+
+    /// Fills the disk of a broker, as another program would, or frees that space again.
+    pub fn set_disk_full(&self, broker: BrokerId, is_full: bool) {
+        let disk = &self.inner.state.lock().disks[self.index(broker)];
+        disk.set_capacity(is_full.then(|| disk.bytes_used() + FULL_DISK_FREE_BYTES));
+    }
+
+    /// Fails the next sync of a broker. It then uses its disk no more until a restart.
+    pub fn fail_disk(&self, broker: BrokerId) {
+        self.inner.state.lock().disks[self.index(broker)].fail_sync_at(0);
     }
 
     /// Starts a broker again after [`crash`](Self::crash) or [`power_cut`](Self::power_cut).

@@ -121,6 +121,8 @@ pub(crate) struct Network {
     /// The links that deliver nothing in this direction, and since when.
     stalled: BTreeMap<(Node, Node), u64>,
     stalled_segments: Vec<(EndId, Segment)>,
+    /// The additional latency of slow links, and when it ends.
+    delayed: BTreeMap<(Node, Node), (u64, u64)>,
     /// The machines without power, and since when.
     off: BTreeMap<Node, u64>,
     /// Whether a client task was woken, and should run before time advances.
@@ -140,6 +142,7 @@ impl Network {
             next_connection: 0,
             stalled: BTreeMap::new(),
             stalled_segments: Vec::new(),
+            delayed: BTreeMap::new(),
             off: BTreeMap::new(),
             has_woken_client: false,
         }
@@ -350,7 +353,9 @@ impl Network {
         if self.stalled.contains_key(&link) {
             return self.stalled_segments.push((to, segment));
         }
-        let at_us = self.now_us + self.draw_latency_us();
+        let delayed = self.delayed.get(&link).filter(|(_, until_us)| *until_us > self.now_us);
+        let delay_us = delayed.map_or(0, |(delay_us, _)| *delay_us);
+        let at_us = self.now_us + delay_us + self.draw_latency_us();
         let connection = self.connections.get_mut(&to.connection).expect("it has a link");
         let end = &mut connection.ends[to.side];
         end.last_arrival_us = at_us.max(end.last_arrival_us);
@@ -435,6 +440,10 @@ impl Network {
     pub(crate) fn stall(&mut self, from: Node, to: Node) {
         self.stalled.entry((from, to)).or_insert(self.now_us);
         self.events.push(self.now_us + SILENCE_US_MAX, Event::CheckSilence(from, to));
+    }
+
+    pub(crate) fn delay(&mut self, link: (Node, Node), delay_us: u64, until_us: u64) {
+        self.delayed.insert(link, (delay_us, until_us));
     }
 
     pub(crate) fn is_stalled(&self, from: Node, to: Node) -> bool {

@@ -130,9 +130,14 @@ impl Simulation {
         if syncs > 0 {
             // The results of the poll exist only after its syncs.
             let done_us = now_us + state.draw_sync_us(machine, syncs.min(TIMED_SYNCS_MAX));
-            state.scheduler.schedule_woken(now_us, done_us);
+            let late_us = done_us + state.sync_delay_us(machine, syncs.min(TIMED_SYNCS_MAX));
             if thread.is_dedicated() {
-                state.scheduler.block(thread.id(), now_us, done_us);
+                // The thread has woken tasks that also work for others, such as the connections
+                // to other brokers. A sick disk does not hold those up.
+                state.scheduler.schedule_woken(now_us, done_us);
+                state.scheduler.block(thread.id(), now_us, late_us);
+            } else {
+                state.scheduler.schedule_woken(now_us, late_us);
             }
         }
         let ended = state.scheduler.put_back(id, task, !matches!(polled, Ok(Poll::Pending)));
@@ -217,6 +222,17 @@ impl Simulation {
 
     pub fn slow_disk_until(&self, machine: usize, until_us: u64) {
         self.lock().machines[machine].slow_until_us = until_us;
+    }
+
+    /// Adds a delay to each sync until `until_us`. With `u64::MAX`, the disk hangs until then.
+    pub fn delay_syncs(&self, machine: usize, delay_us: u64, until_us: u64) {
+        let machine = &mut self.lock().machines[machine];
+        (machine.sync_delay_us, machine.delayed_until_us) = (delay_us, until_us);
+    }
+
+    /// Adds a delay to everything that one machine sends to another, until `until_us`.
+    pub fn delay_link(&self, from: usize, to: usize, delay_us: u64, until_us: u64) {
+        self.lock().network.delay((Node::Machine(from), Node::Machine(to)), delay_us, until_us);
     }
 
     /// Sets how far the wall clock of a machine is ahead.

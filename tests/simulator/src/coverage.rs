@@ -26,15 +26,15 @@ branches! {
     /// A process was killed.
     Kill => "process killed",
     /// A process completed an orderly shutdown.
-Shutdown => "orderly shutdown",
+    Shutdown => "orderly shutdown",
 /// A voter was added or removed.
-VotersChanged => "voters changed",
+    VotersChanged => "voters changed",
 /// A record with `acks=1` was acknowledged.
-LeaderAcknowledged => "produce: acks=1",
+    LeaderAcknowledged => "produce: acks=1",
 /// A broker reported the end of a partition.
-EndListed => "end offset listed",
+    EndListed => "end offset listed",
 /// A machine lost its power.
-PowerCut => "power cut",
+    PowerCut => "power cut",
     /// A machine lost its power in place of a sync.
     PowerCutAtSync => "power cut at a sync",
     /// All machines lost their power at once.
@@ -54,6 +54,13 @@ PowerCut => "power cut",
     ClockJump => "wall clock jumped",
     /// A disk was slow for a while.
     SlowDisk => "disk slow",
+    SickDisk => "disk sick for seconds",
+    HungDisk => "disk hung",
+    SlowLink => "link slow",
+    EjectedForHungDisk => "ejected: hung disk",
+    EjectedForSlowDisk => "ejected: slow disk",
+    EjectedForSlowLink => "ejected: slow link",
+    EjectedForUnusableDisk => "ejected: full or failed disk",
     FailedDisk => "sync or write failed",
     /// A disk was replaced by an empty one.
     EmptyDisk => "damage: empty disk",
@@ -199,7 +206,7 @@ PowerCut => "power cut",
     /// All brokers got other addresses at once.
     AllAddressesChanged => "other addresses for all brokers",
     /// A broker started at an address that another broker had before.
-AddressReused => "address of another broker taken",
+    AddressReused => "address of another broker taken",
     /// All leaders rejected records because of low disk space.
     SpaceLow => "records rejected on full disks",
     /// A topic was deleted while the disks were completely full.

@@ -145,6 +145,12 @@ pub enum Fault {
     ClockJump,
     /// A disk becomes slow.
     SlowDisk,
+    /// Each sync of a disk takes hundreds of milliseconds, for seconds.
+    SickDisk,
+    /// No sync of a disk finishes for seconds.
+    HungDisk,
+    /// What a machine sends to one other machine, or to all, is late for seconds.
+    SlowLink,
     /// A sync fails once, and loses the data that it should have made durable.
     FailSync,
     FailWrite,
@@ -158,7 +164,7 @@ pub enum Fault {
     BackToBack,
 }
 
-const FAULTS: [Fault; 18] = [
+const FAULTS: [Fault; 21] = [
     Fault::Kill,
     Fault::Shutdown,
     Fault::PowerCut,
@@ -171,6 +177,9 @@ const FAULTS: [Fault; 18] = [
     Fault::Reset,
     Fault::ClockJump,
     Fault::SlowDisk,
+    Fault::SickDisk,
+    Fault::HungDisk,
+    Fault::SlowLink,
     Fault::FailSync,
     Fault::FailWrite,
     Fault::FullDisk,

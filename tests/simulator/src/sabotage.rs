@@ -150,6 +150,12 @@ impl Bug {
         core("no lease", Sabotage::NoLease, 200),
         storage("any first sequence", StorageSabotage::AnyFirstSequence, 500)
             .only_if(|run| run.in_flight_max > 1 && !run.loses_records()),
+        core("eject below the minimum", Sabotage::EjectBelowMinimum, 100)
+            .only_if(|run| run.has(Fault::HungDisk) && run.min_insync > 1),
+        core("eject a broker that has a lease", Sabotage::EjectWithLease, 200)
+            .only_if(|run| run.has(Fault::HungDisk)),
+        core("never let an ejected broker return", Sabotage::NeverReadmit, 50)
+            .only_if(|run| run.has(Fault::HungDisk)),
         core("describe default settings", Sabotage::DescribeDefaults, 50),
         core("ignore acks", Sabotage::IgnoreAcks, 50),
         in_transactions("ignore the isolation level", Sabotage::IgnoreIsolationLevel, 50),

@@ -1,14 +1,14 @@
 //! Requests that concern brokers.
 
-use varve_metadata::record::MetadataRecord;
+use varve_metadata::record::{EjectionRecord, MetadataRecord};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_replication::sabotage::{self, Sabotage};
 
 use crate::change::{Change, ChangeError};
 use crate::plan::{
-    BrokerRegistration, RegistrationError, RemovalError, check_registration, plan_fence,
-    plan_preferred_leaders, plan_register_broker, plan_register_member, plan_remove_broker,
-    plan_shutdown, plan_unfence,
+    BrokerRegistration, RegistrationError, RemovalError, check_registration, plan_ejection,
+    plan_fence, plan_preferred_leaders, plan_register_broker, plan_register_member,
+    plan_remove_broker, plan_shutdown, plan_unfence,
 };
 use crate::planning::Planning;
 
@@ -123,13 +123,15 @@ impl Change for LivenessChange {
             Self::Fence(fencings) => {
                 let mut brokers = Vec::new();
                 for Fencing { id, epoch, why, silent_ms } in fencings {
-                    if image.broker(id).is_some_and(|it| !it.is_fenced && it.epoch == epoch) {
+                    let broker = image.broker(id).filter(|it| !it.is_fenced && it.epoch == epoch);
+                    let Some(broker) = broker else { continue };
+                    if !broker.in_controlled_shutdown {
                         tracing::warn!(
                             broker = %id, broker_epoch = epoch.0, reason = why, silent_ms,
                             "broker fenced"
                         );
-                        brokers.push((id, epoch));
                     }
+                    brokers.push((id, epoch));
                 }
                 plan_fence(image, fixed, &brokers)
             }
@@ -142,6 +144,22 @@ impl Change for LivenessChange {
             // The broker has reported its logs while it was fenced.
             planning.elect_from_reports(&planning.reports.partitions());
         }
+        Ok(())
+    }
+}
+
+impl Change for EjectionRecord {
+    type Outcome = ();
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
+        let known = planning.image.broker(self.id).and_then(|broker| broker.ejected_for);
+        if let (None, Some(fault)) = (known, self.fault) {
+            tracing::warn!(
+                broker = %self.id, reason = %fault,
+                "broker ejected, other brokers take over its partitions where they can"
+            );
+        }
+        planning.apply(plan_ejection(planning.image, planning.fixed(), self));
         Ok(())
     }
 }

@@ -1,15 +1,18 @@
-//! Brokers that fail, return, shut down, or enter maintenance.
+//! Brokers that fail, return, shut down, enter maintenance, or are ejected.
 //!
 //! Each is one batch of records, whatever the number of partitions: all leaders move in one commit.
 
-use varve_metadata::record::{BrokerChangeRecord, MetadataRecord};
+use varve_metadata::record::{BrokerChangeRecord, EjectionRecord, MetadataRecord};
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{BrokerImage, MetadataImage};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
+use varve_replication::choose_leader;
+use varve_replication::sabotage::{self, Sabotage};
 
 use super::partition_changes::{
     BrokerState, BrokerStates, PartitionChangePlanner, change, for_each_partition,
 };
+use super::remaining_copies::domain_count;
 
 /// Plans the fencing of brokers, each with the epoch of its registration. They leave the in-sync
 /// sets together, and other brokers lead their partitions. Skips brokers that are already fenced or
@@ -56,7 +59,8 @@ pub fn plan_unfence(
         return Vec::new();
     };
     let mut records = vec![changed(broker, |record| record.is_fenced = Some(false))];
-    let is_reluctant = broker.in_controlled_shutdown || broker.is_draining;
+    let is_reluctant =
+        broker.in_controlled_shutdown || broker.is_draining || broker.ejected_for.is_some();
     let broker_state = if is_reluctant { BrokerState::Draining } else { BrokerState::Ready };
     let planner = PartitionChangePlanner::new(image, fixed).with(id, broker_state);
     for_each_partition(image, &planner, |name, old, _| {
@@ -132,6 +136,52 @@ pub fn plan_maintenance(
         if is_ready {
             records.extend(change(name, old, &next, false));
         }
+    });
+    records
+}
+
+/// Plans the ejection of a broker, or its return if there is no `fault`. In-sync replicas on
+/// brokers that are not ejected lead its partitions. It leaves the in-sync sets that reach their
+/// minimum without it. For a broker that is already ejected, this plans what has become possible
+/// since.
+#[must_use]
+pub fn plan_ejection(
+    image: &MetadataImage,
+    fixed: &StaticConfig,
+    ejection: EjectionRecord,
+) -> Vec<MetadataRecord> {
+    let EjectionRecord { id, epoch, fault } = ejection;
+    let Some(broker) = registered(image, id, epoch) else { return Vec::new() };
+    let mut records = Vec::from_iter((broker.ejected_for != fault).then(|| ejection.into()));
+    if fault.is_none() {
+        // Its leaders propose it for their in-sync sets again.
+        return records;
+    }
+    let is_healthy = |other: BrokerId| {
+        let broker = image.broker(other).filter(|_| other != id);
+        broker.is_some_and(|broker| broker.is_active() && broker.ejected_for.is_none())
+    };
+    let planner = PartitionChangePlanner::new(image, fixed);
+    let is_ready = |other| is_healthy(other) && planner.broker_state(other) == BrokerState::Ready;
+    for_each_partition(image, &planner, |name, old, rule| {
+        if !old.isr.contains(&id) {
+            return;
+        }
+        let mut next = old.clone();
+        if old.leader == Some(id) {
+            let successor = choose_leader(&old.replicas, &old.isr, is_ready);
+            next.leader = successor.or_else(|| choose_leader(&old.replicas, &old.isr, is_healthy));
+        }
+        if next.leader.is_none() {
+            return;
+        }
+        let rest: Vec<_> = old.isr.iter().copied().filter(|member| *member != id).collect();
+        let is_enough = rest.len() >= rule.min_in_sync.replicas(old.replication_factor())
+            && domain_count(image, &rest) >= rule.min_in_sync.domains();
+        if is_enough || sabotage::is_on(Sabotage::EjectBelowMinimum) {
+            planner.set_isr(&mut next, rest, rule);
+        }
+        records.extend(change(name, old, &next, false));
     });
     records
 }

@@ -120,6 +120,7 @@ fn register_record(
         is_fenced,
         in_controlled_shutdown: false,
         is_draining: known.is_some_and(|known| known.is_draining),
+        ejected_for: None,
     })
 }
 

@@ -20,7 +20,7 @@ mod remaining_copies;
 mod topics;
 
 pub use broker_state::{
-    leads_nothing_movable, plan_fence, plan_maintenance, plan_shutdown, plan_unfence,
+    leads_nothing_movable, plan_ejection, plan_fence, plan_maintenance, plan_shutdown, plan_unfence,
 };
 pub use brokers::{
     BrokerRegistration, RegistrationError, RemovalError, check_registration, plan_register_broker,
@@ -87,8 +87,8 @@ fn partition_record(
     let partition = PartitionIndex(i32::try_from(index).expect("a topic's partitions are bounded"));
     let is_active = |id: &&BrokerId| image.broker(**id).is_some_and(|broker| broker.is_active());
     let active: Vec<BrokerId> = replicas.iter().filter(is_active).copied().collect();
-    let is_drained = |id: &BrokerId| image.broker(*id).is_some_and(|broker| broker.is_draining);
-    let leader = active.iter().find(|id| !is_drained(id)).or(active.first()).copied();
+    let is_ready = |id: &&BrokerId| image.broker(**id).is_some_and(|broker| broker.is_ready());
+    let leader = active.iter().find(is_ready).or(active.first()).copied();
     let (isr, elr) = match replicas.as_slice() {
         [_] => (replicas.clone(), Vec::new()),
         _ if active.is_empty() => (active, replicas.clone()),

@@ -22,8 +22,8 @@ use super::remaining_copies::may_finish;
 pub(super) enum BrokerState {
     /// It is fenced, or not registered.
     Unavailable,
-    /// It is in maintenance or shutting down: it leads only partitions that no other broker can
-    /// lead.
+    /// It is in maintenance, ejected or shutting down: it leads only partitions that no other broker
+    /// can lead.
     Draining,
     /// It can lead.
     Ready,
@@ -37,8 +37,8 @@ impl BrokerStates {
     pub(super) fn of(image: &MetadataImage) -> Self {
         let broker_state = |broker: &BrokerImage| match broker {
             broker if broker.is_fenced => BrokerState::Unavailable,
-            broker if broker.in_controlled_shutdown || broker.is_draining => BrokerState::Draining,
-            _ => BrokerState::Ready,
+            broker if broker.is_ready() => BrokerState::Ready,
+            _ => BrokerState::Draining,
         };
         Self(image.brokers().map(|broker| (broker.id, broker_state(broker))).collect())
     }

@@ -40,12 +40,14 @@ fn has_enough_copies(
     min: MinInSync,
 ) -> bool {
     let in_sync: Vec<_> = replicas.iter().copied().filter(|id| isr.contains(id)).collect();
-    let domain_count = |ids: &[BrokerId]| {
-        let racks = ids.iter().map(|id| image.broker(*id).and_then(|it| it.rack.as_deref()));
-        racks.collect::<BTreeSet<_>>().len()
-    };
     in_sync.len() >= min.replicas(replicas.len()).min(replicas.len())
-        && domain_count(&in_sync) >= min.domains().min(domain_count(replicas))
+        && domain_count(image, &in_sync) >= min.domains().min(domain_count(image, replicas))
+}
+
+/// Brokers without a rack are in the same failure domain.
+pub(super) fn domain_count(image: &MetadataImage, brokers: &[BrokerId]) -> usize {
+    let racks = brokers.iter().map(|id| image.broker(*id).and_then(|it| it.rack.as_deref()));
+    racks.collect::<BTreeSet<_>>().len()
 }
 
 fn without(replicas: &[BrokerId], gone: &[BrokerId]) -> Vec<BrokerId> {

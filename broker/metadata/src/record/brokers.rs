@@ -6,6 +6,7 @@ use varve_protocol::codec::{NEVER, message};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 
 use super::kind::RecordKind;
+use crate::broker_fault::BrokerFault;
 use crate::broker_image::BrokerImage;
 use crate::delta::Delta;
 use crate::image::{ApplyError, MetadataImage};
@@ -14,12 +15,12 @@ impl RecordKind for BrokerImage {
     const KIND: i16 = 2;
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
-        let Self { id, epoch, rack, .. } = self;
+        let Self { id, epoch, .. } = self;
         image.broker_epoch_last = image.broker_epoch_last.max(*epoch);
         let before = image.brokers.insert(*id, Arc::new(self.clone()));
         delta.brokers.insert(*id);
-        if before.is_some_and(|before| before.rack != *rack) {
-            delta.racks_changed.insert(*id);
+        if before.is_some_and(|before| !before.is_same_for_leaders(self)) {
+            delta.brokers_changed_for_leaders.insert(*id);
         }
         Ok(())
     }
@@ -45,8 +46,7 @@ impl RecordKind for BrokerChangeRecord {
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let Self { id, epoch, is_fenced, in_controlled_shutdown, is_draining } = *self;
-        let broker = image.brokers.get_mut(&id).filter(|broker| broker.epoch == epoch);
-        let broker = Arc::make_mut(broker.ok_or(ApplyError::UnknownBroker(id))?);
+        let broker = image.broker_mut(id, epoch)?;
         broker.is_fenced = is_fenced.unwrap_or(broker.is_fenced);
         if is_fenced == Some(false) {
             broker.unfenced_epoch = Some(epoch);
@@ -55,6 +55,29 @@ impl RecordKind for BrokerChangeRecord {
         broker.in_controlled_shutdown =
             in_controlled_shutdown.unwrap_or(broker.in_controlled_shutdown);
         delta.brokers.insert(id);
+        Ok(())
+    }
+}
+
+message! {
+    /// A broker was ejected, or has returned.
+    #[derive(Copy, Eq)]
+    pub struct EjectionRecord, versions 0..=0, flexible NEVER {
+        id: BrokerId = BrokerId(-1), 0..;
+        /// The epoch of its current registration.
+        epoch: BrokerEpoch = BrokerEpoch(0), 0..;
+        /// `None` if it has returned.
+        fault: Option<BrokerFault> = None, 0..;
+    }
+}
+
+impl RecordKind for EjectionRecord {
+    const KIND: i16 = 13;
+
+    fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
+        image.broker_mut(self.id, self.epoch)?.ejected_for = self.fault;
+        delta.brokers.insert(self.id);
+        delta.brokers_changed_for_leaders.insert(self.id);
         Ok(())
     }
 }

@@ -11,7 +11,7 @@ mod kind;
 mod partitions;
 mod topics;
 
-pub use brokers::{BrokerChangeRecord, RemoveBrokerRecord};
+pub use brokers::{BrokerChangeRecord, EjectionRecord, RemoveBrokerRecord};
 pub use cluster::{ClusterIdRecord, ClusterSettingsRecord, ProducerIdBlockRecord};
 pub use configs::{ConfigRecord, ConfigTarget};
 pub use partitions::{PartitionChangeRecord, PartitionRecord};
@@ -92,6 +92,8 @@ records! {
         RegisterBroker(BrokerImage),
         /// The state of a registered broker has changed.
         BrokerChange(BrokerChangeRecord),
+        /// A broker was ejected, or has returned.
+        Ejection(EjectionRecord),
         /// A broker was removed from the cluster.
         RemoveBroker(RemoveBrokerRecord),
         /// A topic without partitions; its partitions follow in the same batch.

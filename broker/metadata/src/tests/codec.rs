@@ -6,12 +6,12 @@ use varve_protocol::vocabulary::{
 };
 use varve_replication::{LogEnd, Recovery};
 
-use crate::BrokerImage;
 use crate::record::{
     BrokerChangeRecord, ClusterIdRecord, ClusterSettingsRecord, ConfigRecord, ConfigTarget,
-    MetadataRecord, PartitionChangeRecord, PartitionRecord, ProducerIdBlockRecord,
+    EjectionRecord, MetadataRecord, PartitionChangeRecord, PartitionRecord, ProducerIdBlockRecord,
     RemoveBrokerRecord, RemoveTopicRecord, TopicRecord, TopicsCreatedRecord,
 };
+use crate::{BrokerFault, BrokerImage};
 use crate::{DecodeError, Endpoint, decode_batch, encode_batch};
 
 #[test]
@@ -57,10 +57,11 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             is_fenced: true,
             in_controlled_shutdown: false,
             is_draining: true,
+            ejected_for: None,
         },
         &format!(
             "0002 0000 00000001 {incarnation} 0000000000000003 0000000000000002 0001 72 \
-             00000001 0001 6b 0001 68 0004 {directory} 00000001 {directory} 01 00 01"
+             00000001 0001 6b 0001 68 0004 {directory} 00000001 {directory} 01 00 01 ff"
         ),
     );
     check(
@@ -135,6 +136,14 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             is_draining: Some(false),
         },
         "000a 0000 00000001 0000000000000002 01 01 ff 01 00",
+    );
+    check(
+        EjectionRecord {
+            id: BrokerId(1),
+            epoch: BrokerEpoch(2),
+            fault: Some(BrokerFault::SlowDisk),
+        },
+        "000d 0000 00000001 0000000000000002 01 03",
     );
     check(RemoveBrokerRecord { id: BrokerId(1) }, "000b 0000 00000001");
     check(
@@ -215,6 +224,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                     is_fenced: state[0],
                     in_controlled_shutdown: state[1],
                     is_draining: state[2],
+                    ejected_for: state[2].then_some(BrokerFault::SlowLink),
                 })
             }),
         any::<i32>().prop_map(|id| RemoveBrokerRecord { id: BrokerId(id) }.into()),

@@ -105,7 +105,14 @@ pub const LEADER_THROTTLE: &str = "leader.replication.throttled.rate";
 /// second.
 pub const FOLLOWER_THROTTLE: &str = "follower.replication.throttled.rate";
 
-static OWN: [ConfigDefinition; 50] = [
+/// Whether the controller ejects sick brokers.
+pub const EJECTION_ENABLE: &str = "broker.ejection.enable";
+/// A ping that takes longer is late.
+pub const EJECTION_ROUND_TRIP: &str = "broker.ejection.round.trip.ms";
+/// Shorter syncs are never slow.
+pub const EJECTION_SYNC: &str = "broker.ejection.sync.ms";
+
+static OWN: [ConfigDefinition; 53] = [
     read_only("advertised.listeners", List, None, "Addresses that clients connect to."),
     cluster_wide(
         "auto.create.topics.enable",
@@ -113,6 +120,30 @@ static OWN: [ConfigDefinition; 50] = [
         Some("true"),
         Validator::Any,
         "Creates an unknown topic when a client requests it.",
+    ),
+    cluster_wide(
+        EJECTION_ENABLE,
+        Boolean,
+        Some("true"),
+        Validator::Any,
+        "Moves leaderships and in-sync replicas away from a broker with a hung, full or slow disk, \
+         or with a slow link to other brokers.",
+    ),
+    cluster_wide(
+        EJECTION_ROUND_TRIP,
+        Int,
+        Some("100"),
+        Validator::Between(1, 10_000),
+        "A link between two brokers is slow if round trips often take longer than this, in \
+         milliseconds. Raise it if brokers are far apart.",
+    ),
+    cluster_wide(
+        EJECTION_SYNC,
+        Int,
+        Some("50"),
+        Validator::AtLeast(1),
+        "A disk is slow if its syncs take at least this many milliseconds, and eight times as long \
+         as those of brokers with a similar load.",
     ),
     read_only("broker.id", Int, None, "The broker id, the same as node.id."),
     read_only("broker.rack", Text, None, "The failure domain of this broker."),

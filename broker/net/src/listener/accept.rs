@@ -49,6 +49,7 @@ pub struct Listener {
     quic: Option<QuicPort>,
     /// Whether TCP keepalive detects a peer whose machine or network has failed.
     uses_keepalive: bool,
+    suspended: watch::Receiver<bool>,
 }
 
 #[derive(Debug)]
@@ -62,7 +63,15 @@ impl Listener {
     /// A listener for TCP without TLS.
     #[must_use]
     pub fn new(tcp: Box<dyn Acceptor>) -> Listener {
-        Listener { tcp, tls: None, quic: None, uses_keepalive: false }
+        let (_, suspended) = watch::channel(false);
+        Listener { tcp, tls: None, quic: None, uses_keepalive: false, suspended }
+    }
+
+    /// While `suspended` is true, all connections are closed without their pending responses.
+    #[must_use]
+    pub fn with_suspension(mut self, suspended: watch::Receiver<bool>) -> Listener {
+        self.suspended = suspended;
+        self
     }
 
     /// Enables TLS for TCP clients. With `plaintext`, clients without TLS are accepted too.
@@ -125,7 +134,7 @@ pub async fn serve<S: Service>(
     options: ServeOptions,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ListenerStopped> {
-    let Listener { mut tcp, tls, quic, uses_keepalive } = listener;
+    let Listener { mut tcp, tls, quic, uses_keepalive, mut suspended } = listener;
     let ServeOptions { limits, memory, metrics, shutdown_max } = options;
     let bound = tcp.local_addr().map_err(ListenerStopped)?;
     let tls = tls.map(Arc::new);
@@ -144,7 +153,13 @@ pub async fn serve<S: Service>(
         tokio::select! {
             biased;
             () = &mut shutdown => break,
+            Ok(()) = suspended.changed() => {
+                if *suspended.borrow_and_update() {
+                    connections = Tasks::new();
+                }
+            }
             accepted = poll_fn(|context| tcp.poll_accept(context)) => match accepted {
+                Ok(_) if *suspended.borrow() => {}
                 Ok((socket, remote)) => {
                     let Some(slot) = take_slot(&slots, &shared, remote) else { continue };
                     let Ok(local) = prepare(&socket, uses_keepalive) else { continue };
@@ -161,7 +176,9 @@ pub async fn serve<S: Service>(
                 let (Some(incoming), Some(quic)) = (incoming, &quic) else {
                     return Err(ListenerStopped(io::Error::other("the QUIC port's socket failed")));
                 };
-                let Some(slot) = take_slot(&slots, &shared, incoming.remote()) else {
+                let is_open = !*suspended.borrow();
+                let slot = is_open.then(|| take_slot(&slots, &shared, incoming.remote()));
+                let Some(slot) = slot.flatten() else {
                     incoming.reject();
                     continue;
                 };

@@ -21,6 +21,8 @@ pub enum Lane {
     Transactions,
     /// Markers from transaction coordinators. They wait for replicas.
     Markers,
+    /// Pings, which must wait for nothing but the network.
+    Pings,
 }
 
 impl Lane {
@@ -34,6 +36,7 @@ impl Lane {
             Lane::Watch => 3,
             Lane::Transactions => 4,
             Lane::Markers => 5,
+            Lane::Pings => 6,
         }
     }
 
@@ -46,6 +49,7 @@ impl Lane {
             Lane::Watch,
             Lane::Transactions,
             Lane::Markers,
+            Lane::Pings,
         ];
         lanes.into_iter().find(|lane| lane.code() == code)
     }
@@ -57,6 +61,7 @@ impl Lane {
             ApiKey::Forward => Lane::Forward,
             ApiKey::AddPartitionsToTxn => Lane::Transactions,
             ApiKey::WriteTxnMarkers => Lane::Markers,
+            ApiKey::Ping => Lane::Pings,
             _ => Lane::Control,
         }
     }

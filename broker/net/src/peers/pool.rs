@@ -9,7 +9,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use varve_config::Voter;
 use varve_metadata::MetadataImage;
-use varve_protocol::messages::QuorumMessagesRequest;
+use varve_protocol::messages::{PingRequest, QuorumMessagesRequest};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_protocol::wire::Request;
 use varve_runtime::memory::MemoryBudget;
@@ -28,7 +28,8 @@ use super::link_context::LinkContext;
 use crate::listener::ServerLimits;
 
 /// The lanes that are open to every other broker.
-const LANES: [Lane; 4] = [Lane::Control, Lane::Forward, Lane::Transactions, Lane::Markers];
+const LANES: [Lane; 5] =
+    [Lane::Control, Lane::Forward, Lane::Transactions, Lane::Markers, Lane::Pings];
 
 #[derive(Clone, Debug)]
 pub struct PeersOptions {
@@ -230,6 +231,11 @@ impl Peers {
     ) -> Result<R::Response, PeerError> {
         let link = self.link(to, Lane::of(R::API)).ok_or(PeerError::Unknown(to))?;
         link.request(request, timeout).await
+    }
+
+    /// Whether a broker responds within `timeout`.
+    pub async fn ping(&self, to: BrokerId, timeout: Duration) -> bool {
+        self.request(to, &PingRequest {}, timeout).await.is_ok()
     }
 
     /// Closes all connections.

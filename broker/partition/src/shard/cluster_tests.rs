@@ -261,6 +261,7 @@ impl ShardCluster {
             isr: isr.iter().map(|id| BrokerId(*id)).collect(),
             elr: self.elr.clone(),
             recovery: self.recovery,
+            ejected: Vec::new(),
             min_insync_replicas: self.min_in_sync,
             min_insync_domains: self.min_domains,
         }

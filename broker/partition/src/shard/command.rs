@@ -14,8 +14,8 @@ use varve_storage::{
 };
 
 use super::replica::{
-    DurableProgress, FetchPosition, FollowerProgress, IsrResponse, PartitionRole, ProposedIsr,
-    ReplicaAppend, ReplicaAppendError,
+    DurableProgress, FetchPosition, Fetched, FollowerProgress, IsrResponse, PartitionRole,
+    ProposedIsr, ReplicaAppend, ReplicaAppendError,
 };
 use crate::shard::typed_response::typed_responses;
 
@@ -88,6 +88,21 @@ pub enum Command<A> {
     ReportCorruption { corruption: Box<Corruption> },
     /// Processes the controller's decisions on ISR proposals. It has no response.
     IsrResponses { responses: Vec<IsrResponse> },
+}
+
+impl<A> Command<A> {
+    /// The size of the batches that it appends.
+    pub(super) fn record_bytes(&self) -> u64 {
+        let fetched = |append: &ReplicaAppend| match &append.fetched {
+            Fetched::Records { records, .. } => records.len() as u64,
+            _ => 0,
+        };
+        match self {
+            Self::Append { items, .. } => items.iter().map(|it| it.batch.bytes.len() as u64).sum(),
+            Self::ReplicaAppend { appends, .. } => appends.iter().map(fetched).sum(),
+            _ => 0,
+        }
+    }
 }
 
 /// The response to a command.

@@ -37,6 +37,8 @@ pub struct PartitionRole {
     pub isr: Vec<BrokerId>,
     /// The eligible leader replicas (ELR).
     pub elr: Vec<BrokerId>,
+    /// The replicas on brokers that the controller has ejected.
+    pub ejected: Vec<BrokerId>,
     /// The last election of a leader that may lack committed records.
     pub recovery: Option<Recovery>,
     /// The number of replicas that must be in sync for `acks=all`.
@@ -60,6 +62,7 @@ impl PartitionRole {
             replicas: vec![ReplicaRack { id: broker, rack: None }],
             isr: vec![broker],
             elr: Vec::new(),
+            ejected: Vec::new(),
             recovery: None,
             min_insync_replicas: 1,
             min_insync_domains: 1,

@@ -159,12 +159,14 @@ impl ShardThread {
             return self.core.on_command(command, now);
         }
         let began = clock::now();
+        self.metrics.storage.appended_bytes.add(command.record_bytes());
         self.core.on_command(command, now);
         self.metrics.storage.append_duration.observe(clock::since(began));
     }
 
     fn on_append(&mut self, command: Command<Responder>, stamps: &AppendStamps, now: Now) {
         let taken = clock::now();
+        self.metrics.storage.appended_bytes.add(command.record_bytes());
         self.core.on_command(command, now);
         let appended = clock::now();
         self.metrics.storage.append_duration.observe(appended - taken);
@@ -239,6 +241,7 @@ impl ShardThread {
     }
 
     fn on_tick(&mut self, now: Now) {
+        self.metrics.storage.syncs.on_shard_tick(self.number);
         self.core.on_tick(now);
         // An append can fail the directory too.
         if let Some(failed) = self.core.failure() {
@@ -498,9 +501,7 @@ pub(super) async fn run_flushes(
 async fn run_flush(job: FlushJob<AnyDisk>, metrics: &Metrics) -> (FlushDone, Option<FlushTime>) {
     let began = clock::now();
     let log_count = job.log_count();
-    spawn::disk_latency().await;
-    let done = job.run();
-    let duration = clock::since(began);
+    let (done, duration) = metrics.storage.syncs.measure(|| job.run()).await;
     metrics.storage.fsync_duration.observe(duration);
     metrics.storage.committed_partitions.add(log_count as u64);
     (done, (log_count > 0).then_some(FlushTime { began, duration }))

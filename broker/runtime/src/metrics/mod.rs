@@ -11,6 +11,7 @@ mod histogram;
 mod process;
 mod requests;
 mod software;
+mod syncs;
 mod topics;
 mod transport_kind;
 
@@ -28,6 +29,7 @@ pub use gauge::Gauge;
 pub use histogram::{Histogram, SizeHistogram};
 pub use requests::{Phase, RequestMetrics};
 pub use software::{ClientSoftware, NamedConnection};
+pub use syncs::{FinishedSyncs, Syncs};
 pub use topics::{TopicMetrics, TopicRegistry};
 pub use transport_kind::TransportKind;
 
@@ -104,6 +106,10 @@ pub struct StorageMetrics {
     /// The time to append the records of one produce request, or of one fetch response from a
     /// leader. It does not include the sync.
     pub append_duration: Histogram,
+    /// The size of the batches that clients and leaders have sent to the shards.
+    pub appended_bytes: Counter,
+    /// Group commits, and probes of the disk.
+    pub syncs: Syncs,
     /// The time of one group commit: the journal write and the syncs.
     pub fsync_duration: Histogram,
     /// The time to write and sync entries or a vote to the log of the metadata quorum.
@@ -385,6 +391,12 @@ impl Metrics {
             Kind::Gauge,
             "Log directories that failed and reject writes until the broker restarts.",
             float(storage.failed_directories.value()),
+        );
+        out.one(
+            "varve_unfinished_sync_seconds",
+            Kind::Gauge,
+            "Age of the oldest sync that is running.",
+            storage.syncs.unfinished().as_secs_f64(),
         );
         out.one(
             "varve_log_recovery_seconds",

@@ -23,6 +23,8 @@ pub(crate) struct RequestContext {
     pub(crate) listener: &'static str,
     /// The client's address.
     pub(crate) peer: SocketAddr,
+    /// Whether this Metadata request repeats one of the same connection at once.
+    pub(crate) is_repeated: bool,
     /// The first error code in the response, for the metrics.
     first_error: AtomicI16,
     /// Whether the connection is closed instead of sending a response.
@@ -49,6 +51,7 @@ impl RequestContext {
             principal,
             listener,
             peer,
+            is_repeated: false,
             first_error: AtomicI16::new(0),
             closes_connection: AtomicBool::new(false),
             throttle_time_ms: AtomicU32::new(0),

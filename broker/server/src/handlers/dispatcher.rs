@@ -17,6 +17,7 @@ use varve_runtime::metrics::{NamedConnection, Phase};
 use super::cluster::api_versions;
 use super::context::RequestContext;
 use super::handler::{HandledBy, Handler};
+use super::leader_wait::Repetitions;
 use super::records::produce;
 use crate::broker::Broker;
 use crate::forward::{self, ForwardError, Forwarder};
@@ -61,7 +62,8 @@ impl Service for Dispatcher {
     type State = ClientState;
 
     fn open(&self, _: &Peer, certificate: PeerCertificate) -> ClientState {
-        ClientState { principal: Principal::of_certificate(certificate.as_ref()), software: None }
+        let principal = Principal::of_certificate(certificate.as_ref());
+        ClientState { principal, software: None, metadata_requests: Repetitions::default() }
     }
 
     fn call(&self, peer: &Peer, session: &mut ClientState, frame: Bytes) -> Handled {
@@ -80,6 +82,7 @@ pub(crate) struct ClientState {
     principal: Principal,
     /// The client library and its version, once the client has reported them.
     software: Option<NamedConnection>,
+    metadata_requests: Repetitions,
 }
 
 impl Dispatcher {
@@ -98,7 +101,7 @@ impl Dispatcher {
         &self,
         peer: &Peer,
         principal: Principal,
-        session: Option<&mut ClientState>,
+        mut session: Option<&mut ClientState>,
         frame: Bytes,
     ) -> Handled {
         let size = frame.len();
@@ -127,9 +130,12 @@ impl Dispatcher {
         let forwarder = self.broker.forwarder.as_ref();
         let forwarder = forwarder.filter(|_| session.is_some() && self.must_forward(route));
         let forwarded = forwarder.map(|forwarder| (forwarder, client_id.clone()));
-        let context =
+        let mut context =
             RequestContext::new(api_version, client_id, principal, KAFKA_LISTENER, peer.remote);
         let began = clock::now();
+        if let Some(session) = session.as_mut().filter(|_| api == ApiKey::Metadata) {
+            context.is_repeated = session.metadata_requests.on_request(began);
+        }
         let incoming = IncomingRequest { api, correlation_id, context, body, began };
         let announced = api.announced();
         let is_announced = (announced.min_version..=announced.max_version).contains(&api_version);

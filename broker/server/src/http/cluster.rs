@@ -32,9 +32,10 @@ pub(super) async fn health(State(observed): BrokerState) -> Response {
     let Some(mut overview) = spawn::blocking(move || source.overview()).await else {
         return starting();
     };
-    let asked: Vec<_> = overview.brokers.iter().map(|broker| observed.warnings(broker)).collect();
-    for (broker, warnings) in overview.brokers.iter_mut().zip(asked) {
-        broker.warnings = warnings.await;
+    let asked: Vec<_> =
+        overview.brokers.iter().map(|broker| observed.self_report(broker)).collect();
+    for (broker, report) in overview.brokers.iter_mut().zip(asked) {
+        broker.report = report.await;
     }
     spawn::blocking(move || {
         let health = overview.health();
@@ -68,6 +69,7 @@ pub(super) async fn brokers(State(observed): BrokerState) -> Response {
                 "rack": broker.rack,
                 "state": broker.state(),
                 "maintenance": broker.is_draining,
+                "ejected_for": broker.ejected_for,
                 "controller": overview.controller == Some(broker.id),
                 "voter": overview.voters.contains(&broker.id),
                 "replicas": overview.partitions.iter().filter(holds).count(),

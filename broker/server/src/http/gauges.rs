@@ -243,7 +243,7 @@ struct Lag {
 pub fn write_cluster(overview: &ClusterOverview, out: &mut Exposition) {
     let name = "varve_cluster_brokers";
     out.family(name, Kind::Gauge, "Registered brokers of the cluster by state.");
-    for state in ["alive", "maintenance", "down"] {
+    for state in ["alive", "maintenance", "ejected", "down"] {
         let count = overview.brokers.iter().filter(|broker| broker.state() == state).count();
         out.count(name, &[("state", state)], count as u64);
     }

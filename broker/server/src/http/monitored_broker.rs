@@ -8,7 +8,7 @@ use varve_runtime::BoxFuture;
 use varve_runtime::metrics::{Exposition, Metrics};
 
 use super::health::Health;
-use crate::overview::{BrokerOverview, ClusterOverview};
+use crate::overview::{BrokerOverview, ClusterOverview, SelfReport};
 
 /// Which metrics a scrape requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,8 +35,9 @@ pub trait MonitoredBroker: Send + Sync + 'static {
     /// The state of the cluster according to this broker. `None` while it starts. May take long.
     fn overview(&self) -> Option<ClusterOverview>;
 
-    /// Starts to ask a broker for its warnings. A fenced broker is not asked.
-    fn warnings(&self, broker: &BrokerOverview) -> BoxFuture<Vec<String>>;
+    /// Starts to ask a broker about itself. A fenced broker is not asked.
+    fn self_report(&self, broker: &BrokerOverview) -> BoxFuture<SelfReport>;
+
     /// The lag of the followers of this broker.
     fn follower_lags(&self) -> BoxFuture<Vec<FollowerLag>>;
 

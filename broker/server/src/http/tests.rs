@@ -9,7 +9,7 @@ use varve_runtime::BoxFuture;
 use varve_runtime::metrics::{Kind, Metrics};
 
 use super::*;
-use crate::overview::{BrokerOverview, ClusterOverview, PartitionOverview};
+use crate::overview::{BrokerOverview, ClusterOverview, PartitionOverview, SelfReport};
 
 #[derive(Default)]
 struct Node {
@@ -50,9 +50,9 @@ impl MonitoredBroker for Node {
             ..ClusterOverview::default()
         })
     }
-    fn warnings(&self, broker: &BrokerOverview) -> BoxFuture<Vec<String>> {
-        let warning = (broker.id == 2).then(|| "has set aside 1 item".to_owned());
-        Box::pin(std::future::ready(warning.into_iter().collect()))
+    fn self_report(&self, broker: &BrokerOverview) -> BoxFuture<SelfReport> {
+        let warnings = Vec::from_iter((broker.id == 2).then(|| "has set aside 1 item".to_owned()));
+        Box::pin(std::future::ready(SelfReport { fault: None, warnings }))
     }
     fn follower_lags(&self) -> BoxFuture<Vec<FollowerLag>> {
         Box::pin(std::future::ready(Vec::new()))

@@ -15,7 +15,7 @@ use crate::http::{
     self, CommittedGauge, Detail, FollowerGauge, Gauges, GroupGauges, Health, MonitoredBroker,
     PartitionGauges,
 };
-use crate::overview::{BrokerOverview, ClusterOverview};
+use crate::overview::{BrokerOverview, ClusterOverview, SelfReport};
 
 /// How long a scrape waits until the shards return the lag of the followers.
 const LAG_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -67,17 +67,17 @@ impl MonitoredBroker for BrokerMonitor {
         Some(ClusterOverview::of(&metadata.image(), metadata.fixed(), controller, voters))
     }
 
-    fn warnings(&self, asked: &BrokerOverview) -> BoxFuture<Vec<String>> {
+    fn self_report(&self, asked: &BrokerOverview) -> BoxFuture<SelfReport> {
         let (broker, id, is_fenced) =
             (self.broker.get().cloned(), BrokerId(asked.id), asked.is_fenced);
-        let warnings = spawn::started(async move {
+        let report = spawn::started(async move {
             let broker = broker?;
             if id == broker.metadata.broker_id() {
-                return Some(broker.warnings());
+                return Some(broker.self_report());
             }
-            broker.forwarder.as_ref().filter(|_| !is_fenced)?.warnings_of(id).await
+            broker.forwarder.as_ref().filter(|_| !is_fenced)?.self_report_of(id).await
         });
-        Box::pin(async move { warnings.await.flatten().unwrap_or_default() })
+        Box::pin(async move { report.await.flatten().unwrap_or_default() })
     }
 
     fn follower_lags(&self) -> BoxFuture<Vec<FollowerLag>> {

@@ -9,6 +9,7 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::{oneshot, watch};
 use varve_config::BrokerConfig;
@@ -27,6 +28,7 @@ use varve_runtime::{Resources, ThreadKind, clock, random, with_environment};
 use varve_storage::config::{CompactionMemory, ShardOptions};
 use varve_storage::{DataDir, Disk, RESERVE_BYTES, RESTORED_FILE, SpaceLimits};
 
+use super::disk_probe::probe_disk;
 use super::observer::BrokerMonitor;
 use super::page_cache;
 use super::serving::Serving;
@@ -299,6 +301,8 @@ impl Joined {
             memory,
             forwarder,
             lease: Lease::default(),
+            health_samples: Mutex::default(),
+            is_suspended: watch::Sender::new(false),
             authorizer: Box::new(AllowAll),
         });
         // This is the only place that sets it, so it cannot fail.
@@ -368,7 +372,10 @@ impl Recovered {
         };
         let kafka_addr = bound.kafka.tcp.local_addr()?;
         let (stop, stopped) = watch::channel(false);
-        let (serving, ended) = with_end(serving.run(bound.kafka.listen()?, stopped));
+        let probing = probe_disk(broker.disk.clone(), Arc::clone(&broker.metrics), stopped.clone());
+        Thread::start("disk-probe", ThreadKind::Disk)?.run("disk probe", probing);
+        let listener = bound.kafka.listen()?.with_suspension(broker.is_suspended.subscribe());
+        let (serving, ended) = with_end(serving.run(listener, stopped));
         spawn::critical("serving", serving);
         let listener = &broker.config.listeners.kafka;
         tracing::info!(

@@ -1,15 +1,20 @@
-//! Conditions of a broker that an operator should see, but that do not make the cluster unhealthy.
+//! Conditions of a broker that an operator should see. Warnings do not make the cluster unhealthy.
 //!
-//! DescribeConfigs returns them as the read-only value [`WARNINGS`](crate::overview::WARNINGS), one
-//! in each line. The command line and the other brokers request them in this way.
+//! DescribeConfigs returns them as read-only values. The command line and the other brokers request them in this way.
 
+use varve_controller::disk_fault;
 use varve_runtime::clock;
 
 use crate::broker::Broker;
+use crate::overview::SelfReport;
 
 impl Broker {
-    /// One sentence for each condition, without its subject.
-    pub(crate) fn warnings(&self) -> Vec<String> {
+    pub(crate) fn self_report(&self) -> SelfReport {
+        let fault = disk_fault(&self.health_report()).map(|fault| fault.to_string());
+        SelfReport { fault, warnings: self.warnings() }
+    }
+
+    fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         let storage = &self.metrics.storage;
         let (items, bytes) = (storage.set_aside_items.value(), storage.set_aside_bytes.value());

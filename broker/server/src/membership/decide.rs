@@ -72,6 +72,7 @@ pub(crate) async fn heartbeat(
         epoch: request.broker_epoch,
         applied: u64::try_from(request.current_metadata_offset).unwrap_or(0),
         wants_shutdown: request.want_shut_down,
+        health: request.health.clone(),
     };
     match metadata.heartbeat(heartbeat).await {
         Ok(response) => BrokerHeartbeatResponse {
@@ -79,6 +80,7 @@ pub(crate) async fn heartbeat(
             is_caught_up: response.is_caught_up,
             is_fenced: response.is_fenced,
             should_shut_down: response.may_end,
+            withholds_lease: response.withholds_lease,
             cluster_time_ms: cluster_time_ms(metadata, request, now),
             ..BrokerHeartbeatResponse::default()
         },

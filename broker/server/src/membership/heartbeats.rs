@@ -4,8 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use varve_controller::disk_fault;
+use varve_metadata::BrokerFault;
 use varve_net::peers::Peers;
 use varve_partition::cluster_clock::{ClusterClock, time_in_message};
+use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{
     BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationRequest,
 };
@@ -14,13 +17,14 @@ use varve_runtime::clock;
 use super::decide;
 use super::registration::{REQUEST_TIMEOUT, ask_registration};
 use crate::broker::Broker;
-use crate::metadata_log::MetadataHandle;
 
 /// The interval between heartbeats.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// The interval while the broker is fenced. It is unfenced once its heartbeats show that it has
 /// caught up.
 const FENCED_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(40);
+/// If a sync has run for this long, the metadata thread may be blocked too.
+const BLOCKED_MS_MIN: i64 = 400;
 
 /// Sends heartbeats until the broker stops. A delayed registration of an earlier process may
 /// replace the one of this process. In that case this broker registers again.
@@ -54,15 +58,39 @@ pub(super) async fn send_heartbeats(
             broker.lease.give_up();
         }
         let sent_at = clock::monotonic();
-        let response = send_heartbeat(metadata, &peers, must_hand_over).await;
+        let response = send_heartbeat(&broker, &peers, must_hand_over).await;
+        update_suspension(&broker, response.as_ref());
         let Some(response) = response.filter(|response| response.error_code == 0) else { continue };
         let cluster_time = time_in_message(response.cluster_time_ms);
         metadata.clock().on_response(cluster_time, clock::monotonic());
         is_clock_wrong = log_clock_change(metadata.clock(), is_clock_wrong);
         is_fenced = response.is_fenced;
-        if !is_fenced {
+        if is_fenced {
+            // The controller has already acted on the cause of late pings.
+            broker.health_samples.lock().retain_peers(&[]);
+        } else if !response.withholds_lease {
             broker.lease.on_heartbeat_response(sent_at);
         }
+    }
+}
+
+/// A broker with a hung disk cannot apply its ejection, so it would keep its clients waiting until
+/// their timeouts. It disconnects them instead, and they ask other brokers for the new leaders.
+fn update_suspension(broker: &Broker, response: Option<&BrokerHeartbeatResponse>) {
+    let was_suspended = *broker.is_suspended.borrow();
+    let accepted = response.filter(|response| response.error_code == 0);
+    let is_behind = accepted.map_or(was_suspended, |response| !response.is_caught_up);
+    let is_hung = disk_fault(&broker.health_report()) == Some(BrokerFault::HungDisk);
+    // Each sync of a very slow disk finishes at last, but the broker still has old leaders then.
+    let is_suspended = is_behind && (is_hung || was_suspended);
+    if is_suspended == was_suspended {
+        return;
+    }
+    broker.is_suspended.send_replace(is_suspended);
+    if is_suspended {
+        tracing::error!("disk hangs, disconnecting all clients until it works again");
+    } else {
+        tracing::info!("disk works again, accepting clients");
     }
 }
 
@@ -84,21 +112,37 @@ fn log_clock_change(cluster: &ClusterClock, was_wrong: bool) -> bool {
 
 /// Sends one heartbeat to the controller. Returns the response if there is one in time.
 pub(super) async fn send_heartbeat(
-    metadata: &MetadataHandle,
+    broker: &Broker,
     peers: &Peers,
     want_shut_down: bool,
 ) -> Option<BrokerHeartbeatResponse> {
+    let metadata = &broker.metadata;
     let request = BrokerHeartbeatRequest {
         broker_id: metadata.broker_id().0,
         broker_epoch: peers.epoch(),
         current_metadata_offset: i64::try_from(metadata.applied_index()).unwrap_or(i64::MAX),
         want_shut_down,
         wall_ms: clock::wall().0,
+        health: broker.health_report(),
         ..BrokerHeartbeatRequest::default()
     };
-    if metadata.is_controller() {
-        return Some(decide::heartbeat(metadata, &request, clock::monotonic()).await);
+    let own = metadata.broker_id();
+    if request.health.has_failed || request.health.unfinished_sync_ms >= BLOCKED_MS_MIN {
+        // The metadata thread cannot store a new term, so it may not know the controller.
+        let status = metadata.quorum_status();
+        for voter in status.membership.voters.iter().filter(|it| peers.is_connected(**it)) {
+            let response = peers.request(*voter, &request, REQUEST_TIMEOUT).await.ok();
+            if response.as_ref().is_some_and(|it| it.error_code != ErrorCode::NotController.code())
+            {
+                return response;
+            }
+        }
     }
-    let controller = metadata.controller()?;
-    peers.request(controller, &request, REQUEST_TIMEOUT).await.ok()
+    match metadata.controller()? {
+        controller if controller == own => {
+            let response = decide::heartbeat(metadata, &request, clock::monotonic());
+            tokio::time::timeout(REQUEST_TIMEOUT, response).await.ok()
+        }
+        controller => peers.request(controller, &request, REQUEST_TIMEOUT).await.ok(),
+    }
 }

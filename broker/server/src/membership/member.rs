@@ -19,6 +19,7 @@ use super::controller::Controller;
 use super::heartbeats::{send_heartbeat, send_heartbeats};
 use super::host::{Host, PeersTransport};
 use super::registration::registration_request;
+use super::sampling::take_samples;
 use super::service::{InternalService, StartedParts};
 use crate::broker::Broker;
 use crate::forward::Forwarder;
@@ -142,6 +143,8 @@ impl Membership {
             self.stop.subscribe(),
         );
         spawn::critical("heartbeat", heartbeats);
+        let sampling = take_samples(Arc::clone(broker), self.peers.clone(), self.stop.subscribe());
+        spawn::critical("health samples", sampling);
     }
 
     /// Returns once this broker is unfenced and has received a lease. From then on partitions are
@@ -177,12 +180,11 @@ impl Membership {
     /// Transfers the leadership of this broker's partitions, as far as other replicas can take
     /// over.
     pub(crate) async fn transfer_leadership(&self) {
-        if let Some(broker) = &*self.broker.borrow() {
-            broker.lease.give_up();
-        }
+        let broker = self.broker.borrow().clone().expect("a broker serves before it shuts down");
+        broker.lease.give_up();
         let transferred = async {
             loop {
-                let response = send_heartbeat(&self.metadata, &self.peers, true).await;
+                let response = send_heartbeat(&broker, &self.peers, true).await;
                 if response.is_some_and(|response| response.should_shut_down) {
                     return;
                 }

@@ -2,8 +2,8 @@
 //! and the requests between brokers.
 //!
 //! - `member`: starts and stops all of this. `join`: registers this broker, with a
-//!   request of `registration`.  `heartbeats`: sends
-//!   heartbeats. `host`: events from connections to other brokers.
+//!   request of `registration`. `heartbeats`: sends heartbeats. `sampling`: measures what they
+//!   report. `host`: events from connections to other brokers.
 //! - `service`: handles the requests on the internal listener; `incoming`: such a request. `decide`: how the
 //!   controller responds to brokers. `transaction_requests`: the requests between leaders and
 //!   coordinators.
@@ -14,6 +14,7 @@
 //! | internal listener | serves the other brokers | with the stop signal |
 //! | addresses | updates the connections when brokers or their addresses change | with the metadata |
 //! | heartbeats | sends heartbeats to the controller | with the stop signal |
+//! | health samples | measures syncs, and pings other brokers | with the stop signal |
 //! | in-sync sets | sends the leaders' ISR proposals to the controller | with the runtime |
 
 mod controller;
@@ -24,6 +25,7 @@ mod incoming;
 mod join;
 mod member;
 mod registration;
+mod sampling;
 pub(crate) mod service;
 #[cfg(test)]
 mod tests;

@@ -23,7 +23,8 @@ use varve_protocol::messages::peer_hello::KnownPeer;
 use varve_protocol::messages::{
     AllocateProducerIdsRequest, AllocateProducerIdsResponse, AlterPartitionRequest,
     BrokerHeartbeatRequest, BrokerRegistrationRequest, ForwardRequest, PeerHelloRequest,
-    QuorumMessagesRequest, ReplicaFetchRequest, ReplicaFetchResponse, ReplicaProgressRequest,
+    PingRequest, PingResponse, QuorumMessagesRequest, ReplicaFetchRequest, ReplicaFetchResponse,
+    ReplicaProgressRequest,
 };
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition,
@@ -141,6 +142,10 @@ impl InternalService {
             ApiKey::PeerHello => Err("a second broker handshake".to_owned()),
             _ if peer.lane == Lane::Watch => {
                 Err(format!("{} on a connection that does not accept requests", api.name()))
+            }
+            ApiKey::Ping => {
+                let response = respond::<PingRequest>(correlation_id, &PingResponse::default());
+                Ok(Handled::Ready(response.expect("it has a fixed size")))
             }
             ApiKey::QuorumMessages => self.on_quorum(peer, incoming),
             ApiKey::ReplicaFetch => self.on_fetch(peer, session, incoming),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_controller::{BrokerRegistration, ChangeError};
-use varve_metadata::{Delta, MetadataImage, decode_batch, diff};
+use varve_metadata::{BrokerImage, Delta, MetadataImage, decode_batch, diff};
 use varve_net::peers::LogExtent;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, IncarnationId};
 use varve_replication::quorum::{
@@ -208,12 +208,12 @@ impl Node {
         self.planner.push(changes);
     }
 
-    /// Transfers leadership to the live voter that has most of the log.
-    pub(super) fn resign_leadership(&mut self) {
+    /// Transfers leadership to the suitable voter that has most of the log.
+    pub(super) fn resign_leadership(&mut self, is_suitable: impl Fn(&BrokerImage) -> bool) {
         let status = self.quorum.status();
-        let lives = |id: &BrokerId| self.image.broker(*id).is_some_and(|broker| !broker.is_fenced);
+        let suits = |id: &BrokerId| self.image.broker(*id).is_some_and(|it| is_suitable(it));
         let others = status.matched.iter().filter(|(id, _)| *id != self.broker);
-        let voters = others.filter(|(id, _)| status.membership.voters.contains(id) && lives(id));
+        let voters = others.filter(|(id, _)| status.membership.voters.contains(id) && suits(id));
         if let Some((successor, _)) = voters.max_by_key(|(_, matched)| *matched) {
             self.quorum.transfer_leadership(*successor);
         }

@@ -47,14 +47,15 @@ impl Default for PendingHeartbeats {
 
 impl PendingHeartbeats {
     /// Holds the response until a quorum round that starts after this call has completed. Responses
-    /// that grant no lease (errors, fenced brokers, shutdowns) are sent at once.
+    /// that grant no lease (errors, fenced and sick brokers, shutdowns) are sent at once.
     pub(crate) fn push(
         &mut self,
         response: HeartbeatOutcome,
         wants_shutdown: bool,
         to: ResponseSender,
     ) {
-        if response.code != ErrorCode::None || response.is_fenced || wants_shutdown {
+        let grants_lease = response.code == ErrorCode::None && !response.is_fenced;
+        if !grants_lease || response.withholds_lease || wants_shutdown {
             send(to, response);
         } else if self.waiting.len() < WAITING_MAX {
             self.waiting.push_back((self.begun + 1, response, to));
@@ -103,8 +104,8 @@ mod tests {
     use super::*;
 
     fn good() -> HeartbeatOutcome {
-        let code = ErrorCode::None;
-        HeartbeatOutcome { code, is_caught_up: true, is_fenced: false, may_end: false }
+        let rejected = HeartbeatOutcome::rejected(ErrorCode::None);
+        HeartbeatOutcome { is_caught_up: true, is_fenced: false, ..rejected }
     }
 
     fn ask(pending_heartbeats: &mut PendingHeartbeats) -> oneshot::Receiver<HeartbeatOutcome> {

@@ -43,8 +43,8 @@ pub(super) fn changed_roles(
     for topic in delta.topic_configs_changed.iter().filter_map(|id| image.topic_by_id(*id)) {
         names.extend(topic.topic_id_partitions());
     }
-    if !delta.racks_changed.is_empty() {
-        names.extend(held_by(image, &delta.racks_changed));
+    if !delta.brokers_changed_for_leaders.is_empty() {
+        names.extend(held_by(image, &delta.brokers_changed_for_leaders));
     }
     let mut roles = Vec::new();
     // Names are ordered by topic, so that each topic's rule is looked up once.
@@ -88,6 +88,7 @@ fn role(
         id: *id,
         rack: image.broker(*id).and_then(|broker| broker.rack.as_deref()).map(Arc::from),
     };
+    let is_ejected = |id: &BrokerId| image.broker(*id).is_some_and(|it| it.ejected_for.is_some());
     PartitionRole {
         partition: name,
         leader: partition.leader,
@@ -96,6 +97,7 @@ fn role(
         replicas: partition.replicas.iter().map(replica).collect(),
         isr: partition.isr.clone(),
         elr: partition.elr.clone(),
+        ejected: partition.replicas.iter().copied().filter(is_ejected).collect(),
         recovery: partition.recovery,
         min_insync_replicas: rule.replicas(partition.replication_factor()),
         min_insync_domains: rule.domains(),

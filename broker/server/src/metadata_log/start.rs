@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 use varve_config::BrokerConfig;
 use varve_controller::plan::{BrokerRegistration, MetadataLimits, PlanSettings};
 use varve_controller::{
-    Change, ChangeError, EnsureClusterId, FailedLogs, IdSource, Liveness, RegisterBroker,
+    Change, ChangeError, Ejections, EnsureClusterId, FailedLogs, IdSource, Liveness, RegisterBroker,
 };
 use varve_metadata::{Endpoint, MetadataImage};
 use varve_protocol::vocabulary::{BrokerId, DirectoryId, IncarnationId, MonotonicMs};
@@ -257,6 +257,8 @@ impl OpenedMetadata {
             controller,
             status,
             liveness: Liveness::default(),
+            ejections: Ejections::default(),
+            resigned_at: None,
             incarnation,
             is_controller: false,
             pending_heartbeats: PendingHeartbeats::default(),

@@ -13,7 +13,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval_at};
 use varve_controller::plan::plan_internal_replicas;
 use varve_controller::{
-    EnsureClusterId, GrowInternalTopics, Heartbeat, HeartbeatOutcome, Liveness, LivenessChange,
+    Ejections, EnsureClusterId, GrowInternalTopics, Heartbeat, HeartbeatOutcome, Liveness,
+    LivenessChange,
 };
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, IncarnationId, MonotonicMs};
@@ -31,6 +32,9 @@ pub const QUORUM_TICK: Duration = Duration::from_millis(50);
 const BATCH_COMMANDS_MAX: usize = 256;
 /// A longer gap between two ticks means that the disk or the machine held the thread up.
 const STALL_MS_MAX: i64 = 500;
+/// The interval between the attempts of a sick controller to transfer its role. The quorum accepts
+/// no change while an attempt runs.
+const RESIGNATION_INTERVAL_MS: i64 = 3_000;
 /// Committed batches that may wait for the publisher before the quorum has to wait too.
 const BACKLOG_MAX: usize = 4_096;
 
@@ -47,6 +51,9 @@ pub struct MetadataWriter {
     pub(super) controller: watch::Sender<Option<BrokerId>>,
     pub(super) status: watch::Sender<Arc<QuorumStatus>>,
     pub(super) liveness: Liveness,
+    pub(super) ejections: Ejections,
+    /// When this broker last tried to give up the controller's role because it is sick.
+    pub(super) resigned_at: Option<MonotonicMs>,
     /// The ID of this process.
     pub(super) incarnation: IncarnationId,
     pub(super) is_controller: bool,
@@ -142,7 +149,7 @@ impl MetadataWriter {
                     self.pending_heartbeats.push(responded, wants_shutdown, response);
                 }
                 Command::TransferLeadership(to) => self.node.transfer_leadership(to),
-                Command::ResignLeadership => self.node.resign_leadership(),
+                Command::ResignLeadership => self.resign(),
                 Command::Stop => return false,
             }
         }
@@ -168,15 +175,35 @@ impl MetadataWriter {
         if has_stalled {
             // Brokers are not fenced because this broker was slow.
             self.liveness.on_elected(now, image);
+            self.ejections.on_elected(now);
         }
         let changes = self.liveness.on_tick(now, image).into_iter().map(queued_by_controller);
+        let ejections =
+            self.ejections.on_tick(self.shared.broker_id, now, image, &self.shared.fixed);
         let is_new = image.cluster_id().is_empty();
         let voter_count = self.status.borrow().membership.voters.len();
         let may_grow = !plan_internal_replicas(image, &self.shared.fixed, voter_count).is_empty();
+        self.resign_if_sick(now);
         changes
+            .chain(ejections.into_iter().map(queued_by_controller))
             .chain(is_new.then(|| queued_by_controller(EnsureClusterId)))
             .chain(may_grow.then(|| queued_by_controller(GrowInternalTopics)))
             .collect()
+    }
+
+    /// Every change of the metadata waits for the controller's disk and links.
+    fn resign_if_sick(&mut self, now: MonotonicMs) {
+        let own = self.node.image().broker(self.shared.broker_id);
+        if own.is_some_and(|own| self.ejections.is_sick(own))
+            && self.resigned_at.is_none_or(|at| now - at >= RESIGNATION_INTERVAL_MS)
+        {
+            self.resigned_at = Some(now);
+            self.resign();
+        }
+    }
+
+    fn resign(&mut self) {
+        self.node.resign_leadership(|broker| !broker.is_fenced && !self.ejections.is_sick(broker));
     }
 
     fn follow_role(&mut self, now: MonotonicMs) {
@@ -184,6 +211,7 @@ impl MetadataWriter {
         if leads && !self.is_controller {
             if let Some(image) = self.node.planned_image() {
                 self.liveness.on_elected(now, image);
+                self.ejections.on_elected(now);
                 if !image.brokers().any(|broker| broker.incarnation == self.incarnation) {
                     self.liveness.on_elected_after_start(image);
                 }
@@ -208,11 +236,15 @@ impl MetadataWriter {
         heartbeat: Heartbeat,
         now: MonotonicMs,
     ) -> (HeartbeatOutcome, Option<LivenessChange>) {
-        if let Some(image) = self.node.planned_image() {
-            let last = self.node.last_index();
-            return self.liveness.on_heartbeat(heartbeat, last, now, image);
+        let Some(image) = self.node.planned_image() else {
+            return (HeartbeatOutcome::rejected(ErrorCode::NotController), None);
+        };
+        let last = self.node.last_index();
+        let (mut outcome, change) = self.liveness.on_heartbeat(&heartbeat, last, now, image);
+        if outcome.code == ErrorCode::None {
+            self.ejections.on_heartbeat(heartbeat, &mut outcome, last, now, image);
         }
-        (HeartbeatOutcome::rejected(ErrorCode::NotController), None)
+        (outcome, change)
     }
 
     /// Passes batches to the publisher. Returns whether the publisher still runs. With several

@@ -127,7 +127,9 @@ impl Environment for SimThread {
     fn disk_latency(&self) -> Option<BoxFuture<()>> {
         let mut state = self.state.lock();
         let now_us = state.now_us;
-        let until_us = now_us + state.draw_sync_us(self.id.machine, 1);
+        let until_us = now_us
+            + state.draw_sync_us(self.id.machine, 1)
+            + state.sync_delay_us(self.id.machine, 1);
         state.scheduler.block(self.id, now_us, until_us);
         let mut has_yielded = false;
         Some(Box::pin(std::future::poll_fn(move |context| {

@@ -65,6 +65,9 @@ pub(super) struct Machine {
     pub(super) process: Option<Process>,
     pub(super) wall_skew_ms: i64,
     pub(super) slow_until_us: u64,
+    /// Each sync takes this much longer, but not beyond `delayed_until_us`.
+    pub(super) sync_delay_us: u64,
+    pub(super) delayed_until_us: u64,
 }
 
 pub(super) struct Process {
@@ -98,6 +101,13 @@ impl State {
         // When the disk becomes fast again, the remaining work takes only the usual time.
         let slow_us = self.machines[machine].slow_until_us.saturating_sub(self.now_us);
         (usual_us * SLOW_DISK_FACTOR).min(slow_us + usual_us)
+    }
+
+    /// What a sick disk adds to the time of these syncs.
+    pub(super) fn sync_delay_us(&self, machine: usize, count: u64) -> u64 {
+        let machine = &self.machines[machine];
+        let remaining_us = machine.delayed_until_us.saturating_sub(self.now_us);
+        machine.sync_delay_us.saturating_mul(count).min(remaining_us)
     }
 }
 

@@ -1,9 +1,10 @@
-//! Tests of the client crate against a simulated cluster. Their clients use the topic `orders`.
+//! Tests of the client crate and of brokers in a simulated cluster. Their clients use the topic `orders`.
 
 #![expect(clippy::unwrap_used, reason = "tests")]
 
 mod commits;
 mod faults;
+mod sick_brokers;
 mod silent_broker;
 mod transactions;
 mod waits;

@@ -8,6 +8,7 @@ use varve_metadata::{MetadataImage, PartitionImage};
 use varve_partition::shard::ReplicaRole;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
+use super::ejection::Ejections;
 use super::{CheckResult, Seen, Violation, violated};
 use crate::coverage::{Branch, Coverage};
 use crate::process::ReplicaView;
@@ -18,6 +19,7 @@ pub struct Newest {
     /// The index of the last entry that it contains.
     pub index: u64,
     pub image: Arc<MetadataImage>,
+    ejections: Ejections,
 }
 
 impl Newest {
@@ -31,6 +33,12 @@ impl Newest {
     #[must_use]
     pub fn is_fenced(&self, id: BrokerId) -> bool {
         self.image.broker(id).is_some_and(|broker| broker.is_fenced)
+    }
+
+    /// Whether a broker has lost its lease for a partition: it is fenced, or an ejection has deposed it.
+    #[must_use]
+    pub fn has_lost_lease(&self, tp: TopicIdPartition, id: BrokerId) -> bool {
+        self.is_fenced(id) || self.ejections.has_deposed(tp, id)
     }
 
     #[must_use]
@@ -70,6 +78,7 @@ impl Newest {
         let old = std::mem::replace(&mut self.image, Arc::clone(&new));
         let steps = seen.metadata.status.applied - self.index;
         self.index = seen.metadata.status.applied;
+        self.ejections.on_image(&old, &new, steps, coverage)?;
         for broker in new.brokers() {
             let before = old.broker(broker.id);
             if before.is_none() && !seen.metadata.status.membership.voters.contains(&broker.id) {

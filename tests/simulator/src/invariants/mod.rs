@@ -9,6 +9,7 @@ mod compaction;
 mod consumed;
 mod deletion_rules;
 mod durable;
+mod ejection;
 mod election_safety;
 mod epochs;
 mod fencing;

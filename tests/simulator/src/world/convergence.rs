@@ -1,6 +1,7 @@
 //! Liveness: after the faults have ended, the cluster must reach a stable state within a limit of
 //! simulated time.
 
+use varve_controller::QUIET_MS_MAX;
 use varve_protocol::vocabulary::{Offset, TopicIdPartition};
 
 use crate::coverage::Branch;
@@ -110,6 +111,7 @@ impl World {
         if self.now_us < self.convergence.healed_us + 2 * CHECK_INTERVAL_US {
             return Some("the minimum waiting time has not passed".to_owned());
         }
+        let ejected = self.ejected_broker();
         if let Some(what) = self.unrepaired_disk() {
             return Some(what);
         }
@@ -139,7 +141,9 @@ impl World {
         if !self.transactions.is_idle() {
             return Some("producers have not finished their transactions".to_owned());
         }
-        if let Some(what) = self.unfinished_fuzzing().or_else(|| self.stray_logs()) {
+        if let Some(what) =
+            ejected.or_else(|| self.unfinished_fuzzing()).or_else(|| self.stray_logs())
+        {
             return Some(what);
         }
         let mut hashes = Vec::new();
@@ -190,6 +194,19 @@ impl World {
             return Some(what);
         }
         self.compare_replicas()
+    }
+
+    /// In a long run, the limit for the recovery begins when the last ejected broker has returned.
+    fn ejected_broker(&mut self) -> Option<String> {
+        let image = &self.invariants.newest.image;
+        let ejected = image.brokers().find(|broker| broker.ejected_for.is_some())?;
+        // The longest quiet period needs more ejections than a short run has.
+        if self.profile.faults_us > CONVERGENCE_US_MAX {
+            let quiet_until_us = self.convergence.healed_us + QUIET_MS_MAX.unsigned_abs() * 1_000;
+            let until_us = self.now_us.min(quiet_until_us) + CONVERGENCE_US_MAX;
+            self.convergence.until_us = self.convergence.until_us.max(until_us);
+        }
+        Some(format!("{} is ejected for {:?}", ejected.id, ejected.ejected_for))
     }
 
     /// Checks the offsets of all groups.

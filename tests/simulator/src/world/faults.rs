@@ -101,8 +101,26 @@ impl World {
                 self.coverage.hit(Branch::SlowDisk);
                 let slow_us = self.random.skewed(2_000_000);
                 let until_us = (self.now_us + slow_us).min(self.profile.faults_us);
-                self.machines[target].slow_until_us = until_us;
+                let machine = &mut self.machines[target];
+                machine.slow_until_us = machine.slow_until_us.max(until_us);
                 self.simulation.slow_disk_until(target, until_us);
+            }
+            Fault::SickDisk | Fault::HungDisk => {
+                let is_hung = fault == Fault::HungDisk;
+                self.coverage.hit(if is_hung { Branch::HungDisk } else { Branch::SickDisk });
+                let delay_us =
+                    if is_hung { u64::MAX } else { self.random.between(60_000, 600_000) };
+                let until_us = self.draw_end_of_sickness(target);
+                self.simulation.delay_syncs(target, delay_us, until_us);
+            }
+            Fault::SlowLink => {
+                self.coverage.hit(Branch::SlowLink);
+                let (delay_us, is_to_all) =
+                    (self.random.between(50_000, 400_000), self.random.one_in(2));
+                let until_us = self.draw_end_of_sickness(target);
+                for to in (0..count).filter(|to| is_to_all || *to == other) {
+                    self.simulation.delay_link(target, to, delay_us, until_us);
+                }
             }
             Fault::FailSync => {
                 let syncs = self.random.below(12);
@@ -249,6 +267,15 @@ impl World {
         self.applications.end_faults();
         self.begin_convergence();
         Ok(())
+    }
+
+    /// A sick disk or link lasts about as long as an ejection takes, or much longer.
+    fn draw_end_of_sickness(&mut self, index: usize) -> u64 {
+        let until_us =
+            (self.now_us + self.random.between(1_000_000, 8_000_000)).min(self.profile.faults_us);
+        let machine = &mut self.machines[index];
+        machine.slow_until_us = machine.slow_until_us.max(until_us);
+        until_us
     }
 
     fn fill_disk(&mut self, index: usize) {

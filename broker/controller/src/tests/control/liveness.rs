@@ -4,9 +4,9 @@ use varve_metadata::MetadataImage;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, MonotonicMs};
 
-use super::{alter, apply, check, epoch, fence, unfence, world};
+use super::{alter, apply, check, epoch, fence, heartbeat, unfence, world};
 use crate::plan::plan_preferred_leaders;
-use crate::{Heartbeat, Liveness, LivenessChange};
+use crate::{Liveness, LivenessChange};
 
 /// The state of a controller that was elected at time 0.
 fn elected(image: &MetadataImage) -> Liveness {
@@ -27,9 +27,8 @@ fn fences(changes: &[LivenessChange]) -> Vec<(i32, &'static str)> {
 /// Receives a heartbeat from each of these brokers. None of them is fenced.
 fn receive_heartbeats(liveness: &mut Liveness, image: &MetadataImage, ids: &[i32], now_ms: i64) {
     for id in ids {
-        let (broker, epoch) = (BrokerId(*id), epoch(image, *id));
-        let heartbeat = Heartbeat { broker, epoch: Some(epoch), applied: 1, wants_shutdown: false };
-        let (response, change) = liveness.on_heartbeat(heartbeat, 1, MonotonicMs(now_ms), image);
+        let heartbeat = heartbeat(image, *id, 1);
+        let (response, change) = liveness.on_heartbeat(&heartbeat, 1, MonotonicMs(now_ms), image);
         assert_eq!((response.code, change), (ErrorCode::None, None));
     }
 }
@@ -114,10 +113,9 @@ fn fenced_brokers_are_unfenced_once_they_have_caught_up() {
     let mut image = world(&[&[1, 2, 3]], &[]);
     let mut liveness = elected(&image);
     fence(&mut image, 3);
-    let (broker, epoch) = (BrokerId(3), epoch(&image, 3));
     let mut receive_heartbeat = |applied, last| {
-        let heartbeat = Heartbeat { broker, epoch: Some(epoch), applied, wants_shutdown: false };
-        let (response, change) = liveness.on_heartbeat(heartbeat, last, MonotonicMs(10), &image);
+        let heartbeat = heartbeat(&image, 3, applied);
+        let (response, change) = liveness.on_heartbeat(&heartbeat, last, MonotonicMs(10), &image);
         assert!(response.is_fenced);
         (response.is_caught_up, change.is_some())
     };

@@ -1,6 +1,7 @@
 //! The controller's decisions about brokers, leaders and in-sync sets. Each test changes an image
 //! of three brokers step by step.
 
+mod ejections;
 mod elections;
 mod fencing;
 mod in_sync;
@@ -19,10 +20,10 @@ use varve_protocol::vocabulary::{
 };
 
 use super::{apply, image_with, registration};
-use crate::IsrChange;
 use crate::plan::{
     plan_alter_partition, plan_fence, plan_register_member, plan_shutdown, plan_unfence,
 };
+use crate::{Heartbeat, IsrChange};
 
 const TOPIC: TopicId = TopicId(1);
 
@@ -88,6 +89,12 @@ fn check(image: &MetadataImage, index: i32, expected: &str) {
 /// The epoch of a broker's registration.
 fn epoch(image: &MetadataImage, id: i32) -> BrokerEpoch {
     image.broker(BrokerId(id)).unwrap().epoch
+}
+
+/// The heartbeat of a healthy broker.
+fn heartbeat(image: &MetadataImage, id: i32, applied: u64) -> Heartbeat {
+    let (broker, epoch) = (BrokerId(id), Some(epoch(image, id)));
+    Heartbeat { broker, epoch, applied, wants_shutdown: false, health: Default::default() }
 }
 
 /// Fences a broker. Returns the number of records.

@@ -246,6 +246,7 @@ fn assignment(role: PartitionRole) -> Assignment {
         partition_epoch: role.partition_epoch,
         replicas: role.replicas.into_iter().map(|replica| (replica.id, replica.rack)).collect(),
         isr: role.isr.into_iter().collect(),
+        ejected: role.ejected.into_iter().collect(),
         rule: AckRule {
             replicas_min: role.min_insync_replicas,
             domains_min: role.min_insync_domains,

@@ -61,6 +61,7 @@ pub(crate) fn respond(
             port: i32::from(endpoint.port),
             rack: broker.rack.clone(),
             is_fenced: broker.is_fenced,
+            ejected_for: broker.ejected_for.map(|fault| fault.to_string()).unwrap_or_default(),
         })
     };
     let is_wanted =

@@ -19,7 +19,7 @@ use crate::broker::Broker;
 use crate::handlers::message::message;
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::MetadataHandle;
-use crate::overview::WARNINGS;
+use crate::overview::{FAULT, WARNINGS};
 use crate::security::{Access, Operation, Resource};
 
 impl Handler for DescribeConfigsRequest {
@@ -34,17 +34,12 @@ impl Handler for DescribeConfigsRequest {
     }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
-        let wants_warnings = |resource: &DescribeConfigsResource| {
-            let keys = resource.configuration_keys.as_deref().unwrap_or_default();
-            resource.resource_type == BROKER_RESOURCE
-                && !resource.resource_name.is_empty()
-                && (keys.is_empty() || keys.iter().any(|key| key == WARNINGS))
-        };
-        let wanted: Vec<bool> = self.resources.iter().map(wants_warnings).collect();
+        let wanted: Vec<_> = self.resources.iter().map(wanted_report_keys).collect();
         let mut response = respond(&broker.metadata, self);
-        for (result, is_wanted) in response.results.iter_mut().zip(wanted) {
-            if is_wanted && result.error_code == 0 {
-                result.configs.extend(warnings(broker));
+        for (result, keys) in response.results.iter_mut().zip(wanted) {
+            if !keys.is_empty() && result.error_code == 0 {
+                let configs = broker.self_report().into_configs();
+                result.configs.extend(configs.filter(|it| keys.contains(&it.0)).map(read_only));
             }
         }
         context.note_codes(response.results.iter().map(|resource| resource.error_code));
@@ -89,17 +84,23 @@ pub(crate) fn respond(
     DescribeConfigsResponse { results, ..DescribeConfigsResponse::default() }
 }
 
-/// The warnings of this broker as a read-only value. `None` if there are none.
-fn warnings(broker: &Broker) -> Option<DescribeConfigsResourceResult> {
-    let warnings = broker.warnings();
-    (!warnings.is_empty()).then(|| DescribeConfigsResourceResult {
-        name: WARNINGS.to_owned(),
-        value: Some(warnings.join("\n")),
+/// The keys of the broker's report about itself that a request asks for.
+fn wanted_report_keys(resource: &DescribeConfigsResource) -> Vec<&'static str> {
+    let keys = resource.configuration_keys.as_deref().unwrap_or_default();
+    let is_broker = resource.resource_type == BROKER_RESOURCE && !resource.resource_name.is_empty();
+    let is_wanted = |name: &&str| keys.is_empty() || keys.iter().any(|key| key == name);
+    [FAULT, WARNINGS].into_iter().filter(|name| is_broker && is_wanted(name)).collect()
+}
+
+fn read_only((name, value): (&str, String)) -> DescribeConfigsResourceResult {
+    DescribeConfigsResourceResult {
+        name: name.to_owned(),
+        value: Some(value),
         read_only: true,
         config_source: ConfigSource::Default.code(),
         config_type: ConfigKind::String.code(),
         ..DescribeConfigsResourceResult::default()
-    })
+    }
 }
 
 fn describe_resource(

@@ -17,6 +17,7 @@ use varve_protocol::messages::metadata::{
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicId};
 
 use crate::broker::Broker;
+use crate::handlers::leader_wait::{ping_leaders, wait_for_new_leader};
 use crate::handlers::security::authorized_operations::{CLUSTER_OPERATIONS, TOPIC_OPERATIONS};
 use crate::handlers::{HandledBy, Handler, RequestContext};
 use crate::metadata_log::{EnsureTopicError, InternalTopic, MetadataHandle};
@@ -34,10 +35,14 @@ impl Handler<EncodedResponse> for MetadataRequest {
     }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> EncodedResponse {
-        let settled = crate::handlers::leader_wait::wait_for_new_leader(
-            broker,
-            |image, recently_disconnected| is_led_by(image, &self, recently_disconnected),
-        );
+        if context.is_repeated {
+            let image = broker.metadata.image();
+            let leaders = named_partitions(&image, &self).filter_map(|it| it.leader).collect();
+            context.remotely(ping_leaders(broker, leaders)).await;
+        }
+        let settled = wait_for_new_leader(broker, |image, recently_disconnected| {
+            is_led_by(image, &self, recently_disconnected)
+        });
         context.remotely(settled).await;
         let (cache, version) = (&broker.metadata_responses, context.api_version);
         let response =

@@ -332,6 +332,6 @@ async fn clients_requests_are_rejected() {
 
 #[test]
 fn lanes_have_numbers() {
-    let lanes: Vec<_> = (-1..7).map(|code| Lane::from_code(code).map(Lane::code)).collect();
-    assert_eq!(lanes, [None, Some(0), Some(1), Some(2), Some(3), Some(4), Some(5), None]);
+    let lanes: Vec<_> = (-1..8).map(|code| Lane::from_code(code).map(Lane::code)).collect();
+    assert_eq!(lanes, [None, Some(0), Some(1), Some(2), Some(3), Some(4), Some(5), Some(6), None]);
 }

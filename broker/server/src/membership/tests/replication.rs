@@ -372,6 +372,7 @@ impl ThreeBrokers {
                 isr: vec![BrokerId(1), BrokerId(2), BrokerId(3)],
                 elr: Vec::new(),
                 recovery: None,
+                ejected: Vec::new(),
                 min_insync_replicas: 1,
                 min_insync_domains: 1,
             };

@@ -114,7 +114,8 @@ impl World {
         stable_reads::check(tp, id, from, records, committed, compaction)
     }
 
-    /// A fenced broker has no lease, so it must not report an end that its successor has passed.
+    /// A fenced or ejected broker has no lease, so it must not report an end that its successor has
+    /// passed.
     fn list_end(&mut self, machine: usize, tp: TopicIdPartition) {
         let partition_index = tp.partition.0;
         let partition =
@@ -123,7 +124,7 @@ impl World {
         let request =
             ListOffsetsRequest { replica_id: -1, topics: vec![topic], ..Default::default() };
         let (id, end) = (self.machines[machine].id, self.invariants.committed.end(tp));
-        let was_fenced = self.invariants.newest.is_fenced(id);
+        let had_no_lease = self.invariants.newest.has_lost_lease(tp, id);
         self.request(Route::to(machine), &request, move |world, response| {
             let listed =
                 response.map(|mut response| response.topics.remove(0).partitions.remove(0));
@@ -131,9 +132,9 @@ impl World {
                 return Ok(());
             };
             world.coverage.hit(Branch::EndListed);
-            if was_fenced && listed.offset < end {
+            if had_no_lease && listed.offset < end {
                 let what = format!("{tp} on {id}: ends at {}, after {end}", listed.offset);
-                return violated("a fenced broker reports no outdated end", what);
+                return violated("a fenced or ejected broker reports no outdated end", what);
             }
             CheckResult::Ok(())
         });

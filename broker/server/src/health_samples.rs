@@ -1,0 +1,126 @@
+//! What a broker has recently measured about its disk and its links. Heartbeats carry a summary to
+//! the controller, which compares the brokers.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use varve_protocol::messages::broker_heartbeat::HealthReport;
+use varve_protocol::vocabulary::BrokerId;
+use varve_runtime::metrics::FinishedSyncs;
+
+/// The interval between two samples.
+pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of samples that are kept of the disk, and of each link.
+const SAMPLES_MAX: usize = 15;
+/// A link is slow if this many of its pings were late. A pause of a broker that is too short to get
+/// it fenced causes fewer.
+const LATE_PINGS_MIN: usize = 6;
+
+#[derive(Debug, Default)]
+pub(crate) struct HealthSamples {
+    /// The totals at the last sample.
+    finished: FinishedSyncs,
+    appended_bytes: u64,
+    /// For each interval in which the disk was syncing: how long a sync took, and the appended bytes.
+    disk: VecDeque<(Duration, u64)>,
+    /// Whether each recent ping was late. Only for brokers with a late one.
+    pings: BTreeMap<BrokerId, VecDeque<bool>>,
+}
+
+impl HealthSamples {
+    /// Takes the totals since the start, and the age of the oldest running sync.
+    pub(crate) fn on_disk(&mut self, finished: FinishedSyncs, unfinished: Duration, bytes: u64) {
+        let before = std::mem::replace(&mut self.finished, finished);
+        let bytes = bytes - std::mem::replace(&mut self.appended_bytes, bytes);
+        let count = u32::try_from(finished.count - before.count).unwrap_or(u32::MAX);
+        let mean = (finished.duration - before.duration).checked_div(count);
+        if mean.is_some() || !unfinished.is_zero() {
+            push(&mut self.disk, (mean.unwrap_or_default().max(unfinished), bytes));
+        }
+    }
+
+    pub(crate) fn on_ping(&mut self, peer: BrokerId, is_late: bool) {
+        push(self.pings.entry(peer).or_default(), is_late);
+        self.pings.retain(|_, pings| pings.contains(&true));
+    }
+
+    /// Whether a recent ping to this broker was late.
+    pub(crate) fn suspects(&self, peer: BrokerId) -> bool {
+        self.pings.contains_key(&peer)
+    }
+
+    /// Forgets the pings to other brokers than these.
+    pub(crate) fn retain_peers(&mut self, peers: &[BrokerId]) {
+        self.pings.retain(|peer, _| peers.contains(peer));
+    }
+
+    /// The parts of a report that need several samples.
+    pub(crate) fn summary(&self) -> HealthReport {
+        // Missing samples count as fast, so that one slow sync after the start means nothing.
+        let mut times: Vec<_> = self.disk.iter().map(|(time, _)| *time).collect();
+        times.resize(SAMPLES_MAX, Duration::ZERO);
+        times.sort_unstable();
+        let bytes: u64 = self.disk.iter().map(|(_, bytes)| bytes).sum();
+        let rate = u128::from(bytes) * 1_000 / (SAMPLE_INTERVAL.as_millis() * SAMPLES_MAX as u128);
+        let is_slow =
+            |pings: &VecDeque<bool>| pings.iter().filter(|it| **it).count() >= LATE_PINGS_MIN;
+        let slow = self.pings.iter().filter(|(_, pings)| is_slow(pings));
+        HealthReport {
+            sync_ms: i64::try_from(times[SAMPLES_MAX / 2].as_millis()).unwrap_or(i64::MAX),
+            appended_bytes_per_second: i64::try_from(rate).unwrap_or(i64::MAX),
+            slow_peers: slow.map(|(peer, _)| *peer).collect(),
+            ..HealthReport::default()
+        }
+    }
+}
+
+fn push<T>(samples: &mut VecDeque<T>, sample: T) {
+    if samples.len() == SAMPLES_MAX {
+        samples.pop_front();
+    }
+    samples.push_back(sample);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each interval has ten syncs of this duration, and 1 MB of records.
+    fn sync(samples: &mut HealthSamples, intervals: usize, sync_ms: u64) -> i64 {
+        for _ in 0..intervals {
+            let FinishedSyncs { count, duration } = samples.finished;
+            let duration = duration + Duration::from_millis(10 * sync_ms);
+            let finished = FinishedSyncs { count: count + 10, duration };
+            samples.on_disk(finished, Duration::ZERO, samples.appended_bytes + 1_000_000);
+        }
+        samples.summary().sync_ms
+    }
+
+    #[test]
+    fn syncs_are_slow_when_most_recent_ones_are() {
+        let mut samples = HealthSamples::default();
+        assert_eq!(sync(&mut samples, 1, 900), 0);
+        assert_eq!(sync(&mut samples, 20, 2), 2);
+        assert_eq!(samples.summary().appended_bytes_per_second, 5_000_000);
+        assert_eq!(sync(&mut samples, 7, 500), 2);
+        assert_eq!(sync(&mut samples, 1, 500), 500);
+        // Intervals without a sync show nothing.
+        (0..20).for_each(|_| {
+            samples.on_disk(samples.finished, Duration::ZERO, samples.appended_bytes)
+        });
+        assert_eq!(sync(&mut samples, 7, 2), 500);
+        assert_eq!(sync(&mut samples, 1, 2), 2);
+    }
+
+    #[test]
+    fn a_link_is_slow_when_many_recent_pings_are_late() {
+        let (mut samples, peer) = (HealthSamples::default(), BrokerId(2));
+        for index in 0..11 {
+            assert_eq!(samples.summary().slow_peers, []);
+            samples.on_ping(peer, index % 2 == 0);
+        }
+        assert_eq!(samples.summary().slow_peers, [peer]);
+        (0..SAMPLES_MAX).for_each(|_| samples.on_ping(peer, false));
+        assert!(!samples.suspects(peer));
+    }
+}

@@ -1,0 +1,54 @@
+//! Takes the samples for the health reports of this broker.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use varve_metadata::topic_config::EJECTION_ROUND_TRIP;
+use varve_net::peers::Peers;
+use varve_protocol::vocabulary::BrokerId;
+use varve_runtime::spawn::Tasks;
+
+use crate::broker::Broker;
+use crate::health_samples::SAMPLE_INTERVAL;
+
+/// Runs until the broker stops. In each interval it pings the next broker in turn, and those whose
+/// recent pings were late. So the cost does not grow with the size of a healthy cluster.
+pub(super) async fn take_samples(
+    broker: Arc<Broker>,
+    peers: Peers,
+    mut stopped: watch::Receiver<bool>,
+) {
+    let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (storage, own) = (&broker.metrics.storage, broker.metadata.broker_id());
+    let mut pings = Tasks::new();
+    // Brokers start their turns at different peers.
+    for turn in own.0.unsigned_abs() as usize.. {
+        tokio::select! {
+            biased;
+            _ = stopped.wait_for(|stopped| *stopped) => return,
+            _ = ticks.tick() => {}
+        }
+        let image = broker.metadata.image();
+        let others = image.brokers().filter(|it| it.id != own && it.is_active());
+        let others: Vec<BrokerId> = others.map(|it| it.id).collect();
+        let layers = image.config_layers(None, broker.metadata.fixed());
+        let limit =
+            Duration::from_millis(layers.broker_integer(EJECTION_ROUND_TRIP).unsigned_abs());
+
+        let mut samples = broker.health_samples.lock();
+        let syncs = &storage.syncs;
+        samples.on_disk(syncs.finished(), syncs.unfinished(), storage.appended_bytes.value());
+        samples.retain_peers(&others);
+        for (index, peer) in others.iter().copied().enumerate() {
+            if index == turn % others.len() || samples.suspects(peer) {
+                let (broker, peers) = (Arc::clone(&broker), peers.clone());
+                pings.spawn("ping", async move {
+                    let is_late = !peers.ping(peer, limit).await;
+                    broker.health_samples.lock().on_ping(peer, is_late);
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! A broker with a sick disk or link leaves its work to the others, while a producer writes.
+
+use std::time::Duration;
+
+use varve_client::{Client, CommitPolicy, NewTopic, Producer, ProducerRecord};
+use varve_test::{BrokerId, TestCluster};
+
+use crate::{reader, seeds};
+
+const PARTITIONS: i32 = 6;
+const SECOND: Duration = Duration::from_secs(1);
+const LASTING: Duration = Duration::from_secs(20);
+/// A healthy simulated cluster acknowledges every record within this time.
+const HEALTHY_LATENCY_MAX: Duration = Duration::from_millis(50);
+
+/// A cluster in which every broker leads two partitions, and follows four.
+struct Load {
+    cluster: TestCluster,
+    client: Client,
+    producer: Producer,
+    sent: i32,
+}
+
+impl Load {
+    async fn start(seed: u64) -> Self {
+        let cluster = TestCluster::start(seed).await;
+        let client = cluster.client().await;
+        client.admin().create_topic(NewTopic::new("orders").partitions(PARTITIONS)).await.unwrap();
+        let producer = client.producer().build().await.unwrap();
+        let mut load = Self { cluster, client, producer, sent: 0 };
+        load.produce(2 * SECOND).await;
+        load
+    }
+
+    /// Writes to each partition in turn. Returns the longest wait for an acknowledgement.
+    async fn produce(&mut self, lasting: Duration) -> Duration {
+        let (end, mut longest) = (self.cluster.now() + lasting, Duration::ZERO);
+        while self.cluster.now() < end {
+            let began = self.cluster.now();
+            let record = ProducerRecord::new("orders", self.sent.to_string());
+            self.producer.send(record.partition(self.sent % PARTITIONS)).await.unwrap();
+            self.sent += 1;
+            longest = longest.max(self.cluster.now() - began);
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        longest
+    }
+
+    async fn ejected(&self) -> Vec<(BrokerId, String)> {
+        let brokers = self.client.admin().describe_all_brokers().await.unwrap().brokers;
+        brokers.into_iter().filter_map(|it| Some((BrokerId(it.id), it.ejected_for?))).collect()
+    }
+
+    /// Waits until all brokers are back, and reads each record exactly once.
+    async fn finish(self) {
+        self.cluster.settled().await.unwrap();
+        let mut consumer = reader(&self.client, "audit", CommitPolicy::Manual).await;
+        let mut numbers: Vec<i32> = Vec::new();
+        while let Ok(record) = tokio::time::timeout(5 * SECOND, consumer.recv()).await {
+            numbers.push(record.unwrap().unwrap().value_str().unwrap().parse().unwrap());
+        }
+        numbers.sort_unstable();
+        assert_eq!(numbers, Vec::from_iter(0..self.sent));
+    }
+}
+
+/// Makes each broker sick in a run of its own, so that one of them is the controller. After
+/// `settles_in`, records must be acknowledged as fast as before.
+fn check(fault: &str, settles_in: Duration, begin: impl Fn(&TestCluster, BrokerId)) {
+    for (seed, sick) in seeds().flat_map(|seed| (1..=3).map(move |id| (seed, BrokerId(id)))) {
+        println!("seed {seed}, broker {sick}");
+        varve_test::run(async {
+            let mut load = Load::start(seed).await;
+            begin(&load.cluster, sick);
+            assert!(load.produce(settles_in).await < settles_in);
+            let longest = load.produce(10 * SECOND).await;
+            assert!(longest < HEALTHY_LATENCY_MAX, "{longest:?}");
+            assert_eq!(load.ejected().await, [(sick, fault.to_owned())]);
+            assert_ne!(load.cluster.controller(), Some(sick));
+            load.cluster.set_disk_full(sick, false);
+            if fault == "failed disk" {
+                load.cluster.power_cut(sick);
+                load.cluster.restart(sick);
+            }
+            load.finish().await;
+        });
+    }
+}
+
+#[test]
+fn a_hung_disk() {
+    check("hung disk", 3 * SECOND, |it, sick| it.delay_syncs(sick, Duration::MAX, LASTING));
+}
+
+#[test]
+fn a_failed_disk() {
+    check("failed disk", 3 * SECOND, TestCluster::fail_disk);
+}
+
+#[test]
+fn a_full_disk() {
+    check("full disk", 3 * SECOND, |it, sick| it.set_disk_full(sick, true));
+}
+
+#[test]
+fn a_slow_disk() {
+    check("slow disk", 5 * SECOND, |it, sick| it.delay_syncs(sick, SECOND / 2, LASTING));
+}
+
+#[test]
+fn a_slow_link() {
+    let fault = "slow link to other brokers";
+    check(fault, 5 * SECOND, |it, sick| it.delay_links(sick, SECOND / 5, LASTING));
+}
+
+#[test]
+fn nothing_moves_if_all_brokers_are_slow() {
+    type Delay = fn(&TestCluster, BrokerId, Duration, Duration);
+    for delay in [TestCluster::delay_syncs as Delay, TestCluster::delay_links] {
+        varve_test::run(async {
+            let mut load = Load::start(1).await;
+            let cluster = load.cluster.clone();
+            let leaders =
+                || Vec::from_iter((0..PARTITIONS).map(|it| cluster.leader_of("orders", it)));
+            let before = leaders();
+            cluster.brokers().into_iter().for_each(|it| delay(&cluster, it, SECOND / 8, LASTING));
+            load.produce(LASTING + 5 * SECOND).await;
+            assert_eq!((load.ejected().await, leaders()), (Vec::new(), before));
+        });
+    }
+}
+
+#[test]
+fn a_slow_broker_returns_at_once_where_it_is_needed() {
+    varve_test::run(async {
+        let mut load = Load::start(1).await;
+        let [slow, dead] = [BrokerId(1), BrokerId(2)];
+        load.cluster.delay_syncs(slow, SECOND / 10, 3 * LASTING);
+        load.produce(5 * SECOND).await;
+        assert!(!load.cluster.in_sync("orders", 0).contains(&slow));
+        load.cluster.crash(dead);
+        assert!(load.produce(10 * SECOND).await < 3 * SECOND);
+        load.cluster.restart(dead);
+        load.produce(10 * SECOND).await;
+        assert!(load.produce(5 * SECOND).await < HEALTHY_LATENCY_MAX);
+        load.finish().await;
+    });
+}
