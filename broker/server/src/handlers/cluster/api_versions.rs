@@ -23,6 +23,14 @@ const LEVEL_ZERO_VERSION_MIN: i16 = 4;
 /// transaction when a producer writes to them (KIP-890).
 const TRANSACTION_VERSION: &str = "transaction.version";
 const TRANSACTION_LEVEL: i16 = 2;
+/// Tools take the Kafka release from this feature. The level is that of Kafka 4.3 (4.3-IV0).
+const METADATA_VERSION: &str = "metadata.version";
+const METADATA_LEVEL: i16 = 30;
+/// The name, the lowest supported level and the finalized level of each feature.
+const FEATURES: [(&str, i16, i16); 2] = [
+    (METADATA_VERSION, METADATA_LEVEL, METADATA_LEVEL),
+    (TRANSACTION_VERSION, 0, TRANSACTION_LEVEL),
+];
 /// Clients ignore finalized features with a negative epoch.
 const FEATURES_EPOCH: i64 = 0;
 
@@ -40,22 +48,20 @@ pub(crate) fn handle(
             ..ApiVersionsResponse::default()
         };
     }
-    let supported = SupportedFeatureKey {
-        name: TRANSACTION_VERSION.to_owned(),
-        min_version: 0,
-        max_version: TRANSACTION_LEVEL,
+    let supported = |(name, min_version, max_version): (&str, i16, i16)| {
+        let is_readable = min_version > 0 || context.api_version >= LEVEL_ZERO_VERSION_MIN;
+        is_readable.then(|| SupportedFeatureKey { name: name.to_owned(), min_version, max_version })
     };
-    let finalized = FinalizedFeatureKey {
-        name: TRANSACTION_VERSION.to_owned(),
-        max_version_level: TRANSACTION_LEVEL,
-        min_version_level: TRANSACTION_LEVEL,
+    let finalized = |(name, _, level): (&str, i16, i16)| FinalizedFeatureKey {
+        name: name.to_owned(),
+        max_version_level: level,
+        min_version_level: level,
     };
-    let knows_level_zero = context.api_version >= LEVEL_ZERO_VERSION_MIN;
     ApiVersionsResponse {
         api_keys: api_keys(),
-        supported_features: if knows_level_zero { vec![supported] } else { Vec::new() },
+        supported_features: FEATURES.into_iter().filter_map(supported).collect(),
         finalized_features_epoch: FEATURES_EPOCH,
-        finalized_features: vec![finalized],
+        finalized_features: FEATURES.map(finalized).into(),
         ..ApiVersionsResponse::default()
     }
 }

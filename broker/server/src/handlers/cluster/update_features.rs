@@ -1,5 +1,4 @@
-//! UpdateFeatures (API 57; KIP-584). A varve cluster has no versioned features, so every update is
-//! for an unknown feature.
+//! UpdateFeatures (API 57; KIP-584). The levels of all features are fixed, so every update fails.
 
 use std::sync::Arc;
 
