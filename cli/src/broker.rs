@@ -13,6 +13,7 @@ use varve_server::start_error::StartError;
 
 use super::child::Ports;
 use super::exit::CliError;
+use super::log_output::LogOutput;
 use super::output::print_text;
 use super::reload::{self, SetFilter};
 use super::spawn;
@@ -50,7 +51,15 @@ pub(crate) fn run(arguments: &BrokerArgs) -> Result<(), CliError> {
     if arguments.check {
         return print_text("the configuration is valid");
     }
-    let set_filter = start_log(&loaded.config.log)?;
+    let mut output = LogOutput::start(std::io::stderr());
+    let served = serve(arguments, loaded, &output);
+    // The process ends even if its log is blocked.
+    let _ = output.flush();
+    served
+}
+
+fn serve(arguments: &BrokerArgs, loaded: Loaded, log: &LogOutput) -> Result<(), CliError> {
+    let set_filter = start_log(&loaded.config.log, log.clone())?;
     if arguments.supervised && !has_line(&mut std::io::stdin().lock())? {
         // The parent process exited before it sent the start line.
         return Ok(());
@@ -59,7 +68,8 @@ pub(crate) fn run(arguments: &BrokerArgs) -> Result<(), CliError> {
     let parent_is_gone = arguments.supervised.then(|| watch_parent(Arc::clone(&serves)));
     let config = Arc::new(loaded.config.clone());
     let data_dir = config.data_dir.clone();
-    let running = lifecycle::start(config).map_err(start_failed)?;
+    let running = lifecycle::start(config, |metadata| log.use_names_of(metadata));
+    let running = running.map_err(start_failed)?;
     if let Err(error) = write_ports(&data_dir, &running) {
         // The broker must start even if the disk is full, because operators free space through it.
         tracing::warn!(%error, "failed to write runtime/ports.json");
@@ -87,7 +97,7 @@ pub(crate) fn run(arguments: &BrokerArgs) -> Result<(), CliError> {
 /// broker does not serve clients yet, the whole process exits immediately.
 fn watch_parent(serves: Arc<AtomicBool>) -> oneshot::Receiver<()> {
     let (gone, parent_is_gone) = oneshot::channel();
-    spawn::reader(move || {
+    spawn::thread(move || {
         let mut input = std::io::stdin().lock();
         while has_line(&mut input).unwrap_or(false) {}
         if !serves.load(Ordering::Acquire) {
@@ -126,14 +136,15 @@ fn write_ports(data_dir: &Path, running: &RunningBroker) -> std::io::Result<()> 
 }
 
 /// Starts to log events to standard error. Returns a function that changes the log filter.
-fn start_log(config: &LogOutputConfig) -> Result<SetFilter, CliError> {
+fn start_log(config: &LogOutputConfig, output: LogOutput) -> Result<SetFilter, CliError> {
     let words = reload::filter_words(config);
     let filter = EnvFilter::try_new(&words).map_err(|error| {
         eprintln!("error[VV0103]: invalid log filter {words:?}: {error}");
         CliError::reported(EXIT_CONFIG)
     })?;
     let is_terminal = std::io::stderr().is_terminal();
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    let builder =
+        tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || output.clone());
     if config.format == "json" || (config.format == "auto" && !is_terminal) {
         let builder = builder.json().flatten_event(true).with_filter_reloading();
         let handle = builder.reload_handle();

@@ -103,7 +103,7 @@ impl BrokerChild {
     /// first, `on_serving` is never called.
     pub(crate) fn when_serving(&mut self, on_serving: impl FnOnce(Ports) + Send + 'static) {
         let output = self.output.take();
-        spawn::reader(move || {
+        spawn::thread(move || {
             if let Some(ports) = output.and_then(read_ports) {
                 on_serving(ports);
             }

@@ -1,6 +1,7 @@
 //! `varve cluster`: shows and manages a cluster.
 
 mod brokers;
+mod events;
 mod gather;
 mod health;
 mod partitions;
@@ -24,6 +25,8 @@ pub(crate) enum ClusterCommand {
     Info(InfoArgs),
     /// Check the health of the cluster; exit with 10 if there is a problem
     Health(health::HealthArgs),
+    /// List the latest elections, changes of in-sync replicas, moves and other changes, with reasons
+    Events(events::EventsArgs),
     /// Show the metadata quorum and the lag of its members; add and remove voters
     Quorum(health::QuorumArgs),
     /// Show the brokers with their states and loads; drain and remove brokers
@@ -53,6 +56,7 @@ pub(crate) async fn run(
     match command {
         ClusterCommand::Info(arguments) => info(connection, arguments).await,
         ClusterCommand::Health(arguments) => health::health(connection, arguments).await,
+        ClusterCommand::Events(arguments) => events::run(connection, arguments).await,
         ClusterCommand::Quorum(arguments) => health::quorum(connection, arguments).await,
         ClusterCommand::Brokers(arguments) => brokers::run(connection, arguments).await,
         ClusterCommand::Partitions(arguments) => partitions::run(connection, arguments).await,

@@ -17,6 +17,7 @@ mod exit;
 mod format;
 mod group;
 mod lag_time;
+mod log_output;
 mod name_filter;
 mod offsets;
 mod output;

@@ -251,7 +251,7 @@ fn open_input(arguments: &ProduceArgs, plan: &Plan) -> Result<Input, CliError> {
     };
     let mut reader = RecordReader::new(plan.format.clone(), input).map_err(CliError::usage)?;
     let (sender, records) = mpsc::channel(READ_AHEAD_MAX);
-    spawn::reader(move || {
+    spawn::thread(move || {
         loop {
             let outcome = match reader.next() {
                 Ok(None) => return,

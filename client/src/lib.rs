@@ -145,12 +145,12 @@ mod watch;
 pub use sabotage::{Sabotage, set as set_sabotage};
 
 pub use admin::{
-    Admin, BrokerDescription, ClusterDescription, CommittedOffset, ConfigChange, ConfigEntry,
-    ConfigOperation, ConfigResource, ConfigSource, ConfigSynonym, ConfigType, CreatedTopic,
-    ElectionType, GroupDescription, GroupListing, ListedOffset, LogDirDescription, LogDirPartition,
-    MemberDescription, NewPartitions, NewTopic, OffsetSpec, PartitionDescription, PerSubject,
-    ProducerDescription, QuorumDescription, QuorumMember, Reassignment, TopicDescription,
-    TopicListing, TransactionDescription, TransactionListing,
+    Admin, BrokerDescription, ClusterDescription, ClusterEvent, CommittedOffset, ConfigChange,
+    ConfigEntry, ConfigOperation, ConfigResource, ConfigSource, ConfigSynonym, ConfigType,
+    CreatedTopic, ElectionType, GroupDescription, GroupListing, ListedOffset, LogDirDescription,
+    LogDirPartition, MemberDescription, NewPartitions, NewTopic, OffsetSpec, PartitionDescription,
+    PerSubject, ProducerDescription, QuorumDescription, QuorumMember, Reassignment,
+    TopicDescription, TopicListing, TransactionDescription, TransactionListing,
 };
 pub use client::{Client, ClientBuilder};
 pub use config::{

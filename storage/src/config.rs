@@ -2,6 +2,7 @@
 //! checks them.
 
 mod compaction_memory;
+mod progress;
 
 use std::fmt;
 
@@ -12,6 +13,7 @@ pub use varve_protocol::records::TimestampType;
 
 pub use self::compaction_memory::CompactionMemory;
 pub(crate) use self::compaction_memory::Reservation;
+pub use self::progress::RecoveredLogs;
 
 /// Settings of one log. The names and defaults are Kafka's.
 #[derive(Debug, Clone, PartialEq)]
@@ -128,7 +130,7 @@ impl fmt::Display for ShardId {
 }
 
 /// Settings of a log shard. The defaults are those of a broker. Tests use much smaller values.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone)]
 pub struct ShardOptions {
     /// The number of shards in the data directory. It determines the logs of each shard.
     pub shard_count: u32,
@@ -176,6 +178,8 @@ pub struct ShardOptions {
     pub broker_epoch_min: Option<BrokerEpoch>,
     /// Whether retention and compaction are off, because the settings of the logs may be old.
     pub is_cleanup_paused: bool,
+    /// Opening the shard reports its progress here.
+    pub recovered_logs: RecoveredLogs,
 }
 
 impl Default for ShardOptions {
@@ -199,6 +203,7 @@ impl Default for ShardOptions {
             broker_epoch: None,
             broker_epoch_min: None,
             is_cleanup_paused: false,
+            recovered_logs: RecoveredLogs::default(),
         }
     }
 }

@@ -197,13 +197,12 @@ fn recover_logs<D: Disk>(
     now: TimestampMs,
     report: &mut RecoveryReport,
 ) -> Result<(BTreeMap<TopicIdPartition, Log<D>>, bool), OpenError> {
+    let progress = &context.options().recovered_logs;
+    progress.on_found(evidence.len());
     let recovered = in_parallel(context.disk().parallelism(), evidence, |(tp, evidence)| {
-        (
-            tp,
-            evidence.doubt(),
-            evidence.confirmed_epoch(),
-            recover_log(context, tp, &evidence, now.0),
-        )
+        let log = recover_log(context, tp, &evidence, now.0);
+        progress.on_recovered();
+        (tp, evidence.doubt(), evidence.confirmed_epoch(), log)
     });
     let mut logs = BTreeMap::new();
     let mut is_changed = false;

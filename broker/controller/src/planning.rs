@@ -23,6 +23,8 @@ pub struct Planning<'a> {
     pub image: &'a mut MetadataImage,
     /// The planned records, which become one log entry.
     pub records: Vec<MetadataRecord>,
+    /// Why the records are planned, for operators. A change that no client has requested sets it.
+    pub reason: String,
     /// A planned change of the quorum's members, which becomes a log entry of its own.
     pub membership: Option<MembershipChange>,
     pub settings: &'a PlanSettings,
@@ -71,17 +73,21 @@ impl<'a> Planning<'a> {
         let (Some(Some(leader)), Some(old)) = (change.leader, self.image.partition(name)) else {
             return;
         };
-        let log_of = |id: &BrokerId| {
-            let log = self.reports.get(name, *id, self.image)?;
-            Some((id.0, log.state, log.end.epoch.map_or(-1, |it| it.0), log.end.offset.0))
+        let log_of = |id: &BrokerId| self.reports.get(name, *id, self.image);
+        let describe = |id: &BrokerId| {
+            let log = log_of(id)?;
+            let (epoch, end) = (log.end.epoch.map_or(-1, |it| it.0), log.end.offset);
+            let state = if log.state < LogState::Damaged { "intact" } else { "damaged" };
+            Some(format!("broker {id}: {state}, epoch {epoch}, end {end}"))
         };
-        let logs: Vec<_> = old.replicas.iter().filter_map(log_of).collect();
-        let is_trusted = |id: &BrokerId| log_of(id).is_some_and(|log| log.1 < LogState::Damaged);
+        let logs = old.replicas.iter().filter_map(describe).collect::<Vec<_>>().join("; ");
+        let is_trusted =
+            |id: &BrokerId| log_of(id).is_some_and(|log| log.state < LogState::Damaged);
         if old.elr.iter().any(is_trusted) {
-            tracing::debug!(partition = %name, %leader, ?logs, "leader elected from reported logs");
+            tracing::debug!(partition = %name, %leader, logs, "leader elected from reported logs");
         } else {
             tracing::warn!(
-                partition = %name, %leader, ?logs,
+                partition = %name, %leader, logs,
                 "leader elected without an intact eligible replica, acknowledged records may be lost"
             );
         }

@@ -3,7 +3,7 @@
 //!
 //! - [`record`]: the records. `codec`: batches of them on disk.
 //! - [`MetadataImage`]: the state that results. `snapshot`: the image as records. `diff`: what
-//!   changed between two images.
+//!   changed between two images. [`events`]: the records as text for operators.
 //! - [`topic_config`]: the configuration keys, and the layers that determine their values.
 //!
 //! This crate does no I/O and reads no clock. The crate `varve-broker` stores and replicates the
@@ -15,6 +15,7 @@ mod broker_image;
 mod codec;
 mod delta;
 mod diff;
+pub mod events;
 mod fenced_since;
 mod image;
 pub mod record;

@@ -215,7 +215,7 @@ fn print_line(text: &str) {
 /// Reads the lines that the user types.
 fn prompt_lines() -> mpsc::Receiver<String> {
     let (sender, receiver) = mpsc::channel(LINES_MAX);
-    super::spawn::reader(move || {
+    super::spawn::thread(move || {
         for line in std::io::stdin().lock().lines() {
             let Ok(line) = line else { return };
             if sender.blocking_send(line).is_err() {

@@ -9,6 +9,7 @@ mod call;
 mod cluster;
 mod configs;
 mod delete_topics;
+mod events;
 mod group_offsets;
 mod groups;
 mod new_topic;
@@ -27,6 +28,7 @@ pub use configs::{
     ConfigChange, ConfigEntry, ConfigOperation, ConfigResource, ConfigSource, ConfigSynonym,
     ConfigType,
 };
+pub use events::ClusterEvent;
 pub use group_offsets::CommittedOffset;
 pub use groups::{GroupDescription, GroupListing, MemberDescription};
 pub use new_topic::{CreatedTopic, NewPartitions, NewTopic};

@@ -3,7 +3,7 @@
 //!
 //! Structs and fields have the names of Kafka's message schemas, in snake case. The schemas document
 //! the meaning of the fields, and so does the code that handles them. Messages with API keys from
-//! 30000 are extensions of varve, and only brokers send them. Ids are plain integers here; the
+//! 30000 are extensions of varve. Ids are plain integers here; the
 //! handlers convert them to newtypes.
 #![expect(missing_docs, reason = "fields are Kafka's own and documented by its protocol guide")]
 
@@ -13,7 +13,7 @@
 /// The modules, [`ApiKey`](crate::ApiKey), the broker's dispatcher, the tests of the codec and the
 /// fuzz targets are all generated from this table.
 ///
-/// - `clients`: the APIs that a broker serves to clients.
+/// - `clients`: the APIs that a broker serves to clients. Those from 31000 are varve's own.
 /// - `brokers`: Kafka's APIs that only brokers use.
 /// - `extensions`: varve's own APIs, which only brokers use.
 #[doc(hidden)]
@@ -77,6 +77,7 @@ macro_rules! with_apis {
         ShareGroupHeartbeat = 76, 1..=1, share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
         AddRaftVoter = 80, 0..=0, add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
         RemoveRaftVoter = 81, 0..=0, remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
+        DescribeEvents = 31000, 0..=0, describe_events::{DescribeEventsRequest, DescribeEventsResponse};
     }
     brokers {
         AlterPartition = 56, 3..=3, alter_partition::{AlterPartitionRequest, AlterPartitionResponse};

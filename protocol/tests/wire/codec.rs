@@ -90,6 +90,12 @@ macro_rules! oracle {
     (extensions, $message:ident) => {
         no_oracle
     };
+    (clients, DescribeEventsRequest) => {
+        no_oracle
+    };
+    (clients, DescribeEventsResponse) => {
+        no_oracle
+    };
     ($section:ident, $message:ident) => {
         recode_by_oracle::<oracle::$message>
     };

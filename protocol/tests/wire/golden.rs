@@ -30,7 +30,8 @@ fn every_recorded_frame_returns_to_its_bytes() {
             seen.insert((api, Side::Response, pair.version));
         }
     }
-    for &api in ApiKey::ALL {
+    // No other client or broker has varve's own APIs.
+    for &api in ApiKey::ALL.iter().filter(|api| api.code() < 30_000) {
         for version in api.codec_versions() {
             for side in [Side::Request, Side::Response] {
                 assert!(seen.contains(&(api, side, version)), "no frame of {api:?} v{version}");

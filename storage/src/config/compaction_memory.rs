@@ -54,12 +54,6 @@ impl Default for CompactionMemory {
     }
 }
 
-impl PartialEq for CompactionMemory {
-    fn eq(&self, other: &Self) -> bool {
-        self.bytes_max == other.bytes_max
-    }
-}
-
 /// The memory of one round. Dropping it releases the memory.
 #[derive(Debug)]
 pub(crate) struct Reservation {

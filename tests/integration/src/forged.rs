@@ -61,7 +61,7 @@ const UNKNOWN: [(&str, i16, i16); 14] = [
     ("AssignReplicasToDirs", 73, 0),
     ("UpdateRaftVoter", 82, 0),
     ("InitializeShareGroupState", 83, 0),
-    ("no API at all", 31_000, 0),
+    ("no API at all", 32_000, 0),
 ];
 
 /// A cluster with a topic on all three brokers. Broker 2 or 3 is dead, and the leader has a record
@@ -206,6 +206,7 @@ fn broker_requests(scene: &Scene) -> Vec<(ApiKey, Bytes)> {
     add(&mut frames, &PeerHelloRequest { broker_id, ..PeerHelloRequest::default() });
     let messages = vec![Bytes::from_static(&[3; 40])];
     add(&mut frames, &QuorumMessagesRequest { from: broker_id, messages });
+    add(&mut frames, &varve_protocol::messages::PingRequest {});
     add(&mut frames, &replica_fetch(scene));
     add(&mut frames, &replica_progress(scene));
     let frame = raw(ApiKey::DeleteTopics.code(), 6).slice(4..);

@@ -286,7 +286,7 @@ fn brokers_with_lost_disks_do_not_form_a_second_cluster() {
             let log = cluster.folder().join(format!("broker-{broker}")).join("broker.log");
             let log = std::fs::read_to_string(log).unwrap_or_default();
             log.contains("A new cluster forms once all of cluster.voters are")
-                && log.contains("\"missing\":\"[1]\"")
+                && log.contains("\"missing\":\"1\"")
         };
         (says(2) && says(3)).then_some(())
     });

@@ -12,6 +12,9 @@ use crate::plan::{
 };
 use crate::planning::Planning;
 
+/// The events of brokers that are fenced together name the reasons of this many.
+const REASONS_MAX: usize = 10;
+
 /// A broker that forms a cluster by itself has started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegisterBroker(pub BrokerRegistration);
@@ -21,6 +24,7 @@ impl Change for RegisterBroker {
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
         planning.ensure_cluster_settings();
+        planning.reason = format!("broker {} started", self.0.id);
         let planned = plan_register_broker(planning.image, &self.0);
         planning.apply(with_new_epoch(planned, planning.quorum.last()));
         Ok(())
@@ -60,6 +64,7 @@ impl Change for RegisterMember {
             return Err(ChangeError::Busy);
         }
         planning.ensure_cluster_settings();
+        planning.reason = format!("broker {} started", registration.id);
         let planned = plan_register_member(planning.image, planning.fixed(), &registration);
         planning.apply(with_new_epoch(planned, planning.quorum.last()));
         let registered = planning.image.broker(registration.id);
@@ -119,9 +124,9 @@ impl Change for LivenessChange {
     fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
         let (image, fixed) = (&*planning.image, planning.fixed());
         let is_unfence = matches!(self, Self::Unfence { .. });
-        let planned = match self {
+        let (planned, reason) = match self {
             Self::Fence(fencings) => {
-                let mut brokers = Vec::new();
+                let (mut brokers, mut reasons) = (Vec::new(), Vec::new());
                 for Fencing { id, epoch, why, silent_ms } in fencings {
                     let broker = image.broker(id).filter(|it| !it.is_fenced && it.epoch == epoch);
                     let Some(broker) = broker else { continue };
@@ -131,14 +136,24 @@ impl Change for LivenessChange {
                             "broker fenced"
                         );
                     }
+                    let why = if broker.in_controlled_shutdown { "stopped" } else { why };
+                    reasons.push(format!("broker {id}: {why}"));
                     brokers.push((id, epoch));
                 }
-                plan_fence(image, fixed, &brokers)
+                reasons.truncate(REASONS_MAX);
+                (plan_fence(image, fixed, &brokers), reasons.join("; "))
             }
-            Self::Unfence { id, epoch } => plan_unfence(image, fixed, id, epoch),
-            Self::ShutDown { id, epoch } => plan_shutdown(image, fixed, id, epoch),
-            Self::PreferLeaders => plan_preferred_leaders(image),
+            Self::Unfence { id, epoch } => {
+                (plan_unfence(image, fixed, id, epoch), format!("broker {id} sends heartbeats"))
+            }
+            Self::ShutDown { id, epoch } => {
+                (plan_shutdown(image, fixed, id, epoch), format!("broker {id} is shutting down"))
+            }
+            Self::PreferLeaders => {
+                (plan_preferred_leaders(image), "the preferred leader is back".to_owned())
+            }
         };
+        planning.reason = reason;
         planning.apply(planned);
         if is_unfence {
             // The broker has reported its logs while it was fenced.
@@ -159,6 +174,10 @@ impl Change for EjectionRecord {
                 "broker ejected, other brokers take over its partitions where they can"
             );
         }
+        planning.reason = match self.fault {
+            Some(fault) => format!("broker {}: {fault}", self.id),
+            None => format!("broker {} has no fault", self.id),
+        };
         planning.apply(plan_ejection(planning.image, planning.fixed(), self));
         Ok(())
     }

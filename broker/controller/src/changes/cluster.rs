@@ -34,9 +34,7 @@ impl Change for GrowInternalTopics {
     fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
         let voter_count = planning.settings.voter_count;
         let planned = plan_internal_replicas(planning.image, planning.fixed(), voter_count);
-        if !planned.is_empty() {
-            tracing::info!(voters = voter_count, "started adding replicas to internal topics");
-        }
+        planning.reason = format!("the cluster has {voter_count} voters");
         planning.apply(planned);
         Ok(())
     }

@@ -27,6 +27,17 @@ impl Change for AlterPartitions {
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
         let Self { leader, epoch, changes, reports } = self;
+        let is_joining = |change: &IsrChange| {
+            let known = planning.image.partition(&change.partition);
+            known.is_some_and(|known| change.isr.len() > known.isr.len())
+        };
+        planning.reason = match changes.iter().filter(|it| is_joining(it)).count() {
+            _ if changes.is_empty() => "the replicas have reported their logs",
+            0 => "a replica lags or is damaged",
+            count if count == changes.len() => "a replica has caught up",
+            _ => "replicas have caught up, lag or are damaged",
+        }
+        .to_owned();
         let reported: Vec<_> = reports.iter().map(|report| report.partition).collect();
         for report in reports {
             planning.reports.insert(report, planning.image);

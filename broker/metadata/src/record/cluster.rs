@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use varve_protocol::codec::{NEVER, message};
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TimestampMs};
 
 use super::kind::RecordKind;
 use crate::delta::Delta;
@@ -73,6 +73,23 @@ impl RecordKind for ProducerIdBlockRecord {
             return Err(ApplyError::ProducerIdsGoBack { found: next, next: known });
         }
         image.producer_ids = Some(ProducerIdsImage { broker, broker_epoch, next });
+        Ok(())
+    }
+}
+
+message! {
+    /// When and why the controller planned the other records of an entry. It changes nothing.
+    #[derive(Eq)]
+    pub struct CauseRecord, versions 0..=0, flexible NEVER {
+        time: TimestampMs = TimestampMs(0), 0..;
+        reason: String = String::new(), 0..;
+    }
+}
+
+impl RecordKind for CauseRecord {
+    const KIND: i16 = 14;
+
+    fn apply(&self, _: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         Ok(())
     }
 }

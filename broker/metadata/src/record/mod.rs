@@ -12,7 +12,7 @@ mod partitions;
 mod topics;
 
 pub use brokers::{BrokerChangeRecord, EjectionRecord, RemoveBrokerRecord};
-pub use cluster::{ClusterIdRecord, ClusterSettingsRecord, ProducerIdBlockRecord};
+pub use cluster::{CauseRecord, ClusterIdRecord, ClusterSettingsRecord, ProducerIdBlockRecord};
 pub use configs::{ConfigRecord, ConfigTarget};
 pub use partitions::{PartitionChangeRecord, PartitionRecord};
 pub use topics::{RemoveTopicRecord, TopicRecord, TopicsCreatedRecord};
@@ -108,6 +108,8 @@ records! {
         Config(ConfigRecord),
         /// A block of producer ids was allocated to a broker.
         ProducerIdBlock(ProducerIdBlockRecord),
+        /// When and why the records after it were planned; not in snapshots.
+        Cause(CauseRecord),
         /// How many topics were ever created; only in snapshots, which do not have the removed
         /// ones.
         TopicsCreated(TopicsCreatedRecord),

@@ -2,14 +2,15 @@
 
 use proptest::prelude::*;
 use varve_protocol::vocabulary::{
-    BrokerEpoch, BrokerId, DirectoryId, IncarnationId, LeaderEpoch, Offset, PartitionIndex, TopicId,
+    BrokerEpoch, BrokerId, DirectoryId, IncarnationId, LeaderEpoch, Offset, PartitionIndex,
+    TimestampMs, TopicId,
 };
 use varve_replication::{LogEnd, Recovery};
 
 use crate::record::{
-    BrokerChangeRecord, ClusterIdRecord, ClusterSettingsRecord, ConfigRecord, ConfigTarget,
-    EjectionRecord, MetadataRecord, PartitionChangeRecord, PartitionRecord, ProducerIdBlockRecord,
-    RemoveBrokerRecord, RemoveTopicRecord, TopicRecord, TopicsCreatedRecord,
+    BrokerChangeRecord, CauseRecord, ClusterIdRecord, ClusterSettingsRecord, ConfigRecord,
+    ConfigTarget, EjectionRecord, MetadataRecord, PartitionChangeRecord, PartitionRecord,
+    ProducerIdBlockRecord, RemoveBrokerRecord, RemoveTopicRecord, TopicRecord, TopicsCreatedRecord,
 };
 use crate::{BrokerFault, BrokerImage};
 use crate::{DecodeError, Endpoint, decode_batch, encode_batch};
@@ -144,6 +145,10 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             fault: Some(BrokerFault::SlowDisk),
         },
         "000d 0000 00000001 0000000000000002 01 03",
+    );
+    check(
+        CauseRecord { time: TimestampMs(9), reason: "r".to_owned() },
+        "000e 0000 0000000000000009 0001 72",
     );
     check(RemoveBrokerRecord { id: BrokerId(1) }, "000b 0000 00000001");
     check(

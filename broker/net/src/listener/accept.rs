@@ -289,6 +289,7 @@ async fn serve_tcp<S: Service>(
             let (incoming, outgoing) = tokio::io::split(stream);
             connection::run(shared, incoming, outgoing, Client::pinned(peer, session), stop).await;
         }
+        Ok(Secured::Closed) => {}
         Err(reason) => {
             if let Some(suppressed) = shared.on_rejected(RejectReason::Handshake) {
                 tracing::warn!(
@@ -301,6 +302,8 @@ async fn serve_tcp<S: Service>(
 }
 
 enum Secured {
+    /// The client sent nothing, as the TCP probes of load balancers do.
+    Closed,
     Plain(Socket),
     Tls(Box<tokio_rustls::server::TlsStream<RetryingStream>>),
 }
@@ -312,9 +315,8 @@ impl TlsPort {
         let mut first = [0];
         let timeout = if self.plaintext { idle } else { HANDSHAKE_TIMEOUT };
         match tokio::time::timeout(timeout, stream.peek(&mut first)).await {
-            Ok(Ok(0)) => return Err("closed before the first byte".to_owned()),
+            Ok(Ok(0) | Err(_)) => return Ok(Secured::Closed),
             Ok(Ok(_)) => {}
-            Ok(Err(error)) => return Err(error.to_string()),
             Err(_) => return Err(format!("no data within {timeout:?}")),
         }
         if first[0] != TLS_FIRST_BYTE {

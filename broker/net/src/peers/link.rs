@@ -255,7 +255,8 @@ impl Link {
                 if address == last_connected_address {
                     self.incarnations.lock().connected = IncarnationId::ZERO;
                     if error.is_refused() && reconnect.on_refused() && self.lane == Lane::Control {
-                        tracing::warn!(
+                        // The controller warns if the broker has not announced its shutdown.
+                        tracing::info!(
                             broker = %self.peer, address,
                             "connection refused, broker process has exited"
                         );

@@ -21,6 +21,8 @@ mod tests;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use varve_storage::config::RecoveredLogs;
+
 pub use counter::Counter;
 use exposition::float;
 pub use exposition::seconds;
@@ -166,10 +168,7 @@ impl StorageMetrics {
 /// The progress of log recovery at the start.
 #[derive(Debug, Default)]
 pub struct RecoveryProgress {
-    /// Segments or logs that are checked.
-    pub done: Gauge,
-    /// Segments or logs to check in total.
-    pub total: Gauge,
+    pub logs: RecoveredLogs,
     /// The duration of the recovery in milliseconds. Set when it is finished.
     pub took_ms: Gauge,
     finished: AtomicBool,

@@ -1,8 +1,12 @@
 //! The health of this broker.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use varve_runtime::metrics::Metrics;
+
+/// A broker is not ready while a sync has run for this long.
+const HUNG_SYNC_MIN: Duration = Duration::from_secs(3);
 
 /// The conditions for readiness. Each component sets its own.
 #[derive(Debug, Default)]
@@ -11,6 +15,8 @@ pub struct Health {
     registered: AtomicBool,
     /// The listeners are open.
     listening: AtomicBool,
+    /// The replicas that have not caught up since the start.
+    lagging_replicas: AtomicUsize,
     /// An orderly shutdown has begun.
     draining: AtomicBool,
 }
@@ -36,6 +42,11 @@ impl Health {
         self.listening.store(listening, Ordering::Release);
     }
 
+    /// Sets how many replicas have not caught up since the start.
+    pub fn set_lagging_replicas(&self, count: usize) {
+        self.lagging_replicas.store(count, Ordering::Release);
+    }
+
     /// Records that an orderly shutdown has begun. This cannot be undone.
     pub fn set_draining(&self) {
         self.draining.store(true, Ordering::Release);
@@ -46,6 +57,8 @@ impl Health {
     pub fn checks(&self, metrics: &Metrics, fenced: Option<&str>) -> Vec<Check> {
         let recovery = &metrics.recovery;
         let failed = metrics.storage.failed_directories.value();
+        let lagging = self.lagging_replicas.load(Ordering::Acquire);
+        let unfinished = metrics.storage.syncs.unfinished();
         let check = |name, passed: bool, good: &str, bad: String| Check {
             name,
             passed,
@@ -56,7 +69,7 @@ impl Health {
                 "recovery",
                 recovery.is_finished(),
                 "done",
-                format!("{} of {} segments", recovery.done.value(), recovery.total.value()),
+                format!("{} of {} logs", recovery.logs.done(), recovery.logs.total()),
             ),
             check(
                 "registered",
@@ -81,6 +94,18 @@ impl Health {
                 failed == 0,
                 "all log directories accept writes",
                 format!("{failed} failed; check the disk and restart the broker"),
+            ),
+            check(
+                "disk",
+                unfinished < HUNG_SYNC_MIN,
+                "syncs finish",
+                format!("a sync has not finished for {} ms", unfinished.as_millis()),
+            ),
+            check(
+                "caught_up",
+                lagging == 0,
+                "all replicas have caught up since the start",
+                format!("{lagging} replicas are not in sync yet"),
             ),
             check(
                 "draining",

@@ -105,7 +105,7 @@ fn router(observed: Arc<dyn MonitoredBroker>) -> Router {
 
 async fn index() -> &'static str {
     "varve\n\n/healthz /livez            whether the process is alive\n\
-     /readyz[?verbose]          whether this broker serves clients\n\
+     /readyz[?verbose]          whether this broker serves clients and has caught up\n\
      /startupz                  progress of log recovery\n\
      /metrics                   Prometheus metrics by topic and group\n\
      /metrics/partitions        Prometheus metrics by partition\n\
@@ -155,8 +155,8 @@ async fn startupz(State(observed): BrokerState) -> Response {
     let status = if is_finished { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let body = json!({
         "started": is_finished,
-        "segments_done": recovery.done.value(),
-        "total": recovery.total.value(),
+        "logs_done": recovery.logs.done(),
+        "logs_total": recovery.logs.total(),
     });
     json_response(status, &body)
 }

@@ -4,11 +4,12 @@
 //!
 //! - `start`: the steps before the broker serves. `serving`: normal
 //!   operation and orderly shutdown. `process`: runs them in an operating system.
-//! - `disk_probe`: syncs an idle disk. `page_cache`: how much data stays in the page cache.
+//! - `catch_up`: delays readiness. `disk_probe`: syncs an idle disk. `page_cache`: how much data stays in the page cache.
 //! - `space`: watches the free disk space. `signals`: handles SIGTERM and SIGINT. `observer`: the
 //!   data for the HTTP port.
 //! - `set_aside`: watches the data that is set aside. `warnings`: what an operator should see.
 
+mod catch_up;
 mod disk_probe;
 mod observer;
 mod page_cache;

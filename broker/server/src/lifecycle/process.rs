@@ -14,6 +14,7 @@ use super::signals::ShutdownSignals;
 use super::start::{Bound, Launched, ServingEnded, Setup};
 use crate::broker::Broker;
 use crate::http::{self, MonitoredBroker};
+use crate::metadata_log::MetadataHandle;
 use crate::start_error::StartError;
 
 /// The maximum number of threads for blocking disk I/O. They keep the network workers free.
@@ -36,11 +37,15 @@ struct HttpPort {
 }
 
 /// Starts a broker, and returns when it serves. Blocks while it recovers its logs, so it must not
-/// be called from a task.
+/// be called from a task. `on_joined` is called when the metadata is current, before the logs are
+/// opened.
 ///
 /// # Errors
 /// [`StartError`].
-pub fn start(config: Arc<BrokerConfig>) -> Result<RunningBroker, StartError> {
+pub fn start(
+    config: Arc<BrokerConfig>,
+    on_joined: impl FnOnce(&MetadataHandle),
+) -> Result<RunningBroker, StartError> {
     let processors = with_environment(|environment| environment.resources().processors);
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     builder.worker_threads(worker_count(config.workers, processors));
@@ -51,7 +56,7 @@ pub fn start(config: Arc<BrokerConfig>) -> Result<RunningBroker, StartError> {
         let bound = Bound::new(Arc::clone(&config), Setup::default())?;
         let http = config.http.bind.map(|address| HttpPort::start(address, bound.monitor()));
         let http = http.transpose()?;
-        let launched = bound.launch(http.as_ref().map(|http| http.address)).await?;
+        let launched = bound.launch(http.as_ref().map(|http| http.address), on_joined).await?;
         Ok::<_, StartError>((launched, http, signals.over().await))
     })?;
     Ok(RunningBroker { runtime, launched, http, signals })

@@ -10,6 +10,7 @@ use varve_runtime::clock;
 use varve_runtime::spawn::Tasks;
 use varve_storage::DataDir;
 
+use super::catch_up::watch_catch_up;
 use super::scrub::scrub;
 use super::space::monitor_disk_space;
 use crate::broker::Broker;
@@ -58,6 +59,8 @@ impl Serving {
         let watched = monitor_disk_space(Arc::clone(&self.broker), disk, stopped.clone());
         self.tasks.spawn_critical("space watch", watched);
         self.tasks.spawn("scrubber", scrub(Arc::clone(&self.broker), stopped.clone()));
+        let catching_up = watch_catch_up(self.broker.metadata.clone(), Arc::clone(&self.health));
+        self.tasks.spawn_critical("catch-up watch", catching_up);
         self.health.set_listening(true);
         let service = Dispatcher::new(Arc::clone(&self.broker));
         let config = &self.broker.config;

@@ -82,7 +82,7 @@ impl Default for Setup {
 /// # Errors
 /// [`StartError`].
 pub async fn launch(config: Arc<BrokerConfig>, setup: Setup) -> Result<Launched, StartError> {
-    Bound::new(config, setup)?.launch(None).await
+    Bound::new(config, setup)?.launch(None, |_| ()).await
 }
 
 /// A broker that has its data directory and its port for clients.
@@ -173,8 +173,14 @@ impl Bound {
     }
 
     /// `http` is only logged.
-    pub(super) async fn launch(self, http: Option<SocketAddr>) -> Result<Launched, StartError> {
-        self.join().await?.recover().await?.serve(http).await
+    pub(super) async fn launch(
+        self,
+        http: Option<SocketAddr>,
+        on_joined: impl FnOnce(&MetadataHandle),
+    ) -> Result<Launched, StartError> {
+        let joined = self.join().await?;
+        on_joined(&joined.metadata);
+        joined.recover().await?.serve(http).await
     }
 
     async fn join(self) -> Result<Joined, StartError> {
@@ -321,6 +327,7 @@ impl Joined {
             broker_epoch,
             broker_epoch_min,
             is_cleanup_paused: self.is_cleanup_paused,
+            recovered_logs: monitor.metrics.recovery.logs.clone(),
             // The journal consists of two files, which are used in turns.
             journal_file_bytes: config.storage.journal_bytes.0 / 2,
             journal_append_bytes_max: config.storage.journal_append_bytes_max.as_usize(),
@@ -379,7 +386,8 @@ impl Recovered {
         spawn::critical("serving", serving);
         let listener = &broker.config.listeners.kafka;
         tracing::info!(
-            kafka = %kafka_addr, tls = listener.tls.cert.is_some(), quic = listener.quic, ?http,
+            kafka = %kafka_addr, tls = listener.tls.cert.is_some(), quic = listener.quic,
+            http = http.map(tracing::field::display),
             partitions = broker.partitions.count(), created = reconciled.created,
             removed = reconciled.removed, set_aside = reconciled.set_aside,
             duration_ms = broker.metrics.recovery.took_ms.value(),

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use varve_controller::BrokerRegistration;
+use varve_metadata::events::list;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_runtime::clock;
@@ -96,13 +97,13 @@ impl Membership {
         let own = self.metadata.broker_id();
         let connected = self.peers.connected();
         let is_missing = |id: &&BrokerId| **id != own && !connected.contains(id);
-        let missing_of = |voters: &[BrokerId]| -> Vec<i32> {
-            voters.iter().filter(is_missing).map(|id| id.0).collect()
+        let missing_of = |voters: &[BrokerId]| -> Vec<BrokerId> {
+            voters.iter().filter(is_missing).copied().collect()
         };
         let (term, last) = (status.role.term, status.last);
         if status.membership.voters == [own] && status.is_catching_up {
             tracing::warn!(
-                ?connected,
+                connected = list(&connected),
                 last_index = last,
                 "waiting for the other brokers: this broker's metadata log names it as the only \
                  voter, but may be old. Start all brokers of cluster.voters. If voters were added \
@@ -114,7 +115,7 @@ impl Membership {
         }
         if self.cluster_id().is_none() && last == 0 {
             tracing::warn!(
-                missing = ?missing_of(&status.first_voters),
+                missing = list(&missing_of(&status.first_voters)),
                 "waiting for the other voters: this broker's data directory is new, and no broker \
                  of an existing cluster is connected. A new cluster forms once all of \
                  cluster.voters are connected with new data directories. Start the missing \
@@ -122,13 +123,14 @@ impl Membership {
             );
             return;
         }
-        let (voters, leader) = (&status.membership.voters, status.role.leader);
-        let missing = missing_of(voters);
+        let absent = missing_of(&status.membership.voters);
+        let (voters, missing) = (list(&status.membership.voters), list(&absent));
+        let leader = list(status.role.leader.as_slice());
         if status.doubt.is_some() {
             tracing::warn!(
-                ?voters,
-                ?missing,
-                ?leader,
+                voters,
+                missing,
+                leader,
                 term,
                 last_index = last,
                 "waiting for the other voters: this broker's metadata log is new, damaged or \
@@ -140,10 +142,16 @@ impl Membership {
             );
             return;
         }
-        let tried: Vec<_> =
-            missing.iter().map(|id| (*id, self.peers.addresses(BrokerId(*id)))).collect();
+        let tried = |id: &BrokerId| format!("{id}@{}", self.peers.addresses(*id).join("|"));
+        let addresses = absent.iter().map(tried).collect::<Vec<_>>().join(",");
         tracing::warn!(
-            ?voters, ?connected, ?missing, addresses = ?tried, ?leader, term, last_index = last,
+            voters,
+            connected = list(&connected),
+            missing,
+            addresses,
+            leader,
+            term,
+            last_index = last,
             "waiting to register with the controller: a majority of the voters must be running \
              and connected to each other. Start the missing voters; if they have other addresses \
              than those tried, correct cluster.voters"

@@ -22,10 +22,11 @@ use varve_metadata::{
 use varve_net::peers::LogExtent;
 use varve_partition::cluster_clock::ClusterClock;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, MonotonicMs};
 use varve_replication::quorum::QuorumStatus;
 use varve_runtime::clock;
 
+use super::event_log::EventLog;
 use super::gateway::ControllerGateway;
 use super::queued_change::{QueuedChange, queued};
 use super::quorum_metrics::QuorumMetrics;
@@ -65,7 +66,19 @@ pub(super) struct MetadataState {
     pub(super) retry_due: Notify,
     /// Guards the list; held for a lookup.
     pub(super) fenced_since: Mutex<FencedSince>,
+    pub(super) events: Arc<EventLog>,
+    /// When the other members of the quorum last sent a message while this broker was the leader.
+    /// Held for a lookup.
+    pub(super) contacts: Mutex<BTreeMap<BrokerId, Contact>>,
     clock: Arc<ClusterClock>,
+}
+
+/// The last messages of another member of the quorum.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Contact {
+    pub(crate) at: MonotonicMs,
+    /// The last message at a time when it had all committed entries.
+    pub(crate) caught_up_at: Option<MonotonicMs>,
 }
 
 /// A new image, and its difference from the previous one.
@@ -169,6 +182,7 @@ impl MetadataHandle {
         controller: watch::Receiver<Option<BrokerId>>,
         status: watch::Receiver<Arc<QuorumStatus>>,
         metrics: Arc<QuorumMetrics>,
+        events: Arc<EventLog>,
     ) -> (Self, mpsc::Receiver<Command>, Arc<MetadataState>) {
         let (commands, receiver) = mpsc::channel(CHANGES_MAX);
         let (updates, _) = broadcast::channel(UPDATES_MAX);
@@ -189,6 +203,8 @@ impl MetadataHandle {
             priority_input: Mutex::default(),
             retry_due: Notify::new(),
             fenced_since: Mutex::default(),
+            events,
+            contacts: Mutex::default(),
             clock: Arc::default(),
         };
         let shared = Arc::new(shared);
@@ -223,6 +239,14 @@ impl MetadataHandle {
     /// Whether clients see this broker in the metadata: it is alive, or was until recently.
     pub(crate) fn is_listed(&self, broker: &BrokerImage) -> bool {
         self.shared.fenced_since.lock().is_listed(broker, clock::monotonic())
+    }
+
+    pub(crate) fn events(&self) -> &EventLog {
+        &self.shared.events
+    }
+
+    pub(crate) fn contact(&self, member: BrokerId) -> Option<Contact> {
+        self.shared.contacts.lock().get(&member).copied()
     }
 
     /// The comparison of this broker's wall clock with those of the other brokers.

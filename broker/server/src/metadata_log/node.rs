@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use varve_controller::{BrokerRegistration, ChangeError};
+use varve_metadata::events::{EntryEvents, Event, list};
 use varve_metadata::{BrokerImage, Delta, MetadataImage, decode_batch, diff};
 use varve_net::peers::LogExtent;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, IncarnationId};
@@ -18,6 +19,7 @@ use varve_replication::quorum::{
     LogEntry, MembershipChange, Payload, Persist, Quorum, QuorumDoubt, QuorumRole, QuorumStatus,
 };
 
+use super::event_log::EventLog;
 use super::planner::Planner;
 use super::queued_change::{PlannedChange, QueuedChange};
 use super::store::{AppendError, QuorumLog};
@@ -54,6 +56,7 @@ pub(super) struct Node {
     /// The last round in which a majority confirmed this broker as the leader.
     confirmed: u64,
     planner: Planner,
+    events: Arc<EventLog>,
 }
 
 /// Whether this member can write its log. If not, it takes no part in the quorum.
@@ -85,7 +88,12 @@ impl Node {
             image: Arc::new(image),
             confirmed: 0,
             planner,
+            events: Arc::default(),
         }
+    }
+
+    pub(super) fn events(&self) -> &Arc<EventLog> {
+        &self.events
     }
 
     /// Whether the process has to end, because its partitions use metadata that the cluster has
@@ -170,7 +178,7 @@ impl Node {
         let is_other = !log.first_voters.is_empty() && log.first_voters != status.first_voters;
         if status.last == 0 && log.commit > 0 && is_other {
             let voters = &log.first_voters;
-            tracing::info!(%broker, ?voters, "adopting the voters of the existing cluster");
+            tracing::info!(%broker, voters = list(voters), "adopting the voters of the existing cluster");
             let state = self.quorum.adopt_voters(voters.clone());
             if let Err(error) = self.log.adopt_voters(voters, &state) {
                 self.on_log_failed(error.to_string());
@@ -284,6 +292,7 @@ impl Node {
             return self.on_log_failed(error.to_string());
         }
         self.image = Arc::default();
+        self.events.clear();
         self.applied = 0;
         committed.delta = diff(&committed.base, &self.image);
         committed.has_advanced = true;
@@ -373,10 +382,20 @@ impl Node {
         let records = records.unwrap_or_else(|error| {
             panic!("entry {index} of the metadata log cannot be read here: {error}")
         });
+        let mut events = EntryEvents::default();
         for record in &records {
+            events.on_record(record, image);
             if let Err(error) = image.apply(record, delta) {
                 panic!("entry {index} of the metadata log does not fit what comes before: {error}");
             }
+        }
+        for event in events.finish() {
+            // A controller applies only entries that it has planned itself.
+            if self.planner.image().is_some() {
+                let Event { kind, subject, change, reason, .. } = &event;
+                tracing::info!(kind = kind.name(), %subject, change, %reason, "cluster changed");
+            }
+            self.events.push(event);
         }
     }
 

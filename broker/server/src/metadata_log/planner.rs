@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use varve_controller::plan::PlanSettings;
 use varve_controller::{ChangeError, IdSource, LogReports, Planning};
-use varve_metadata::record::MetadataRecord;
+use varve_metadata::record::{CauseRecord, MetadataRecord};
 use varve_metadata::{MetadataImage, encode_batch};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_replication::quorum::{LogEntry, MembershipChange, Proposed, Quorum};
+use varve_runtime::clock;
 
 use super::queued_change::{PlannedChange, QueuedChange};
 use super::store::QuorumLog;
@@ -147,6 +148,7 @@ impl Planner {
             let mut planning = Planning {
                 image: &mut image,
                 records: Vec::new(),
+                reason: "requested by a client".to_owned(),
                 membership: None,
                 settings: &self.settings,
                 quorum,
@@ -157,7 +159,10 @@ impl Planner {
                 restarted: &mut self.restarted,
             };
             let Some(change) = change.plan(&mut planning) else { continue };
-            let Planning { records, membership, .. } = planning;
+            let Planning { mut records, reason, membership, .. } = planning;
+            if !records.is_empty() {
+                records.insert(0, CauseRecord { time: clock::wall(), reason }.into());
+            }
             match propose(&records, membership, quorum, log) {
                 Ok(proposed) => {
                     // A change without effect gets its response after the entry that it was planned on.

@@ -243,6 +243,7 @@ impl OpenedMetadata {
             controller.subscribe(),
             status.subscribe(),
             metrics,
+            Arc::clone(node.events()),
         );
         shared.applied.send_replace(node.status().applied);
         observer.iter().for_each(|observer| observer.on_started(&handle, incarnation));

@@ -21,7 +21,7 @@ use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, IncarnationId, Monotonic
 use varve_replication::quorum::QuorumStatus;
 use varve_runtime::{clock, with_environment};
 
-use super::handle::{Command, MetadataState};
+use super::handle::{Command, Contact, MetadataState};
 use super::node::{Batch, Node, QuorumTransport};
 use super::pending_heartbeats::PendingHeartbeats;
 use super::queued_change::{QueuedChange, queued_by_controller};
@@ -140,7 +140,10 @@ impl MetadataWriter {
             match command {
                 Command::Change(change) => changes.push(change),
                 Command::Wake => {}
-                Command::Messages(from, messages) => self.node.on_messages(from, messages),
+                Command::Messages(from, messages) => {
+                    self.note_contact(from, now);
+                    self.node.on_messages(from, messages);
+                }
                 Command::Heartbeat(heartbeat, response) => {
                     self.lost.remove(&heartbeat.broker);
                     let wants_shutdown = heartbeat.wants_shutdown;
@@ -164,6 +167,17 @@ impl MetadataWriter {
         changes.extend(own_changes);
         self.node.on_changes(changes);
         true
+    }
+
+    fn note_contact(&self, member: BrokerId, now: MonotonicMs) {
+        let status = self.status.borrow();
+        let Some((_, matched)) = status.matched.iter().find(|(id, _)| *id == member) else {
+            return;
+        };
+        let mut contacts = self.shared.contacts.lock();
+        let before = contacts.get(&member).and_then(|contact| contact.caught_up_at);
+        let caught_up_at = (*matched >= status.commit).then_some(now).or(before);
+        contacts.insert(member, Contact { at: now, caught_up_at });
     }
 
     fn on_tick(&mut self, now: MonotonicMs) -> Vec<Box<dyn QueuedChange>> {

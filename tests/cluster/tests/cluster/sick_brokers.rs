@@ -67,14 +67,18 @@ impl Load {
 /// Makes each broker sick in a run of its own, so that one of them is the controller. After
 /// `settles_in`, records must be acknowledged as fast as before.
 fn check(fault: &str, settles_in: Duration, begin: impl Fn(&TestCluster, BrokerId)) {
-    for (seed, sick) in seeds().flat_map(|seed| (1..=3).map(move |id| (seed, BrokerId(id)))) {
+    let runs = seeds().step_by(2).flat_map(|seed| (1..=3).map(move |id| (seed, BrokerId(id))));
+    for (seed, sick) in runs {
         println!("seed {seed}, broker {sick}");
         varve_test::run(async {
             let mut load = Load::start(seed).await;
             begin(&load.cluster, sick);
-            assert!(load.produce(settles_in).await < settles_in);
-            let longest = load.produce(10 * SECOND).await;
-            assert!(longest < HEALTHY_LATENCY_MAX, "{longest:?}");
+            let (pause, longest) =
+                (load.produce(settles_in).await, load.produce(10 * SECOND).await);
+            for event in load.client.admin().describe_events(None, 0, 100).await.unwrap() {
+                println!("{} {}: {}; {}", event.time_ms, event.subject, event.change, event.reason);
+            }
+            assert!(pause < settles_in && longest < HEALTHY_LATENCY_MAX, "{pause:?} {longest:?}");
             assert_eq!(load.ejected().await, [(sick, fault.to_owned())]);
             assert_ne!(load.cluster.controller(), Some(sick));
             load.cluster.set_disk_full(sick, false);

@@ -82,7 +82,7 @@ impl CoordinatorKind for ConsumerGroups {
                 tracing::warn!(
                     topic,
                     partition,
-                    ?error,
+                    error = error.message(),
                     "failed to write committed offsets or group metadata"
                 );
             }

@@ -85,7 +85,12 @@ impl CoordinatorKind for Transactions {
                 );
             }
             LogEvent::AppendFailed(error) => {
-                tracing::warn!(topic, partition, ?error, "failed to write transaction state");
+                tracing::warn!(
+                    topic,
+                    partition,
+                    error = error.message(),
+                    "failed to write transaction state"
+                );
             }
         }
     }

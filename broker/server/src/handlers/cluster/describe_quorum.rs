@@ -1,9 +1,8 @@
 //! DescribeQuorum (API 55): returns the replicas of the metadata log and their log end offsets
 //! (KIP-595, KIP-836).
 //!
-//! Only the controller knows the offsets of the others, so the request is forwarded to it. The
-//! timestamps are set only for the controller itself, because the quorum does not record when the
-//! others last fetched.
+//! Only the controller knows the offsets of the others, so the request is forwarded to it.
+//! Followers do not fetch, so the time of a fetch is that of their last message.
 
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ use varve_protocol::messages::describe_quorum::{
     DescribeQuorumRequest, DescribeQuorumResponse, DescribedPartition, DescribedTopic, Listener,
     Node, PartitionData, ReplicaState, TopicData,
 };
-use varve_protocol::vocabulary::{BrokerId, DirectoryId};
+use varve_protocol::vocabulary::{BrokerId, DirectoryId, MonotonicMs};
 use varve_replication::quorum::QuorumStatus;
 use varve_runtime::clock;
 
@@ -54,7 +53,7 @@ pub(crate) fn respond(
             (true, false) => ErrorCode::NotLeaderOrFollower,
             (true, true) => {
                 is_described = true;
-                return describe_log(&image, &status, metadata.broker_id(), now_ms);
+                return describe_log(metadata, &image, &status, now_ms);
             }
         };
         DescribedPartition {
@@ -74,23 +73,29 @@ pub(crate) fn respond(
 }
 
 fn describe_log(
+    metadata: &MetadataHandle,
     image: &MetadataImage,
     status: &QuorumStatus,
-    own: BrokerId,
     now_ms: i64,
 ) -> DescribedPartition {
+    let (own, now) = (metadata.broker_id(), clock::monotonic());
     let replica = |id: &BrokerId| {
         let matched = status.matched.iter().find(|(member, _)| member == id);
         let last = if *id == own { Some(status.last) } else { matched.map(|(_, last)| *last) };
-        let time = if *id == own { now_ms } else { -1 };
+        let contact = metadata.contact(*id);
+        let time = |at: Option<MonotonicMs>| match at {
+            _ if *id == own => now_ms,
+            Some(at) => now_ms - (now - at),
+            None => -1,
+        };
         ReplicaState {
             replica_id: id.0,
             replica_directory_id: image
                 .broker(*id)
                 .map_or(DirectoryId::ZERO, |broker| broker.directory),
             log_end_offset: last.map_or(-1, end_after),
-            last_fetch_timestamp: time,
-            last_caught_up_timestamp: time,
+            last_fetch_timestamp: time(contact.map(|it| it.at)),
+            last_caught_up_timestamp: time(contact.and_then(|it| it.caught_up_at)),
         }
     };
     DescribedPartition {

@@ -3,6 +3,7 @@
 pub(crate) mod alter_partition_reassignments;
 pub(crate) mod api_versions;
 pub(crate) mod describe_cluster;
+pub(crate) mod describe_events;
 pub(crate) mod describe_log_dirs;
 pub(crate) mod describe_quorum;
 pub(crate) mod elect_leaders;

@@ -1,0 +1,297 @@
+//! Describes the records of the metadata log for operators.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use varve_protocol::vocabulary::{BrokerId, TimestampMs};
+
+use crate::image::MetadataImage;
+use crate::record::{
+    BrokerChangeRecord, ConfigRecord, ConfigTarget, MetadataRecord, PartitionChangeRecord,
+};
+use crate::topic_image::PartitionImage;
+
+/// Further events of one kind in one entry are only counted.
+const LISTED_MAX: usize = 100;
+/// Longer configuration values are cut.
+const VALUE_CHARACTERS_MAX: usize = 100;
+
+/// One change of the metadata, or the count of many.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// By the controller's clock.
+    pub time: TimestampMs,
+    pub kind: EventKind,
+    pub subject: Subject,
+    /// Such as "leader 1 -> 2".
+    pub change: String,
+    pub reason: Arc<str>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum EventKind {
+    Broker,
+    Config,
+    Election,
+    Isr,
+    Move,
+    Topic,
+}
+
+impl EventKind {
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Broker => "broker",
+            Self::Config => "config",
+            Self::Election => "election",
+            Self::Isr => "isr",
+            Self::Move => "move",
+            Self::Topic => "topic",
+        }
+    }
+}
+
+/// What has changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Subject {
+    Cluster,
+    Broker(BrokerId),
+    Topic(Arc<str>),
+    Partition(Arc<str>, i32),
+    /// The number of subjects whose events are not listed.
+    More(usize),
+}
+
+impl Subject {
+    /// Whether it is this topic or one of its partitions, or may include them.
+    #[must_use]
+    pub fn concerns(&self, topic: &str) -> bool {
+        match self {
+            Self::Topic(name) | Self::Partition(name, _) => **name == *topic,
+            Self::More(_) => true,
+            Self::Cluster | Self::Broker(_) => false,
+        }
+    }
+}
+
+impl std::fmt::Display for Subject {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Cluster => write!(f, "cluster"),
+            Self::Broker(id) => write!(f, "broker {id}"),
+            Self::Topic(name) => write!(f, "{name}"),
+            Self::Partition(name, index) => write!(f, "{name}/{index}"),
+            Self::More(count) => write!(f, "{count} more"),
+        }
+    }
+}
+
+/// Collects the events of one log entry. An entry without a cause has none.
+#[derive(Debug, Default)]
+pub struct EntryEvents {
+    cause: Option<(TimestampMs, Arc<str>)>,
+    counts: BTreeMap<EventKind, usize>,
+    listed: Vec<(EventKind, Subject, String)>,
+    /// The topic of the last topic record. Its partitions are no events of their own.
+    created: Option<varve_protocol::vocabulary::TopicId>,
+}
+
+impl EntryEvents {
+    /// Call it before the record is applied to `image`.
+    pub fn on_record(&mut self, record: &MetadataRecord, image: &MetadataImage) {
+        if let MetadataRecord::Cause(cause) = record {
+            self.cause = Some((cause.time, cause.reason.as_str().into()));
+        } else if self.cause.is_some() {
+            self.describe(record, image);
+        }
+    }
+
+    /// The events in the order of the records, then the counts of those that are not listed.
+    pub fn finish(self) -> impl Iterator<Item = Event> {
+        let (time, reason) = self.cause.unwrap_or((TimestampMs(0), Arc::default()));
+        let unlisted = self.counts.into_iter().filter(|(_, count)| *count > LISTED_MAX);
+        let unlisted = unlisted.map(|(kind, count)| {
+            (kind, Subject::More(count - LISTED_MAX), "not listed".to_owned())
+        });
+        self.listed.into_iter().chain(unlisted).map(move |(kind, subject, change)| Event {
+            time,
+            kind,
+            subject,
+            change,
+            reason: Arc::clone(&reason),
+        })
+    }
+
+    /// `None` if the record does not fit the image.
+    fn describe(&mut self, record: &MetadataRecord, image: &MetadataImage) -> Option<()> {
+        let name = |id| image.topic_by_id(id).map(|topic| Arc::clone(&topic.name));
+        let mut of_broker = |id, change: &str| {
+            self.push(EventKind::Broker, Subject::Broker(id), || change.to_owned());
+        };
+        match record {
+            MetadataRecord::RegisterBroker(broker) => of_broker(broker.id, "registered"),
+            MetadataRecord::BrokerChange(change) => of_broker(change.id, broker_change(change)?),
+            MetadataRecord::Ejection(it) if it.fault.is_some() => of_broker(it.id, "ejected"),
+            MetadataRecord::Ejection(it) => of_broker(it.id, "no longer ejected"),
+            MetadataRecord::RemoveBroker(removal) => of_broker(removal.id, "removed"),
+            MetadataRecord::Topic(topic) => {
+                self.created = Some(topic.id);
+                let subject = Subject::Topic(topic.name.as_str().into());
+                self.push(EventKind::Topic, subject, || "created".to_owned());
+            }
+            MetadataRecord::RemoveTopic(topic) => {
+                self.push(EventKind::Topic, Subject::Topic(name(topic.id)?), || {
+                    "deleted".to_owned()
+                });
+            }
+            MetadataRecord::Partition(it) if self.created != Some(it.topic_id) => {
+                let subject = Subject::Partition(name(it.topic_id)?, it.partition.0);
+                self.push(EventKind::Topic, subject, || {
+                    format!("created on {}", list(&it.replicas))
+                });
+            }
+            MetadataRecord::PartitionChange(change) => {
+                let old = image.topic_by_id(change.topic_id)?.partition(change.partition)?;
+                let subject = Subject::Partition(name(change.topic_id)?, change.partition.0);
+                self.push(partition_kind(old, change)?, subject, || partition_change(old, change));
+            }
+            MetadataRecord::Config(config) => {
+                let subject = match config.target {
+                    ConfigTarget::Topic(id) => Subject::Topic(name(id)?),
+                    ConfigTarget::Broker(id) => Subject::Broker(id),
+                    ConfigTarget::Cluster => Subject::Cluster,
+                };
+                self.push(EventKind::Config, subject, || config_change(config));
+            }
+            MetadataRecord::Partition(_)
+            | MetadataRecord::Cause(_)
+            | MetadataRecord::ClusterId(_)
+            | MetadataRecord::ClusterSettings(_)
+            | MetadataRecord::ProducerIdBlock(_)
+            | MetadataRecord::TopicsCreated(_) => {}
+        }
+        Some(())
+    }
+
+    fn push(&mut self, kind: EventKind, subject: Subject, change: impl FnOnce() -> String) {
+        let count = self.counts.entry(kind).or_default();
+        *count += 1;
+        if *count <= LISTED_MAX {
+            self.listed.push((kind, subject, change()));
+        }
+    }
+}
+
+/// The record that starts or ends maintenance follows the change of its configuration value.
+fn broker_change(change: &BrokerChangeRecord) -> Option<&'static str> {
+    let fencing = change.is_fenced.map(|is_fenced| if is_fenced { "fenced" } else { "unfenced" });
+    fencing.or(change.in_controlled_shutdown.map(|_| "shutting down"))
+}
+
+fn partition_kind(old: &PartitionImage, change: &PartitionChangeRecord) -> Option<EventKind> {
+    if change.replicas.is_some() || change.adding.is_some() || change.removing.is_some() {
+        Some(EventKind::Move)
+    } else if change.leader.is_some_and(|leader| leader != old.leader) {
+        Some(EventKind::Election)
+    } else {
+        change.isr.as_ref().map(|_| EventKind::Isr)
+    }
+}
+
+fn partition_change(old: &PartitionImage, change: &PartitionChangeRecord) -> String {
+    let leader = change.leader.filter(|leader| *leader != old.leader);
+    let fields = [
+        ("leader", old.leader.as_slice(), leader.as_ref().map(Option::as_slice)),
+        ("in sync", &old.isr, change.isr.as_deref()),
+        ("replicas", &old.replicas, change.replicas.as_deref()),
+        ("adding", &old.adding, change.adding.as_deref()),
+        ("removing", &old.removing, change.removing.as_deref()),
+    ];
+    let changed = fields
+        .into_iter()
+        .filter_map(|(name, old, new)| Some(format!("{name} {} -> {}", list(old), list(new?))));
+    changed.collect::<Vec<_>>().join("; ")
+}
+
+/// Values come from clients, so control characters are escaped.
+fn config_change(ConfigRecord { name, value, .. }: &ConfigRecord) -> String {
+    let Some(value) = value else { return format!("{} reset", name.escape_debug()) };
+    let shown: String = value.chars().take(VALUE_CHARACTERS_MAX).collect();
+    let rest = if shown.len() < value.len() { "..." } else { "" };
+    format!("{}={}{rest}", name.escape_debug(), shown.escape_debug())
+}
+
+/// Brokers for people to read, such as `1,2,3` or `none`.
+#[must_use]
+pub fn list(brokers: &[BrokerId]) -> String {
+    let ids: Vec<_> = brokers.iter().map(ToString::to_string).collect();
+    if ids.is_empty() { "none".to_owned() } else { ids.join(",") }
+}
+
+#[cfg(test)]
+mod tests {
+    use varve_protocol::vocabulary::{PartitionIndex, TopicId};
+
+    use super::*;
+    use crate::record::{CauseRecord, PartitionRecord, TopicRecord};
+
+    const TOPIC: TopicId = TopicId(1);
+
+    /// Applies one entry, and returns its events as text.
+    fn apply(image: &mut MetadataImage, records: Vec<MetadataRecord>) -> Vec<String> {
+        let mut events = EntryEvents::default();
+        let cause = CauseRecord { time: TimestampMs(7), reason: "a test".to_owned() };
+        for record in std::iter::once(cause.into()).chain(records) {
+            events.on_record(&record, image);
+            image.apply_all(&[record]).unwrap();
+        }
+        let text = |Event { time, kind, subject, change, reason }| {
+            assert_eq!((time, &*reason), (TimestampMs(7), "a test"));
+            format!("{} {subject}: {change}", EventKind::name(kind))
+        };
+        events.finish().map(text).collect()
+    }
+
+    fn create(image: &mut MetadataImage, partition_count: i32) -> Vec<String> {
+        let replicas = vec![BrokerId(1), BrokerId(2)];
+        let partition = |index| PartitionRecord {
+            topic_id: TOPIC,
+            partition: PartitionIndex(index),
+            leader: Some(BrokerId(1)),
+            isr: replicas.clone(),
+            replicas: replicas.clone(),
+            ..PartitionRecord::default()
+        };
+        let topic = TopicRecord { id: TOPIC, name: "t".to_owned(), is_internal: false };
+        let partitions = (0..partition_count).map(|index| partition(index).into());
+        apply(image, std::iter::once(topic.into()).chain(partitions).collect())
+    }
+
+    fn fail_over(index: i32) -> MetadataRecord {
+        let (leader, isr) = (Some(Some(BrokerId(2))), Some(vec![BrokerId(2)]));
+        let unchanged = PartitionChangeRecord::new(TOPIC, PartitionIndex(index));
+        PartitionChangeRecord { leader, isr, ..unchanged }.into()
+    }
+
+    #[test]
+    fn events_name_the_topic_and_both_states() {
+        let mut image = MetadataImage::default();
+        assert_eq!(create(&mut image, 2), ["topic t: created"]);
+        let expected = ["election t/1: leader 1 -> 2; in sync 1,2 -> 2"];
+        assert_eq!(apply(&mut image, vec![fail_over(1)]), expected);
+        let (target, value) =
+            (ConfigTarget::Topic(TOPIC), Some(format!("\x1b{}", "x".repeat(200))));
+        let config = ConfigRecord { target, name: "n".to_owned(), value };
+        let expected = format!("config t: n=\\u{{1b}}{}...", "x".repeat(99));
+        assert_eq!(apply(&mut image, vec![config.into()]), [expected]);
+    }
+
+    #[test]
+    fn thousands_of_events_are_summarised() {
+        let mut image = MetadataImage::default();
+        create(&mut image, 3_000);
+        let events = apply(&mut image, (0..3_000).map(fail_over).collect());
+        assert_eq!(events[LISTED_MAX..], ["election 2900 more: not listed"]);
+    }
+}
