@@ -6,6 +6,7 @@ mod gather;
 mod health;
 mod partitions;
 mod relocate;
+mod upgrade;
 mod voters;
 
 use clap::Subcommand;
@@ -38,6 +39,9 @@ pub(crate) enum ClusterCommand {
     Maintenance(brokers::MaintenanceCommand),
     /// Check whether a broker can be stopped safely; exit with 10 if not
     SafeToStop(health::SafeToStopArgs),
+    /// Show the releases of the brokers, and finalize an upgrade
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
     /// List, get, set and reset the configuration that all brokers share
     #[command(subcommand)]
     Config(super::config::ClusterConfigCommand),
@@ -62,6 +66,7 @@ pub(crate) async fn run(
         ClusterCommand::Partitions(arguments) => partitions::run(connection, arguments).await,
         ClusterCommand::Maintenance(command) => brokers::maintenance(connection, command).await,
         ClusterCommand::SafeToStop(arguments) => health::safe_to_stop(connection, arguments).await,
+        ClusterCommand::Upgrade(command) => upgrade::run(connection, command).await,
         ClusterCommand::Config(command) => super::config::run_cluster(connection, command).await,
     }
 }

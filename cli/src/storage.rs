@@ -101,6 +101,10 @@ fn check(arguments: &CheckArgs) -> Result<(), CliError> {
     }
     let report =
         report.map_err(|error| CliError::failed(format!("{}: {error}", directory.display())))?;
+    if let Some(newer) = report.problems.iter().find(|it| it.severity() == Severity::Unsupported) {
+        let Problem { path, what, remedy, .. } = newer;
+        return Err(CliError::failed(format!("{path}: {what}")).help(remedy.to_string()));
+    }
     if arguments.output.is_json() {
         print_json(&report_json(&report))?;
     } else {

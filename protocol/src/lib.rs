@@ -7,6 +7,7 @@ pub mod codec;
 pub mod error_code;
 pub mod messages;
 pub mod records;
+pub mod release;
 pub mod vocabulary;
 pub mod wire;
 

@@ -96,6 +96,12 @@ pub enum Sabotage {
     EjectWithLease,
     /// An ejected broker never returns.
     NeverReadmit,
+    /// An upgrade is finalized although a broker has an older release.
+    FinalizeEarly,
+    /// The format file keeps its cluster version after an upgrade.
+    KeepDirectoryVersion,
+    /// A broker of any release can register and store metadata.
+    AcceptAnyRelease,
 }
 
 thread_local! {

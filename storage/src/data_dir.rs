@@ -1,9 +1,10 @@
-//! The data directory. One process locks it. It has a format version and a fixed number of shards.
+//! The data directory. One process locks it. It has a cluster version and a fixed number of shards.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::FlockOperation;
+use varve_protocol::release::{ClusterVersion, NewerVersion};
 use varve_protocol::vocabulary::TimestampMs;
 
 use crate::config::ShardId;
@@ -16,9 +17,6 @@ use crate::format::layout::{
 };
 use crate::journal::checkpoint::Checkpoint;
 use crate::set_aside::renew_dir;
-
-/// The format version of the data directory. FORMAT.md describes the format.
-pub const FORMAT_VERSION: u32 = 4;
 
 /// A data directory that is locked by this process. Dropping the value releases the lock.
 #[derive(Debug)]
@@ -35,16 +33,14 @@ pub struct DataDir {
 pub enum DataDirError {
     #[error("{path} is in use by another process; stop that process, or choose another directory")]
     Locked { path: PathBuf },
-    /// A newer or older varve wrote it.
+    /// A newer release has written it.
+    #[error("{path}: {source}")]
+    Newer { path: PathBuf, source: NewerVersion },
+    /// A build from before the first release has written it.
     #[error(
-        "{path} has format {found}, but this version of varve reads format {FORMAT_VERSION}; use \
-         the version of varve that wrote it"
+        "{path} has format {found}, which no release of varve reads; use the build that wrote it"
     )]
-    Format {
-        path: PathBuf,
-        /// What the format file says.
-        found: String,
-    },
+    Older { path: PathBuf, found: ClusterVersion },
     /// The directory contains files, but neither a format file nor a shard.
     #[error(
         "{path} is not a data directory of varve; choose another one, or an empty one for a new broker"
@@ -56,13 +52,18 @@ pub enum DataDirError {
 }
 
 impl DataDir {
-    /// Locks the directory, creates it if necessary, and checks its format version. An empty
-    /// directory becomes a data directory with `shard_count` shards. An existing one keeps its
-    /// number of shards (see [`Self::shard_count`]). A damaged format file is written again.
+    /// Locks the directory, creates it if necessary, and checks that its cluster version is at
+    /// most `newest`. An empty directory becomes a data directory with `shard_count` shards. An
+    /// existing one keeps its number of shards (see [`Self::shard_count`]). A damaged format file
+    /// is written again, with the first version.
     ///
     /// # Errors
     /// [`DataDirError`]. Each variant says what to do.
-    pub fn lock(path: impl AsRef<Path>, shard_count: u32) -> Result<Self, DataDirError> {
+    pub fn lock(
+        path: impl AsRef<Path>,
+        shard_count: u32,
+        newest: ClusterVersion,
+    ) -> Result<Self, DataDirError> {
         let path = path.as_ref().to_path_buf();
         let explain = |source| DataDirError::Io { path: path.clone(), source };
         std::fs::create_dir_all(&path).map_err(explain)?;
@@ -73,22 +74,30 @@ impl DataDir {
             Err(error) => return Err(explain(error.into())),
         }
         let disk = RealDisk::open(&path).map_err(explain)?;
-        Ok(Self { _lock: Some(lock), ..Self::open(AnyDisk::Real(disk), &path, shard_count)? })
+        Ok(Self {
+            _lock: Some(lock),
+            ..Self::open(AnyDisk::Real(disk), &path, shard_count, newest)?
+        })
     }
 
     /// Like [`Self::lock`], for a disk that no other process can use. `path` is for messages.
     ///
     /// # Errors
     /// [`DataDirError`].
-    pub fn open(disk: AnyDisk, path: &Path, shard_count: u32) -> Result<Self, DataDirError> {
+    pub fn open(
+        disk: AnyDisk,
+        path: &Path,
+        shard_count: u32,
+        newest: ClusterVersion,
+    ) -> Result<Self, DataDirError> {
         let path = path.to_path_buf();
         let explain = |source| DataDirError::Io { path: path.clone(), source };
-        let (shard_count, is_intact) = match read_format(&disk, &path)? {
+        let (shard_count, is_intact) = match read_format(&disk, &path, newest)? {
             Some(found) => found,
             None => (shard_count.max(1), false),
         };
         if !is_intact {
-            match write_format(&disk, shard_count) {
+            match write_format(&disk, ClusterVersion::FIRST, shard_count) {
                 // The shards show their number again at the next start.
                 Err(error) if is_full(&error) && !has_only(&disk, &[]) => {}
                 written => written.map_err(explain)?,
@@ -159,16 +168,27 @@ fn open_lock(path: &Path) -> io::Result<std::fs::File> {
 /// The content of the format file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Format {
-    version: u32,
+    version: ClusterVersion,
     shard_count: u32,
     /// False if the file ends after its second line. Only the version is trusted then.
     has_checksum: bool,
 }
 
 impl Format {
-    fn encode(shard_count: u32) -> String {
-        let text = format!("varve {FORMAT_VERSION}\nshards {shard_count}\n");
+    fn encode(version: ClusterVersion, shard_count: u32) -> String {
+        let text = format!("varve {version}\nshards {shard_count}\n");
         format!("{text}crc {:08x}\n", crc32c::crc32c(text.as_bytes()))
+    }
+
+    /// `None` if the file is missing or corrupt.
+    fn read(disk: &impl Disk) -> io::Result<Option<Self>> {
+        match read_file(disk, FORMAT_FILE, 4096) {
+            Ok(file) => Ok(Self::parse(&file)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// `None` if the file is corrupt.
@@ -179,7 +199,7 @@ impl Format {
             None => (text, None),
         };
         let mut lines = covered.lines();
-        let version = lines.next()?.strip_prefix("varve ")?.parse().ok()?;
+        let version = ClusterVersion(lines.next()?.strip_prefix("varve ")?.parse().ok()?);
         let shard_count = lines.next()?.strip_prefix("shards ")?.parse().ok()?;
         let is_intact = match crc {
             Some(crc) => crc == crc32c::crc32c(covered.as_bytes()),
@@ -194,16 +214,17 @@ impl Format {
 }
 
 /// The number of shards, and whether the format file is intact. `None` for an empty directory.
-fn read_format(disk: &impl Disk, path: &Path) -> Result<Option<(u32, bool)>, DataDirError> {
+fn read_format(
+    disk: &impl Disk,
+    path: &Path,
+    newest: ClusterVersion,
+) -> Result<Option<(u32, bool)>, DataDirError> {
     let explain = |source| DataDirError::Io { path: path.to_owned(), source };
-    let format = match read_file(disk, FORMAT_FILE, 4096) {
-        Ok(file) => Format::parse(&file),
-        Err(error) if error.kind() == io::ErrorKind::NotFound || is_unreadable(&error) => None,
-        Err(error) => return Err(explain(error)),
-    };
-    if let Some(Format { version, .. }) = format.filter(|it| it.version != FORMAT_VERSION) {
-        let found = format!("varve {version}");
-        return Err(DataDirError::Format { path: path.to_owned(), found });
+    let format = Format::read(disk).map_err(explain)?;
+    let found = format.map_or(ClusterVersion::FIRST, |format| format.version);
+    found.check(newest).map_err(|source| DataDirError::Newer { path: path.to_owned(), source })?;
+    if found < ClusterVersion::FIRST {
+        return Err(DataDirError::Older { path: path.to_owned(), found });
     }
     if let Some(format) = format.filter(|format| format.has_checksum) {
         return Ok(Some((format.shard_count, true)));
@@ -230,8 +251,32 @@ fn read_format(disk: &impl Disk, path: &Path) -> Result<Option<(u32, bool)>, Dat
     }
 }
 
-fn write_format(disk: &impl Disk, shard_count: u32) -> io::Result<()> {
-    replace_file(disk, FORMAT_FILE, &[Format::encode(shard_count).as_bytes()])
+fn write_format(disk: &impl Disk, version: ClusterVersion, shard_count: u32) -> io::Result<()> {
+    replace_file(disk, FORMAT_FILE, &[Format::encode(version, shard_count).as_bytes()])
+}
+
+/// The cluster version in the format file. `None` if the file is missing or damaged.
+///
+/// # Errors
+/// An error of the disk.
+pub fn directory_version(disk: &impl Disk) -> io::Result<Option<ClusterVersion>> {
+    Ok(Format::read(disk)?.filter(|format| format.has_checksum).map(|format| format.version))
+}
+
+/// Raises the cluster version in the format file, so that older releases reject the directory. Call
+/// it before anything of that version is written. Durable on return. A damaged file is left to the
+/// next start.
+///
+/// # Errors
+/// An error of the disk.
+pub fn raise_directory_version(disk: &impl Disk, version: ClusterVersion) -> io::Result<()> {
+    match Format::read(disk)? {
+        // Also with the same version, because an earlier process may not have synced the name.
+        Some(format) if format.has_checksum && format.version <= version => {
+            write_format(disk, version, format.shard_count)
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Opens a data directory read-only, without a lock. `varve storage check` and `varve storage dump`
@@ -243,7 +288,7 @@ pub fn inspect(path: impl AsRef<Path>) -> Result<(RealDisk, u32), DataDirError> 
     let path = path.as_ref().to_path_buf();
     let explain = |source| DataDirError::Io { path: path.clone(), source };
     let disk = RealDisk::open(&path).map_err(explain)?;
-    match read_format(&disk, &path)? {
+    match read_format(&disk, &path, ClusterVersion::NEWEST)? {
         Some((shard_count, _)) => Ok((disk, shard_count)),
         None => Err(DataDirError::Foreign { path }),
     }
@@ -264,21 +309,38 @@ mod tests {
     use super::*;
     use crate::{Doubt, LogShard, ShardOptions};
 
+    fn lock(path: &Path, shard_count: u32) -> Result<DataDir, DataDirError> {
+        DataDir::lock(path, shard_count, ClusterVersion::FIRST)
+    }
+
+    #[test]
+    fn a_raised_version_keeps_older_releases_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let next = ClusterVersion(ClusterVersion::FIRST.0 + 1);
+        drop(DataDir::lock(dir.path(), 3, next).unwrap());
+        let disk = lock(dir.path(), 3).unwrap().disk();
+        raise_directory_version(&disk, next).unwrap();
+        raise_directory_version(&disk, ClusterVersion::FIRST).unwrap();
+        assert!(matches!(lock(dir.path(), 3), Err(DataDirError::Newer { .. })));
+        assert_eq!(DataDir::lock(dir.path(), 8, next).unwrap().shard_count(), 3);
+        assert_eq!(directory_version(&disk).unwrap(), Some(next));
+    }
+
     #[test]
     fn locks_once_and_keeps_its_shard_count() {
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().join("data");
-        let first = DataDir::lock(&data, 3).unwrap();
-        assert!(matches!(DataDir::lock(&data, 3), Err(DataDirError::Locked { .. })));
+        let first = lock(&data, 3).unwrap();
+        assert!(matches!(lock(&data, 3), Err(DataDirError::Locked { .. })));
         drop(first);
-        assert_eq!(DataDir::lock(&data, 8).unwrap().shard_count(), 3);
+        assert_eq!(lock(&data, 8).unwrap().shard_count(), 3);
     }
 
     #[test]
     fn damage_to_the_files_of_the_directory_does_not_prevent_a_start() {
         let dir = tempfile::tempdir().unwrap();
         let now = TimestampMs(1_000);
-        let data_dir = DataDir::lock(dir.path(), 3).unwrap();
+        let data_dir = lock(dir.path(), 3).unwrap();
         let options = ShardOptions { shard_count: 3, journal_file_bytes: 8_192, ..<_>::default() };
         let open = |disk| LogShard::open(disk, ShardId(0), options.clone(), now).unwrap().0;
         open(data_dir.disk());
@@ -286,7 +348,7 @@ mod tests {
         let path = dir.path().join(FORMAT_FILE);
         let intact = std::fs::read(&path).unwrap();
         let check = || {
-            assert_eq!(DataDir::lock(dir.path(), 8).unwrap().shard_count(), 3);
+            assert_eq!(lock(dir.path(), 8).unwrap().shard_count(), 3);
             assert_eq!(Format::parse(&std::fs::read(&path).unwrap()), Format::parse(&intact));
         };
         for position in 0..intact.len() {
@@ -305,7 +367,7 @@ mod tests {
             let _ = std::fs::remove_dir_all(dir.path().join(name));
             std::fs::write(dir.path().join(name), "not a directory").unwrap();
         }
-        let data_dir = DataDir::lock(dir.path(), 8).unwrap();
+        let data_dir = lock(dir.path(), 8).unwrap();
         data_dir.renew_shared_dirs(now).unwrap();
         assert_eq!(open(data_dir.disk()).shard_doubt(), Some(Doubt::Damaged));
     }
@@ -315,7 +377,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("lost+found")).unwrap();
         std::fs::create_dir(dir.path().join(SET_ASIDE_DIR)).unwrap();
-        assert_eq!(DataDir::lock(dir.path(), 2).unwrap().shard_count(), 2);
+        assert_eq!(lock(dir.path(), 2).unwrap().shard_count(), 2);
     }
 
     /// Regression: a broker that lost its format file before it had a shard did not start again.
@@ -325,22 +387,22 @@ mod tests {
         for name in ["metadata", "runtime"] {
             std::fs::create_dir(dir.path().join(name)).unwrap();
         }
-        assert!(matches!(DataDir::lock(dir.path(), 2), Err(DataDirError::Foreign { .. })));
+        assert!(matches!(lock(dir.path(), 2), Err(DataDirError::Foreign { .. })));
         std::fs::write(dir.path().join("metadata/entries-0"), "").unwrap();
-        assert_eq!(DataDir::lock(dir.path(), 2).unwrap().shard_count(), 2);
+        assert_eq!(lock(dir.path(), 2).unwrap().shard_count(), 2);
     }
 
     #[test]
     fn rejects_other_formats_and_foreign_directories() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("notes.txt"), "mine").unwrap();
-        assert!(matches!(DataDir::lock(dir.path(), 1), Err(DataDirError::Foreign { .. })));
-        for version in [FORMAT_VERSION - 1, FORMAT_VERSION + 1] {
+        assert!(matches!(lock(dir.path(), 1), Err(DataDirError::Foreign { .. })));
+        for version in [ClusterVersion::FIRST.0 - 1, ClusterVersion::FIRST.0 + 1] {
             let lines = format!("varve {version}\nshards 1\n");
             for text in [format!("{lines}crc {:08x}\n", crc32c::crc32c(lines.as_bytes())), lines] {
                 std::fs::write(dir.path().join(FORMAT_FILE), text).unwrap();
-                let error = DataDir::lock(dir.path(), 1).unwrap_err();
-                assert!(error.to_string().contains(&format!("varve {version}")), "{error}");
+                let error = lock(dir.path(), 1).unwrap_err();
+                assert!(error.to_string().contains(&format!(" {version}, ")), "{error}");
             }
         }
     }

@@ -14,8 +14,9 @@ mod write_back;
 
 pub use any::{AnyDisk, AnyFile};
 pub(crate) use descriptors::is_exhausted;
+pub use file::is_full;
+pub(crate) use file::is_unreadable;
 pub use file::{DirEntry, DirectoryFailed, Disk, DiskFile, FailureLatch, OpenMode, SECTOR_BYTES};
-pub(crate) use file::{is_full, is_unreadable};
 pub use mem::{DiskFault, SimCounts, SimDisk, SimFile};
 pub use mmap::{RealDisk, RealFile};
 pub use probe::DiskProbe;

@@ -56,11 +56,13 @@ use varve_protocol::vocabulary::TopicIdPartition;
 pub use config::{
     CleanupPolicy, CompactionMemory, LogConfig, ShardId, ShardOptions, TimestampType,
 };
-pub use data_dir::{DataDir, DataDirError, FORMAT_VERSION, inspect, is_in_use};
+pub use data_dir::{
+    DataDir, DataDirError, directory_version, inspect, is_in_use, raise_directory_version,
+};
 pub use disk::{
     AnyDisk, AnyFile, AppendOrigin, DirEntry, DirectoryFailed, Disk, DiskFault, DiskFile,
     DiskProbe, DiskSpace, FailureLatch, OpenMode, RESERVE_BYTES, RealDisk, RealFile, SECTOR_BYTES,
-    SimCounts, SimDisk, SimFile, SpaceGuard, SpaceLimits,
+    SimCounts, SimDisk, SimFile, SpaceGuard, SpaceLimits, is_full,
 };
 pub use entry_log::{
     ENTRY_BYTES_MAX, Entry, EntryLog, EntryLogError, EntrySnapshot, RecoveredEntries,

@@ -29,8 +29,8 @@ mod voters;
 pub use change::{Change, ChangeError, FailedLogs, check_item_count};
 pub use changes::{
     AllocateProducerIds, AlterConfigs, AlterPartitions, CreatePartitions, CreateTopics,
-    CreatedTopic, DeleteTopics, ElectLeaders, EnsureClusterId, Fencing, GrowInternalTopics,
-    LivenessChange, Reassign, RegisterBroker, RegisterMember, RemoveBroker,
+    CreatedTopic, DeleteTopics, ElectLeaders, EnsureClusterId, Fencing, FinalizeUpgrade,
+    GrowInternalTopics, LivenessChange, Reassign, RegisterBroker, RegisterMember, RemoveBroker,
 };
 pub use diagnosis::disk_fault;
 pub use ejections::{Ejections, LEASE_WITHHELD_MS, QUIET_MS_MAX};

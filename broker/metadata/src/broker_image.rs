@@ -1,6 +1,7 @@
 //! A broker in the metadata image.
 
 use varve_protocol::codec::{NEVER, message};
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId};
 
 use crate::broker_fault::BrokerFault;
@@ -36,6 +37,10 @@ message! {
         /// Set while the broker is ejected: it leads only partitions that no other broker can lead,
         /// and is in sync only where the minimum needs it. A restart ends this.
         ejected_for: Option<BrokerFault> = None, 0..;
+        /// The name of its release, such as "0.1.0".
+        release: String = String::new(), 0..;
+        /// The highest cluster version that its release supports.
+        newest_version: ClusterVersion = ClusterVersion::FIRST, 0..;
     }
 }
 

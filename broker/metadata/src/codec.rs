@@ -1,24 +1,19 @@
 //! Batches of metadata records on disk.
 //!
 //! A batch is one entry of the metadata log (which checks its CRC-32C) or a whole snapshot, and is
-//! applied whole or not at all. It contains the version of varve that wrote it, so that a broker
-//! which does not know a kind of record can report that version. It also rejects a newer version of
-//! a known kind: if it skipped a fact, its image would differ from those of other brokers.
+//! applied whole or not at all. It begins with the cluster version that it was written at, which
+//! every release can read. A broker rejects a record that it does not know: if it skipped a fact,
+//! its image would differ from those of other brokers.
 
 use bytes::Bytes;
 use varve_protocol::codec::{self, EncodeError, Message, NEVER, Reader, Writer, message};
+use varve_protocol::release::ClusterVersion;
 
 use super::record::{MetadataRecord, StoredRecord};
 
-/// The first byte of a batch.
-const BATCH_FORMAT: u8 = 2;
-/// What this broker writes into its batches.
-const WRITER: &str = env!("CARGO_PKG_VERSION");
-
 message! {
     pub struct Batch, versions 0..=0, flexible NEVER {
-        /// The version of varve that wrote the batch.
-        writer: String = String::new(), 0..;
+        version: ClusterVersion = ClusterVersion::FIRST, 0..;
         records: Vec<StoredRecord> = Vec::new(), 0..;
     }
 }
@@ -35,52 +30,49 @@ pub enum DecodeError {
     /// Bytes follow the last field of a batch or a record.
     #[error("invalid batch of metadata records: {0} bytes follow the last field")]
     TrailingBytes(usize),
-    /// The batch's layout is not known.
-    #[error(
-        "unsupported metadata batch format {found}: varve {WRITER} reads format {BATCH_FORMAT}"
-    )]
-    UnknownFormat { found: u8 },
     /// A kind of record, or a version of it, that this broker does not know.
-    #[error(
-        "unsupported metadata record kind {kind} version {version}, written by varve {writer}; \
-         this is varve {WRITER}: start varve {writer} or a later version with this data directory"
-    )]
-    UnknownRecord { kind: i16, version: i16, writer: String },
+    #[error("unknown metadata record kind {kind} version {version}")]
+    UnknownRecord { kind: i16, version: i16 },
 }
 
-/// Encodes the records as one batch.
+/// Encodes the records as one batch, each in the newest form that the cluster version has.
 ///
 /// # Errors
 /// [`EncodeError::TooLong`] if a string has more than 32,767 bytes.
-pub fn encode_batch(records: &[MetadataRecord]) -> Result<Bytes, EncodeError> {
-    let records = records.iter().map(MetadataRecord::encode).collect::<Result<_, _>>()?;
+/// [`EncodeError::UnsupportedVersion`] if the cluster version lacks a kind of record.
+pub fn encode_batch(
+    records: &[MetadataRecord],
+    version: ClusterVersion,
+) -> Result<Bytes, EncodeError> {
+    let records = records.iter().map(|record| record.encode(version)).collect::<Result<_, _>>()?;
     let mut bytes = Writer::new();
-    bytes.put(&[BATCH_FORMAT]);
-    Batch { writer: WRITER.to_owned(), records }.encode(&mut bytes, 0)?;
+    Batch { version, records }.encode(&mut bytes, 0)?;
     Ok(bytes.into_bytes())
 }
 
-/// Decodes the records of one batch.
+/// The cluster version of a batch. `None` if the bytes are too short.
+#[must_use]
+pub fn batch_version(bytes: &[u8]) -> Option<ClusterVersion> {
+    bytes.first_chunk().map(|bytes| ClusterVersion(i16::from_be_bytes(*bytes)))
+}
+
+/// Decodes the records of one batch. Check its [`batch_version`] first.
 ///
 /// # Errors
 /// [`DecodeError`] when the bytes are corrupt or from a version that this one cannot read.
 pub fn decode_batch(bytes: &[u8]) -> Result<Vec<MetadataRecord>, DecodeError> {
     let mut reader = Reader::new(Bytes::copy_from_slice(bytes));
-    let [format] = reader.array()?;
-    if format != BATCH_FORMAT {
-        return Err(DecodeError::UnknownFormat { found: format });
-    }
-    let Batch { writer, records } = Batch::decode(&mut reader, 0)?;
+    let Batch { records, .. } = Batch::decode(&mut reader, 0)?;
     require_end(&reader)?;
-    records.into_iter().map(|record| decode_record(record, &writer)).collect()
+    records.into_iter().map(decode_record).collect()
 }
 
-fn decode_record(record: StoredRecord, writer: &str) -> Result<MetadataRecord, DecodeError> {
+fn decode_record(record: StoredRecord) -> Result<MetadataRecord, DecodeError> {
     let StoredRecord { kind, version, body } = record;
     let mut body = Reader::new(body);
     let record = MetadataRecord::decode(&mut body, kind, version)
         .map_err(|source| DecodeError::Record { kind, source })?
-        .ok_or_else(|| DecodeError::UnknownRecord { kind, version, writer: writer.to_owned() })?;
+        .ok_or(DecodeError::UnknownRecord { kind, version })?;
     require_end(&body)?;
     Ok(record)
 }

@@ -30,6 +30,7 @@ pub fn diff(old: &MetadataImage, new: &MetadataImage) -> Delta {
         partition_count: _,
         // A delta does not contain these.
         cluster_id: _,
+        cluster_version: _,
         producer_ids: _,
         broker_epoch_last: _,
         topics_created: _,

@@ -164,6 +164,11 @@ impl EntryEvents {
                 };
                 self.push(EventKind::Config, subject, || config_change(config));
             }
+            MetadataRecord::ClusterVersion(it) => {
+                self.push(EventKind::Config, Subject::Cluster, || {
+                    format!("cluster version {}", it.version)
+                });
+            }
             MetadataRecord::Partition(_)
             | MetadataRecord::Cause(_)
             | MetadataRecord::ClusterId(_)

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
 
 use super::broker_image::BrokerImage;
@@ -22,6 +23,7 @@ use crate::topic_config::{ConfigLayers, ConfigMap, StaticConfig};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MetadataImage {
     pub(crate) cluster_id: Arc<str>,
+    pub(crate) cluster_version: ClusterVersion,
     pub(crate) brokers: BTreeMap<BrokerId, Arc<BrokerImage>>,
     pub(crate) topics: Arc<SharedMap<TopicId, Arc<TopicImage>>>,
     /// Invariant: exactly the names of `topics`.
@@ -91,6 +93,12 @@ impl MetadataImage {
     #[must_use]
     pub fn cluster_id(&self) -> &str {
         &self.cluster_id
+    }
+
+    /// Decides which records and file formats brokers may write.
+    #[must_use]
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.cluster_version
     }
 
     /// A topic by name. Does not allocate.

@@ -31,7 +31,7 @@ mod tests;
 
 pub use broker_fault::BrokerFault;
 pub use broker_image::{BrokerImage, Endpoint};
-pub use codec::{DecodeError, decode_batch, encode_batch};
+pub use codec::{DecodeError, batch_version, decode_batch, encode_batch};
 pub use delta::Delta;
 pub use diff::diff;
 pub use fenced_since::FencedSince;

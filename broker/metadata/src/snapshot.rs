@@ -1,13 +1,14 @@
 //! The records of a snapshot: those that lead to an image, without its history.
 
 use bytes::Bytes;
+use varve_protocol::release::ClusterVersion;
 
 use super::broker_image::BrokerImage;
 use super::codec::encode_batch;
 use super::image::{MetadataImage, ProducerIdsImage};
 use super::record::{
-    ClusterIdRecord, ClusterSettingsRecord, ConfigRecord, ConfigTarget, MetadataRecord,
-    PartitionRecord, ProducerIdBlockRecord, TopicRecord, TopicsCreatedRecord,
+    ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord, ConfigRecord, ConfigTarget,
+    MetadataRecord, PartitionRecord, ProducerIdBlockRecord, TopicRecord, TopicsCreatedRecord,
 };
 use super::topic_image::{PartitionImage, TopicImage};
 use crate::topic_config::ConfigMap;
@@ -20,6 +21,7 @@ impl MetadataImage {
         // No `..`: the compiler names this place when the image gets a field.
         let Self {
             cluster_id,
+            cluster_version,
             brokers,
             topics,
             broker_configs,
@@ -37,6 +39,9 @@ impl MetadataImage {
         let mut records = Vec::with_capacity(partition_count + 2 * topics.len() + 4);
         if !cluster_id.is_empty() {
             records.push(ClusterIdRecord { id: cluster_id.to_string() }.into());
+        }
+        if *cluster_version > ClusterVersion::FIRST {
+            records.push(ClusterVersionRecord { version: *cluster_version }.into());
         }
         if let Some(settings) = cluster_settings {
             records.push(ClusterSettingsRecord { values: ConfigMap::clone(settings) }.into());
@@ -67,10 +72,11 @@ impl MetadataImage {
     /// If the image results from a record that cannot be encoded. The log has no such record.
     #[must_use]
     pub fn to_snapshot(&self) -> Bytes {
-        encode_batch(&self.to_records()).expect("each string was encoded in the log")
+        encode_batch(&self.to_records(), self.cluster_version)
+            .expect("each string was encoded in the log")
     }
 
-    /// A fingerprint: equal for equal images, on every broker of the same version.
+    /// A fingerprint: equal for equal images, on every broker.
     #[must_use]
     pub fn hash(&self) -> u64 {
         // FNV-1a with 64 bits.

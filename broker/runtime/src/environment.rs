@@ -12,6 +12,7 @@ use std::time::Instant;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::TimestampMs;
 use varve_storage::{DataDir, DataDirError};
 
@@ -51,11 +52,16 @@ pub trait Environment: Send + Sync {
         None
     }
 
-    /// Locks a data directory. A new one gets `shard_count` shards.
+    /// Locks a data directory of at most the version `newest`. A new one gets `shard_count` shards.
     ///
     /// # Errors
     /// [`DataDirError`].
-    fn lock_data_dir(&self, path: &Path, shard_count: u32) -> Result<DataDir, DataDirError>;
+    fn lock_data_dir(
+        &self,
+        path: &Path,
+        shard_count: u32,
+        newest: ClusterVersion,
+    ) -> Result<DataDir, DataDirError>;
 
     /// Listens for connections.
     ///

@@ -17,6 +17,7 @@ use tokio::net::unix::pipe;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::Notify;
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::TimestampMs;
 use varve_storage::{DataDir, DataDirError};
 
@@ -87,10 +88,15 @@ impl Environment for OperatingSystem {
         Ok(Arc::new(executor))
     }
 
-    fn lock_data_dir(&self, path: &Path, shard_count: u32) -> Result<DataDir, DataDirError> {
+    fn lock_data_dir(
+        &self,
+        path: &Path,
+        shard_count: u32,
+        newest: ClusterVersion,
+    ) -> Result<DataDir, DataDirError> {
         let began = Instant::now();
         loop {
-            match DataDir::lock(path, shard_count) {
+            match DataDir::lock(path, shard_count, newest) {
                 Err(DataDirError::Locked { .. }) if began.elapsed() < LOCK_TIMEOUT => {
                     std::thread::sleep(LOCK_BACKOFF);
                 }
@@ -214,7 +220,7 @@ mod tests {
     #[test]
     fn a_broker_waits_briefly_for_the_lock_of_its_predecessor() {
         let folder = tempfile::tempdir().unwrap();
-        let lock = || OperatingSystem.lock_data_dir(folder.path(), 1);
+        let lock = || OperatingSystem.lock_data_dir(folder.path(), 1, ClusterVersion::NEWEST);
         let predecessor = lock().unwrap();
         assert!(matches!(lock(), Err(DataDirError::Locked { .. })));
         let ending = std::thread::spawn(move || {

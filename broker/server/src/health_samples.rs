@@ -14,7 +14,10 @@ pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 const SAMPLES_MAX: usize = 15;
 /// A link is slow if this many of its pings were late. A pause of a broker that is too short to get
 /// it fenced causes fewer.
-const LATE_PINGS_MIN: usize = 6;
+const LATE_PINGS_MIN: u32 = 6;
+/// If all pings to the other brokers were late, a slow link would need this many more late pings. So
+/// in a network that delays a sixth of all pings, only a link that delays every ping is slow.
+const NOISE_PINGS: u32 = 60;
 
 #[derive(Debug, Default)]
 pub(crate) struct HealthSamples {
@@ -23,8 +26,22 @@ pub(crate) struct HealthSamples {
     appended_bytes: u64,
     /// For each interval in which the disk was syncing: how long a sync took, and the appended bytes.
     disk: VecDeque<(Duration, u64)>,
-    /// Whether each recent ping was late. Only for brokers with a late one.
-    pings: BTreeMap<BrokerId, VecDeque<bool>>,
+    pings: BTreeMap<BrokerId, Pings>,
+}
+
+/// The last 64 pings to one broker.
+#[derive(Debug, Default)]
+struct Pings {
+    /// One bit for each late ping. The lowest is the latest.
+    late: u64,
+    count: u32,
+}
+
+impl Pings {
+    /// How many of the last [`SAMPLES_MAX`] were late.
+    fn recently_late(&self) -> u32 {
+        (self.late & ((1 << SAMPLES_MAX) - 1)).count_ones()
+    }
 }
 
 impl HealthSamples {
@@ -40,13 +57,14 @@ impl HealthSamples {
     }
 
     pub(crate) fn on_ping(&mut self, peer: BrokerId, is_late: bool) {
-        push(self.pings.entry(peer).or_default(), is_late);
-        self.pings.retain(|_, pings| pings.contains(&true));
+        let pings = self.pings.entry(peer).or_default();
+        pings.late = pings.late << 1 | u64::from(is_late);
+        pings.count = (pings.count + 1).min(u64::BITS);
     }
 
     /// Whether a recent ping to this broker was late.
     pub(crate) fn suspects(&self, peer: BrokerId) -> bool {
-        self.pings.contains_key(&peer)
+        self.pings.get(&peer).is_some_and(|pings| pings.recently_late() > 0)
     }
 
     /// Forgets the pings to other brokers than these.
@@ -62,15 +80,24 @@ impl HealthSamples {
         times.sort_unstable();
         let bytes: u64 = self.disk.iter().map(|(_, bytes)| bytes).sum();
         let rate = u128::from(bytes) * 1_000 / (SAMPLE_INTERVAL.as_millis() * SAMPLES_MAX as u128);
-        let is_slow =
-            |pings: &VecDeque<bool>| pings.iter().filter(|it| **it).count() >= LATE_PINGS_MIN;
-        let slow = self.pings.iter().filter(|(_, pings)| is_slow(pings));
         HealthReport {
             sync_ms: i64::try_from(times[SAMPLES_MAX / 2].as_millis()).unwrap_or(i64::MAX),
             appended_bytes_per_second: i64::try_from(rate).unwrap_or(i64::MAX),
-            slow_peers: slow.map(|(peer, _)| *peer).collect(),
+            slow_peers: self.slow_peers(),
             ..HealthReport::default()
         }
+    }
+
+    /// The brokers whose pings are late much more often than those to the others.
+    fn slow_peers(&self) -> Vec<BrokerId> {
+        let count: u32 = self.pings.values().map(|pings| pings.count).sum();
+        let late: u32 = self.pings.values().map(|pings| pings.late.count_ones()).sum();
+        let is_slow = |own: &Pings| {
+            let noise =
+                (NOISE_PINGS * (late - own.late.count_ones())).checked_div(count - own.count);
+            own.recently_late() >= (LATE_PINGS_MIN + noise.unwrap_or(0)).min(SAMPLES_MAX as u32)
+        };
+        self.pings.iter().filter(|(_, pings)| is_slow(pings)).map(|(peer, _)| *peer).collect()
     }
 }
 
@@ -122,5 +149,18 @@ mod tests {
         assert_eq!(samples.summary().slow_peers, [peer]);
         (0..SAMPLES_MAX).for_each(|_| samples.on_ping(peer, false));
         assert!(!samples.suspects(peer));
+    }
+
+    /// Regression: in a network with many delays, healthy brokers were ejected in turn.
+    #[test]
+    fn a_link_is_not_slow_if_the_others_are_often_late_too() {
+        let (mut samples, peer, other) = (HealthSamples::default(), BrokerId(2), BrokerId(3));
+        for index in 0..60 {
+            samples.on_ping(other, index % 6 == 0);
+            samples.on_ping(peer, index % 2 == 1);
+        }
+        assert_eq!(samples.summary().slow_peers, []);
+        (0..SAMPLES_MAX).for_each(|_| samples.on_ping(peer, true));
+        assert_eq!(samples.summary().slow_peers, [peer]);
     }
 }

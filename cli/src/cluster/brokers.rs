@@ -132,6 +132,7 @@ async fn list(connection: &ConnectionArgs, output: &OutputArgs) -> Result<(), Cl
         "LEADS",
         "REPLICAS",
         "IN-SYNC",
+        "RELEASE",
     ]);
     let yes = |is: bool| if is { "yes" } else { "no" };
     for (broker, at) in overview.brokers.iter().zip(&cluster.brokers) {
@@ -149,6 +150,7 @@ async fn list(connection: &ConnectionArgs, output: &OutputArgs) -> Result<(), Cl
             count(|one, id| one.leader == Some(id)).into(),
             count(|one, id| one.replicas.contains(&id)).into(),
             count(|one, id| one.isr.contains(&id)).into(),
+            at.release.clone().into(),
         ]);
     }
     table.print(output)

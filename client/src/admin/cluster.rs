@@ -4,7 +4,9 @@ use super::call::{ResponseOutcome, check};
 use super::{Admin, PerSubject};
 use crate::error::{AdminError, ErrorContext};
 use crate::net::Target;
-use varve_protocol::messages::{DescribeLogDirsRequest, MetadataRequest};
+use varve_protocol::messages::update_features::FeatureUpdate;
+use varve_protocol::messages::{DescribeLogDirsRequest, MetadataRequest, UpdateFeaturesRequest};
+use varve_protocol::release::ClusterVersion;
 
 /// A cluster and its brokers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,6 +18,8 @@ pub struct ClusterDescription {
     pub controller: Option<i32>,
     /// Its brokers, by number.
     pub brokers: Vec<BrokerDescription>,
+    /// The cluster version of a varve cluster. Only [`Admin::describe_all_brokers`] returns it.
+    pub cluster_version: Option<i16>,
 }
 
 /// A broker of the cluster, and its address for clients.
@@ -35,6 +39,10 @@ pub struct BrokerDescription {
     /// The fault for which a varve cluster has ejected it, such as "slow disk". Only
     /// [`Admin::describe_all_brokers`] returns it.
     pub ejected_for: Option<String>,
+    /// Its release of varve, such as "0.1.0". Only [`Admin::describe_all_brokers`] returns it.
+    pub release: Option<String>,
+    /// The highest cluster version that this release supports.
+    pub newest_version: Option<i16>,
 }
 
 /// One log directory of a broker.
@@ -95,6 +103,8 @@ impl Admin {
                         rack: broker.rack,
                         is_fenced: false,
                         ejected_for: None,
+                        release: None,
+                        newest_version: None,
                     })
                     .collect();
                 brokers.sort_by_key(|broker| broker.id);
@@ -102,9 +112,39 @@ impl Admin {
                     cluster_id: response.cluster_id,
                     controller: Some(response.controller_id).filter(|id| *id >= 0),
                     brokers,
+                    cluster_version: None,
                 }))
             },
         )
+        .await
+    }
+
+    /// Raises the cluster version of a varve cluster (KIP-778). Releases that do not support it can
+    /// never start again. With `validate_only`, nothing changes. Durable on return.
+    ///
+    /// # Errors
+    /// `INVALID_UPDATE_VERSION` if a broker is down or does not support the version, or a failed
+    /// request. After a failed request, the version may have been raised.
+    pub async fn finalize_upgrade(
+        &self,
+        version: i16,
+        validate_only: bool,
+    ) -> Result<(), AdminError> {
+        const WHAT: &str = "finalizing the upgrade";
+        let request = |_version| UpdateFeaturesRequest {
+            feature_updates: vec![FeatureUpdate {
+                feature: ClusterVersion::FEATURE.to_owned(),
+                max_version_level: version,
+                ..Default::default()
+            }],
+            validate_only,
+            ..Default::default()
+        };
+        self.call(WHAT, Target::Controller, request, |response, _| {
+            let message = response.error_message.as_deref();
+            check(WHAT, response.error_code, message, ErrorContext::default())?;
+            Ok(ResponseOutcome::Done(()))
+        })
         .await
     }
 

@@ -104,6 +104,8 @@ impl Admin {
                 rack: broker.rack,
                 is_fenced: broker.is_fenced,
                 ejected_for: Some(broker.ejected_for).filter(|fault| !fault.is_empty()),
+                release: Some(broker.release).filter(|release| !release.is_empty()),
+                newest_version: Some(broker.newest_version).filter(|version| *version > 0),
             });
             let mut brokers: Vec<_> = brokers.collect();
             brokers.sort_by_key(|broker| broker.id);
@@ -111,6 +113,7 @@ impl Admin {
                 cluster_id: Some(response.cluster_id),
                 controller: Some(response.controller_id).filter(|id| *id >= 0),
                 brokers,
+                cluster_version: Some(response.cluster_version).filter(|version| *version > 0),
             }))
         })
         .await

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::reader::STRING_BYTES_MAX;
 use super::{DecodeError, EncodeError, Reader, RecordSet, Writer};
+use crate::release::ClusterVersion;
 use crate::vocabulary::{
     BrokerEpoch, BrokerId, DirectoryId, IncarnationId, LeaderEpoch, Offset, PartitionIndex,
     ProducerEpoch, ProducerId, TimestampMs, TopicId,
@@ -115,6 +116,7 @@ macro_rules! newtypes {
 newtypes!(
     BrokerEpoch,
     BrokerId,
+    ClusterVersion,
     DirectoryId,
     IncarnationId,
     LeaderEpoch,

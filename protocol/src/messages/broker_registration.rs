@@ -18,6 +18,9 @@ message! {
         is_migrating_zk_broker: bool = false, 1..;
         log_dirs: Vec<DirectoryId> = Vec::new(), 2..;
         previous_broker_epoch: Option<BrokerEpoch> = None, 3..;
+    } tagged {
+        // varve's own: the name of the broker's release.
+        10000 => release: String = String::new(), 0..;
     }
 
     /// Part of [`BrokerRegistrationRequest`].

@@ -22,6 +22,9 @@ message! {
         controller_id: i32 = -1, 0..;
         brokers: Vec<DescribeClusterBroker> = Vec::new(), 0..;
         cluster_authorized_operations: i32 = i32::MIN, 0..;
+    } tagged {
+        // varve's own.
+        10000 => cluster_version: i16 = 0, 2..;
     }
 
     /// Part of [`DescribeClusterResponse`].
@@ -34,5 +37,8 @@ message! {
     } tagged {
         // varve's own: the fault for which the controller has ejected the broker, or empty.
         10001 => ejected_for: String = String::new(), 2..;
+        // varve's own: the broker's release, and the highest cluster version that it supports.
+        10002 => release: String = String::new(), 2..;
+        10003 => newest_version: i16 = 0, 2..;
     }
 }

@@ -1,5 +1,7 @@
 //! PeerHello (API key 30000, varve's own). The first request of every connection between
 //! brokers. Both sides identify themselves.
+//!
+//! It has only version 0, so that all releases can read it. Later fields must be tagged.
 
 use crate::codec::message;
 use crate::vocabulary::{BrokerEpoch, DirectoryId, IncarnationId};
@@ -44,6 +46,15 @@ message! {
         first_voters: Vec<i32> = Vec::new(), 0..;
         /// The addresses of other brokers, as those brokers reported them.
         known: Vec<KnownPeer> = Vec::new(), 0..;
+        /// The requests that this broker accepts from other brokers.
+        apis: Vec<PeerApi> = Vec::new(), 0..;
+    }
+
+    /// Part of [`PeerHelloResponse`].
+    pub struct PeerApi, versions 0..=0, flexible 0 {
+        api_key: i16 = 0, 0..;
+        min_version: i16 = 0, 0..;
+        max_version: i16 = 0, 0..;
     }
 
     /// Part of [`PeerHelloResponse`].

@@ -116,8 +116,8 @@ impl ApiKey {
         Self::INTERNAL.contains(&self)
     }
 
-    /// Whether brokers send requests of this API to each other, in version
-    /// [`Self::broker_version`]. Clients use some of these APIs too, in lower versions.
+    /// Whether brokers send requests of this API to each other, in one of
+    /// [`Self::broker_versions`]. Clients use some of these APIs too, in lower versions.
     #[must_use]
     pub fn is_sent_by_brokers(self) -> bool {
         self.is_internal() || matches!(self, ApiKey::AddPartitionsToTxn | ApiKey::WriteTxnMarkers)
@@ -129,14 +129,14 @@ impl ApiKey {
         self as i16
     }
 
-    /// The version in requests between brokers. If clients use the API too, it is above the
+    /// The versions in requests between brokers. If clients use the API too, they are above the
     /// announced versions, so brokers can reject requests of clients.
     #[must_use]
-    pub fn broker_version(self) -> i16 {
+    pub fn broker_versions(self) -> RangeInclusive<i16> {
         match self {
-            ApiKey::AddPartitionsToTxn => 5,
-            ApiKey::WriteTxnMarkers => 2,
-            _ => self.announced().max_version,
+            ApiKey::AddPartitionsToTxn => 5..=5,
+            ApiKey::WriteTxnMarkers => 2..=2,
+            _ => self.announced().min_version..=self.announced().max_version,
         }
     }
 

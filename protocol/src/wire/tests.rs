@@ -58,8 +58,8 @@ fn announced_versions_can_be_read() {
 #[test]
 fn versions_between_brokers_are_not_announced_to_clients() {
     for &api in ApiKey::ALL.iter().chain(ApiKey::INTERNAL) {
-        let version = api.broker_version();
-        assert!(api.codec_versions().contains(&version), "{api:?}");
+        let (version, newest) = api.broker_versions().into_inner();
+        assert!(api.codec_versions().contains(&newest), "{api:?}");
         let is_announced = version <= api.announced().max_version;
         assert_eq!(is_announced, api.is_internal() || !api.is_sent_by_brokers(), "{api:?}");
     }

@@ -318,7 +318,8 @@ pub(crate) fn sync_error(error: io::Error) -> io::Error {
 }
 
 /// Whether an operation failed because the disk is full.
-pub(crate) fn is_full(error: &io::Error) -> bool {
+#[must_use]
+pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 

@@ -46,10 +46,10 @@ impl Problem {
         match self.remedy {
             Remedy::None => Severity::Note,
             Remedy::NextStart => Severity::Repaired,
-            Remedy::RestoreLog
-            | Remedy::RestoreShard
-            | Remedy::RestoreEntries
-            | Remedy::OtherVersion => Severity::Corruption,
+            Remedy::RestoreLog | Remedy::RestoreShard | Remedy::RestoreEntries => {
+                Severity::Corruption
+            }
+            Remedy::OtherVersion => Severity::Unsupported,
         }
     }
 }
@@ -63,6 +63,8 @@ pub enum Severity {
     Repaired,
     /// Durable data cannot be read.
     Corruption,
+    /// A newer release has written the file. Other problems may only follow from that.
+    Unsupported,
 }
 
 impl fmt::Display for Severity {
@@ -71,6 +73,7 @@ impl fmt::Display for Severity {
             Self::Note => "note",
             Self::Repaired => "repairable",
             Self::Corruption => "corruption",
+            Self::Unsupported => "unsupported",
         })
     }
 }

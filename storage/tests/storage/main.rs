@@ -16,6 +16,7 @@ mod doubt;
 mod failed_sync;
 mod fixture;
 mod follower;
+mod formats;
 mod full_disk;
 mod idle;
 mod page_cache;

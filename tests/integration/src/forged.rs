@@ -212,9 +212,9 @@ fn broker_requests(scene: &Scene) -> Vec<(ApiKey, Bytes)> {
     let frame = raw(ApiKey::DeleteTopics.code(), 6).slice(4..);
     add(&mut frames, &ForwardRequest { frame, ..ForwardRequest::default() });
     let markers = WriteTxnMarkersRequest { markers: vec![WritableTxnMarker::default()] };
-    let version = ApiKey::WriteTxnMarkers.broker_version();
+    let version = *ApiKey::WriteTxnMarkers.broker_versions().end();
     frames.push((ApiKey::WriteTxnMarkers, framed(version, &markers)));
-    let version = ApiKey::AddPartitionsToTxn.broker_version();
+    let version = *ApiKey::AddPartitionsToTxn.broker_versions().end();
     let frame = framed(version, &AddPartitionsToTxnRequest::default());
     frames.push((ApiKey::AddPartitionsToTxn, frame));
     frames
@@ -422,7 +422,8 @@ fn check_impersonation(scene: &Scene, address: SocketAddr) {
     let newcomer =
         PeerHelloRequest { broker_id: 99, incarnation: IncarnationId(5), ..Default::default() };
     for (api, frame) in broker_requests(scene) {
-        if matches!(api, ApiKey::ReplicaFetch | ApiKey::ReplicaProgress) {
+        // These do not name a broker.
+        if matches!(api, ApiKey::ReplicaFetch | ApiKey::ReplicaProgress | ApiKey::Ping) {
             continue;
         }
         let (mut connection, response) = hello(address, &newcomer);

@@ -63,7 +63,7 @@ fn a_group_resumes() {
 
 /// Runs kcat with this input, and returns its output.
 #[track_caller]
-fn run(kcat: &Path, broker: &BrokerProcess, arguments: &[&str], input: &str) -> String {
+pub(crate) fn run(kcat: &Path, broker: &BrokerProcess, arguments: &[&str], input: &str) -> String {
     let mut command = Command::new(kcat);
     command.args(["-b", &broker.address().to_string()]).args(arguments);
     run_ok(&mut command, input.as_bytes(), LIMIT)

@@ -27,3 +27,4 @@ mod slow_clients;
 mod tools;
 mod transactions;
 mod transports;
+mod versions;

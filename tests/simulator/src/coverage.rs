@@ -54,6 +54,9 @@ branches! {
     ClockJump => "wall clock jumped",
     /// A disk was slow for a while.
     SlowDisk => "disk slow",
+    RolledBack => "upgrade: rolled back",
+    Finalized => "upgrade: finalized",
+    OldReleaseRejected => "upgrade: old release rejected",
     SickDisk => "disk sick for seconds",
     HungDisk => "disk hung",
     SlowLink => "link slow",

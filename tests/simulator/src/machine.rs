@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use varve_config::{BrokerConfig, ByteSize, DurationMs, Voter};
+use varve_protocol::release::Release;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 use varve_server::lifecycle::Setup;
 use varve_storage::{Disk, ShardOptions, SimDisk};
@@ -48,6 +49,7 @@ pub(super) struct Machine {
     pub(super) address: String,
     /// The setting `cluster.voters`.
     pub(super) voters: Vec<Voter>,
+    pub(super) release: Release,
     config: BrokerConfig,
     storage: ShardOptions,
 }
@@ -103,6 +105,7 @@ impl Machine {
             roles_changed_us: Default::default(),
             address: String::new(),
             voters: Vec::new(),
+            release: Release::default(),
             config,
             storage: ShardOptions {
                 journal_flush_bytes_max: 8 << 10,
@@ -156,6 +159,7 @@ impl Machine {
         config.listeners.internal.advertised = Some(format!("{}:{INTERNAL_PORT}", self.address));
         let probe = Arc::<Probe>::default();
         let setup = Setup {
+            release: self.release.clone(),
             storage: self.storage.clone(),
             reserve_bytes: 64 << 10,
             snapshot_bytes_min: 4_096,

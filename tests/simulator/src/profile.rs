@@ -91,6 +91,8 @@ pub struct Profile {
     pub transactions: bool,
     /// Whether the network often delays the retries of the client crate's producer.
     pub delays_retries: bool,
+    /// Whether brokers are upgraded to a next release.
+    pub upgrades: bool,
     /// The timestamps of the records.
     pub timestamps: Timestamps,
     /// The interval of the corruption check of all logs on a broker, in runs with damaged disks.
@@ -266,6 +268,7 @@ impl Profile {
             fills_disks: pick(&[0, 0, 0, 0, 1]) == 1,
             transactions: false,
             delays_retries: false,
+            upgrades: false,
             rolls_often: pick(&[0, 1]) == 1,
             repeats_damage: pick(&[0, 1]) == 1,
             election_wait_ms: pick(&[300, 2_000, 10_000, u64::MAX]).try_into().unwrap_or(-1),
@@ -294,6 +297,7 @@ impl Profile {
         let mut copy = random.clone();
         profile.transactions = copy.one_in(3);
         profile.delays_retries = copy.one_in(8);
+        profile.upgrades = copy.one_in(5);
         profile
     }
 

@@ -156,6 +156,10 @@ impl Bug {
             .only_if(|run| run.has(Fault::HungDisk)),
         core("never let an ejected broker return", Sabotage::NeverReadmit, 50)
             .only_if(|run| run.has(Fault::HungDisk)),
+        core("finalize an upgrade early", Sabotage::FinalizeEarly, 50).only_if(|run| run.upgrades),
+        core("keep the version of the directory", Sabotage::KeepDirectoryVersion, 100)
+            .only_if(|run| run.upgrades),
+        core("accept any release", Sabotage::AcceptAnyRelease, 200).only_if(|run| run.upgrades),
         core("describe default settings", Sabotage::DescribeDefaults, 50),
         core("ignore acks", Sabotage::IgnoreAcks, 50),
         in_transactions("ignore the isolation level", Sabotage::IgnoreIsolationLevel, 50),

@@ -14,6 +14,7 @@ mod faults;
 mod frame_order;
 mod logs;
 mod step;
+mod upgrades;
 mod workloads;
 
 use std::future::poll_fn;
@@ -31,6 +32,7 @@ use crate::world::connections::Connections;
 use crate::world::faults::damage::Damages;
 use crate::world::faults::full_disks::FullDisks;
 use crate::world::logs::Logs;
+use crate::world::upgrades::Upgrades;
 use crate::world::workloads::applications::Applications;
 use crate::world::workloads::clients::{ClientEvent, Clients};
 use crate::world::workloads::fuzzer::Fuzzer;
@@ -118,6 +120,7 @@ pub(super) struct World {
     pub(super) transactions: Transactions,
     pub(super) convergence: Convergence,
     pub(super) full_disks: FullDisks,
+    upgrades: Upgrades,
     pub(super) invariants: Invariants,
     pub(super) coverage: Coverage,
     pub(super) trace: Trace,
@@ -215,6 +218,7 @@ impl World {
 
             convergence: Convergence::default(),
             full_disks: FullDisks::default(),
+            upgrades: Upgrades::default(),
             invariants: Invariants::default(),
             coverage: Coverage::default(),
             trace: Trace::new(keeps_lines),

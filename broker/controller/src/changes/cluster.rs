@@ -1,13 +1,16 @@
 //! Requests that concern the cluster as a whole.
 
-use varve_metadata::record::ClusterIdRecord;
+use varve_metadata::record::{ClusterIdRecord, ClusterVersionRecord};
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, ClusterId};
 
 use crate::change::{Change, ChangeError};
-use crate::plan::{ProducerIdBlock, plan_internal_replicas, plan_producer_ids};
+use crate::plan::{
+    ProducerIdBlock, UpgradeError, plan_internal_replicas, plan_producer_ids, plan_upgrade,
+};
 use crate::planning::Planning;
 
-/// Gives the cluster its id, if it has none yet.
+/// Gives a new cluster its id and its version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EnsureClusterId;
 
@@ -19,8 +22,31 @@ impl Change for EnsureClusterId {
             let id = planning.cluster_id.map(str::to_owned);
             let id = id.unwrap_or_else(|| ClusterId(planning.fresh_id().0).to_string());
             planning.apply(vec![ClusterIdRecord { id }.into()]);
+            let version = planning.settings.newest_version;
+            if version > planning.image.cluster_version() {
+                planning.apply(vec![ClusterVersionRecord { version }.into()]);
+            }
         }
         Ok(())
+    }
+}
+
+/// Raises the cluster version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FinalizeUpgrade {
+    pub version: ClusterVersion,
+    pub validate_only: bool,
+}
+
+impl Change for FinalizeUpgrade {
+    type Outcome = Result<(), UpgradeError>;
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
+        Ok(plan_upgrade(planning.image, self.version).map(|planned| {
+            if !self.validate_only {
+                planning.apply(planned);
+            }
+        }))
     }
 }
 

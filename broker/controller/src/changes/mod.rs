@@ -10,7 +10,7 @@ mod partitions;
 mod topics;
 
 pub use brokers::{Fencing, LivenessChange, RegisterBroker, RegisterMember, RemoveBroker};
-pub use cluster::{AllocateProducerIds, EnsureClusterId, GrowInternalTopics};
+pub use cluster::{AllocateProducerIds, EnsureClusterId, FinalizeUpgrade, GrowInternalTopics};
 pub use configs::AlterConfigs;
 pub use partitions::{AlterPartitions, ElectLeaders, Reassign};
 pub use topics::{CreatePartitions, CreateTopics, CreatedTopic, DeleteTopics};

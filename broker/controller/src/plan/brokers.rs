@@ -7,6 +7,7 @@ use varve_metadata::record::{
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{Endpoint, MetadataImage};
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::release::{NewerVersion, Release};
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, DirectoryId, IncarnationId, PartitionIndex,
 };
@@ -25,6 +26,7 @@ pub struct BrokerRegistration {
     pub endpoints: Vec<Endpoint>,
     /// The id of its data directory.
     pub directory: DirectoryId,
+    pub release: Release,
 }
 
 /// Plans a registration. All partitions that a restarted broker leads get a new leader epoch,
@@ -121,6 +123,8 @@ fn register_record(
         in_controlled_shutdown: false,
         is_draining: known.is_some_and(|known| known.is_draining),
         ejected_for: None,
+        release: registration.release.name.clone(),
+        newest_version: registration.release.newest_version,
     })
 }
 
@@ -138,6 +142,19 @@ pub enum RegistrationError {
          the new broker an empty data directory"
     )]
     CopiedDirectory(BrokerId, BrokerId),
+    #[error(transparent)]
+    OldRelease(#[from] NewerVersion),
+}
+
+impl RegistrationError {
+    /// The Kafka error code.
+    #[must_use]
+    pub fn code(&self) -> ErrorCode {
+        match self {
+            Self::IdInUse(_) | Self::CopiedDirectory(..) => ErrorCode::DuplicateBrokerRegistration,
+            Self::OldRelease(_) => ErrorCode::UnsupportedVersion,
+        }
+    }
 }
 
 /// Whether a broker may register.
@@ -149,6 +166,9 @@ pub fn check_registration(
     registration: &BrokerRegistration,
 ) -> Result<(), RegistrationError> {
     let id = registration.id;
+    if !sabotage::is_on(Sabotage::AcceptAnyRelease) {
+        image.cluster_version().check(registration.release.newest_version)?;
+    }
     for broker in image.brokers().filter(|broker| !broker.is_fenced) {
         // With the same directory, the broker has restarted before its previous process was fenced.
         if broker.id == id

@@ -18,6 +18,7 @@ mod producer_ids;
 mod reassign;
 mod remaining_copies;
 mod topics;
+mod upgrade;
 
 pub use broker_state::{
     leads_nothing_movable, plan_ejection, plan_fence, plan_maintenance, plan_shutdown, plan_unfence,
@@ -43,10 +44,12 @@ pub use reassign::{Reassignment, ReassignmentError, plan_reassignment};
 pub use topics::{
     NewTopic, PlannedTopic, ReplicaAssignment, TopicSelector, plan_create_topic, plan_delete_topic,
 };
+pub use upgrade::{UpgradeError, plan_upgrade};
 
 use varve_metadata::MetadataImage;
 use varve_metadata::record::PartitionRecord;
 use varve_metadata::topic_config::StaticConfig;
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, PartitionIndex, TopicId};
 
 /// What planning needs beside the image.
@@ -56,6 +59,8 @@ pub struct PlanSettings {
     pub fixed: StaticConfig,
     /// The current number of voters, which default replication factors follow.
     pub voter_count: usize,
+    /// The highest cluster version of this release. A new cluster starts with it.
+    pub newest_version: ClusterVersion,
     /// Bounds of what a cluster holds.
     pub limits: MetadataLimits,
 }

@@ -6,6 +6,7 @@ mod plan;
 
 use varve_metadata::record::{ClusterIdRecord, MetadataRecord};
 use varve_metadata::{Delta, Endpoint, MetadataImage};
+use varve_protocol::release::Release;
 use varve_protocol::vocabulary::{BrokerId, DirectoryId, IncarnationId, TopicId};
 
 use crate::plan::{PlanSettings, plan_create_topic, plan_register_broker};
@@ -22,6 +23,7 @@ fn registration(id: i32, rack: Option<&str>) -> BrokerRegistration {
             port: 9092,
         }],
         directory: DirectoryId(u128::try_from(id).unwrap() + 70),
+        release: Release::default(),
     }
 }
 

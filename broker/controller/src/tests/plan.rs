@@ -526,3 +526,36 @@ mod wild {
         }
     }
 }
+
+#[test]
+fn an_upgrade_needs_all_brokers_to_run_the_new_release() {
+    use varve_protocol::release::ClusterVersion;
+
+    use crate::plan::{
+        RegistrationError, UpgradeError, check_registration, plan_fence, plan_upgrade,
+    };
+
+    let (first, next) = (ClusterVersion::FIRST, ClusterVersion(ClusterVersion::NEWEST.0 + 1));
+    let mut image = image_with(2, &[]);
+    for id in [1, 2] {
+        let rejected = plan_upgrade(&image, next);
+        assert!(matches!(rejected, Err(UpgradeError::OldRelease { broker, .. }) if broker.0 == id));
+        let mut upgraded = registration(id, None);
+        upgraded.release.newest_version = next;
+        let records = plan_register_broker(&image, &upgraded);
+        apply(&mut image, &records);
+    }
+    let (mut degraded, down) = (image.clone(), image.broker(BrokerId(2)).unwrap());
+    apply(&mut degraded, &plan_fence(&image, &<_>::default(), &[(down.id, down.epoch)]));
+    assert_eq!(plan_upgrade(&degraded, next), Err(UpgradeError::Down(down.id)));
+
+    let records = plan_upgrade(&image, next).unwrap();
+    apply(&mut image, &records);
+    assert_eq!(plan_upgrade(&image, next), Ok(Vec::new()));
+    assert_eq!(plan_upgrade(&image, first), Err(UpgradeError::Downgrade(next)));
+    let old = check_registration(&image, &registration(1, None));
+    assert!(matches!(old, Err(RegistrationError::OldRelease(_))));
+    let mut restored = varve_metadata::MetadataImage::default();
+    apply(&mut restored, &image.to_records());
+    assert_eq!(restored.cluster_version(), next);
+}

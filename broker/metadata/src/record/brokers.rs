@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use varve_protocol::codec::{NEVER, message};
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 
 use super::kind::RecordKind;
@@ -13,6 +14,7 @@ use crate::image::{ApplyError, MetadataImage};
 
 impl RecordKind for BrokerImage {
     const KIND: i16 = 2;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let Self { id, epoch, .. } = self;
@@ -43,6 +45,7 @@ message! {
 
 impl RecordKind for BrokerChangeRecord {
     const KIND: i16 = 10;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let Self { id, epoch, is_fenced, in_controlled_shutdown, is_draining } = *self;
@@ -73,6 +76,7 @@ message! {
 
 impl RecordKind for EjectionRecord {
     const KIND: i16 = 13;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         image.broker_mut(self.id, self.epoch)?.ejected_for = self.fault;
@@ -92,6 +96,7 @@ message! {
 
 impl RecordKind for RemoveBrokerRecord {
     const KIND: i16 = 11;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let Self { id } = *self;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use varve_protocol::codec::{NEVER, message};
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TimestampMs};
 
 use super::kind::RecordKind;
@@ -19,6 +20,7 @@ message! {
 
 impl RecordKind for ClusterIdRecord {
     const KIND: i16 = 1;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         let Self { id } = self;
@@ -27,6 +29,24 @@ impl RecordKind for ClusterIdRecord {
             return Err(ApplyError::OtherCluster { found: id.clone(), expected });
         }
         image.cluster_id = Arc::from(id.as_str());
+        Ok(())
+    }
+}
+
+message! {
+    /// The cluster version has risen. A cluster without such a record has the first one.
+    #[derive(Copy, Eq)]
+    pub struct ClusterVersionRecord, versions 0..=0, flexible NEVER {
+        version: ClusterVersion = ClusterVersion::FIRST, 0..;
+    }
+}
+
+impl RecordKind for ClusterVersionRecord {
+    const KIND: i16 = 15;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
+
+    fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
+        image.cluster_version = image.cluster_version.max(self.version);
         Ok(())
     }
 }
@@ -42,6 +62,7 @@ message! {
 
 impl RecordKind for ClusterSettingsRecord {
     const KIND: i16 = 12;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         image.cluster_settings = Some(Arc::new(self.values.clone()));
@@ -65,6 +86,7 @@ message! {
 
 impl RecordKind for ProducerIdBlockRecord {
     const KIND: i16 = 8;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         let Self { broker, broker_epoch, next } = *self;
@@ -88,6 +110,7 @@ message! {
 
 impl RecordKind for CauseRecord {
     const KIND: i16 = 14;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, _: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         Ok(())

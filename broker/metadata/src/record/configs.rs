@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use varve_protocol::codec::{DecodeError, EncodeError, Field, NEVER, Reader, Writer, message};
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, TopicId};
 
 use super::kind::RecordKind;
@@ -59,6 +60,7 @@ message! {
 
 impl RecordKind for ConfigRecord {
     const KIND: i16 = 7;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         match self.target {

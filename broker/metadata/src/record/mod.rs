@@ -1,8 +1,8 @@
 //! The records of the metadata log. Each is one fact, and they are applied in order.
 //!
 //! To add a record, declare it with `message!`, implement `RecordKind` for it, and add it to the
-//! table in this file. A record never depends on a clock or on chance when it is applied: it
-//! contains all ids and times.
+//! table in this file. It needs a cluster version that is not released yet. A record never depends
+//! on a clock or on chance when it is applied: it contains all ids and times.
 
 mod brokers;
 mod cluster;
@@ -12,13 +12,17 @@ mod partitions;
 mod topics;
 
 pub use brokers::{BrokerChangeRecord, EjectionRecord, RemoveBrokerRecord};
-pub use cluster::{CauseRecord, ClusterIdRecord, ClusterSettingsRecord, ProducerIdBlockRecord};
+pub use cluster::{
+    CauseRecord, ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord,
+    ProducerIdBlockRecord,
+};
 pub use configs::{ConfigRecord, ConfigTarget};
 pub use partitions::{PartitionChangeRecord, PartitionRecord};
 pub use topics::{RemoveTopicRecord, TopicRecord, TopicsCreatedRecord};
 
 use bytes::Bytes;
 use varve_protocol::codec::{DecodeError, EncodeError, Message, NEVER, Reader, Writer, message};
+use varve_protocol::release::ClusterVersion;
 
 use self::kind::RecordKind;
 use super::broker_image::BrokerImage;
@@ -46,8 +50,8 @@ macro_rules! records {
         pub enum $name { $($(#[$doc])* $kind($record),)* }
 
         impl $name {
-            pub(crate) fn encode(&self) -> Result<StoredRecord, EncodeError> {
-                match self { $(Self::$kind(record) => encode(record),)* }
+            pub(crate) fn encode(&self, at: ClusterVersion) -> Result<StoredRecord, EncodeError> {
+                match self { $(Self::$kind(record) => encode(record, at),)* }
             }
 
             /// Reads the body of a record. Returns `None` if the kind or the version is unknown.
@@ -86,6 +90,8 @@ records! {
     pub enum MetadataRecord {
         /// The cluster's id. It is the first record.
         ClusterId(ClusterIdRecord),
+        /// The cluster version has risen.
+        ClusterVersion(ClusterVersionRecord),
         /// The first values of the settings that apply to the whole cluster.
         ClusterSettings(ClusterSettingsRecord),
         /// A broker has started: its identity and where it listens.
@@ -138,12 +144,47 @@ impl MetadataImage {
     }
 }
 
-fn encode<R: RecordKind>(record: &R) -> Result<StoredRecord, EncodeError> {
-    let (version, mut body) = (*R::VERSIONS.end(), Writer::with_capacity(USUAL_BODY_BYTES));
+fn encode<R: RecordKind>(record: &R, at: ClusterVersion) -> Result<StoredRecord, EncodeError> {
+    const {
+        let versions = R::VERSIONS;
+        assert!(R::SINCE.len() == *versions.end() as usize + 1, "each version has its entry");
+    }
+    let allowed = (0..).zip(R::SINCE).take_while(|(_, since)| **since <= at);
+    let version = allowed.last().map_or(-1, |(version, _)| version);
+    let mut body = Writer::with_capacity(USUAL_BODY_BYTES);
     Message::encode(record, &mut body, version)?;
     Ok(StoredRecord { kind: R::KIND, version, body: body.into_bytes() })
 }
 
 fn decode<R: RecordKind>(body: &mut Reader, version: i16) -> Result<Option<R>, DecodeError> {
     R::VERSIONS.contains(&version).then(|| Message::decode(body, version)).transpose()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    message! {
+        pub struct LaterRecord, versions 0..=1, flexible NEVER {
+            first: i8 = 1, 0..;
+            second: i8 = 2, 1..;
+        }
+    }
+
+    impl RecordKind for LaterRecord {
+        const KIND: i16 = 99;
+        const SINCE: &[ClusterVersion] = &[ClusterVersion(5), ClusterVersion(7)];
+
+        fn apply(&self, _: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_record_is_written_in_the_newest_form_of_the_cluster_version() {
+        let body = |at| {
+            encode(&LaterRecord::default(), ClusterVersion(at)).ok().map(|it| it.body.to_vec())
+        };
+        assert_eq!([4, 5, 6, 7].map(body), [None, Some(vec![1]), Some(vec![1]), Some(vec![1, 2])]);
+    }
 }

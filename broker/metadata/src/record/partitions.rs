@@ -1,6 +1,7 @@
 //! Records about partitions.
 
 use varve_protocol::codec::{NEVER, message};
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{
     BrokerId, LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition,
 };
@@ -39,6 +40,7 @@ message! {
 
 impl RecordKind for PartitionRecord {
     const KIND: i16 = 4;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let name = TopicIdPartition { topic_id: self.topic_id, partition: self.partition };
@@ -102,6 +104,7 @@ impl PartitionChangeRecord {
 
 impl RecordKind for PartitionChangeRecord {
     const KIND: i16 = 5;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let name = TopicIdPartition { topic_id: self.topic_id, partition: self.partition };

@@ -1,6 +1,7 @@
 //! Records about topics.
 
 use varve_protocol::codec::{NEVER, message};
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::TopicId;
 
 use super::kind::RecordKind;
@@ -21,6 +22,7 @@ message! {
 
 impl RecordKind for TopicRecord {
     const KIND: i16 = 3;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let Self { id, name, is_internal } = self;
@@ -41,6 +43,7 @@ message! {
 
 impl RecordKind for RemoveTopicRecord {
     const KIND: i16 = 6;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
         let Self { id: topic_id } = *self;
@@ -68,6 +71,7 @@ message! {
 
 impl RecordKind for TopicsCreatedRecord {
     const KIND: i16 = 9;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         image.topics_created = image.topics_created.max(self.count);

@@ -1,6 +1,8 @@
 //! The bytes of records: golden, round trips, truncations, unknown kinds.
 
 use proptest::prelude::*;
+use varve_protocol::codec::EncodeError;
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, DirectoryId, IncarnationId, LeaderEpoch, Offset, PartitionIndex,
     TimestampMs, TopicId,
@@ -8,32 +10,36 @@ use varve_protocol::vocabulary::{
 use varve_replication::{LogEnd, Recovery};
 
 use crate::record::{
-    BrokerChangeRecord, CauseRecord, ClusterIdRecord, ClusterSettingsRecord, ConfigRecord,
-    ConfigTarget, EjectionRecord, MetadataRecord, PartitionChangeRecord, PartitionRecord,
-    ProducerIdBlockRecord, RemoveBrokerRecord, RemoveTopicRecord, TopicRecord, TopicsCreatedRecord,
+    BrokerChangeRecord, CauseRecord, ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord,
+    ConfigRecord, ConfigTarget, EjectionRecord, MetadataRecord, PartitionChangeRecord,
+    PartitionRecord, ProducerIdBlockRecord, RemoveBrokerRecord, RemoveTopicRecord, TopicRecord,
+    TopicsCreatedRecord,
 };
 use crate::{BrokerFault, BrokerImage};
-use crate::{DecodeError, Endpoint, decode_batch, encode_batch};
+use crate::{DecodeError, Endpoint, batch_version, decode_batch};
+
+fn encode_batch(records: &[MetadataRecord]) -> Result<bytes::Bytes, EncodeError> {
+    crate::encode_batch(records, ClusterVersion::FIRST)
+}
 
 #[test]
 fn the_bytes_of_a_batch_stay_what_they_are() {
     let bytes = encode_batch(&[RemoveTopicRecord { id: TopicId(0x0102) }.into()]).unwrap();
-    let version = env!("CARGO_PKG_VERSION").as_bytes();
-    let mut expected = vec![2, 0, u8::try_from(version.len()).unwrap()];
-    expected.extend_from_slice(version);
-    expected.extend_from_slice(&[0, 0, 0, 1]);
+    assert_eq!(batch_version(&bytes), Some(ClusterVersion::FIRST));
+    let mut expected = vec![0, 4, 0, 0, 0, 1];
     expected.extend_from_slice(&[0, 6, 0, 0, 0, 0, 0, 16]);
     expected.extend_from_slice(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 2]);
     assert_eq!(bytes, expected);
 }
 
-/// Kind, version and body of each kind of record, as all brokers write them.
+/// Kind, version and body of each kind of record, as all releases write them at the first
+/// cluster version.
 #[test]
 fn the_bytes_of_each_record_stay_what_they_are() {
     #[track_caller]
     fn check(record: impl Into<MetadataRecord>, expected: &str) {
         let batch = encode_batch(&[record.into()]).unwrap();
-        let record = &batch[7 + env!("CARGO_PKG_VERSION").len()..];
+        let record = &batch[6..];
         let (kind_and_version, body) = (&record[..4], &record[8..]);
         let bytes: String =
             kind_and_version.iter().chain(body).map(|byte| format!("{byte:02x}")).collect();
@@ -59,10 +65,13 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             in_controlled_shutdown: false,
             is_draining: true,
             ejected_for: None,
+            release: "1".to_owned(),
+            newest_version: ClusterVersion(5),
         },
         &format!(
             "0002 0000 00000001 {incarnation} 0000000000000003 0000000000000002 0001 72 \
-             00000001 0001 6b 0001 68 0004 {directory} 00000001 {directory} 01 00 01 ff"
+             00000001 0001 6b 0001 68 0004 {directory} 00000001 {directory} 01 00 01 ff \
+             0001 31 0005"
         ),
     );
     check(
@@ -150,6 +159,7 @@ fn the_bytes_of_each_record_stay_what_they_are() {
         CauseRecord { time: TimestampMs(9), reason: "r".to_owned() },
         "000e 0000 0000000000000009 0001 72",
     );
+    check(ClusterVersionRecord { version: ClusterVersion(5) }, "000f 0000 0005");
     check(RemoveBrokerRecord { id: BrokerId(1) }, "000b 0000 00000001");
     check(
         ClusterSettingsRecord { values: [("n".to_owned(), "v".to_owned())].into() },
@@ -158,14 +168,9 @@ fn the_bytes_of_each_record_stay_what_they_are() {
 }
 
 #[test]
-fn a_record_of_a_later_version_is_rejected_by_name() {
-    let mut bytes = vec![2, 0, 5];
-    bytes.extend_from_slice(b"9.1.0");
-    bytes.extend_from_slice(&[0, 0, 0, 1, 0, 200, 0, 0, 0, 0, 0, 0]);
-    let error = decode_batch(&bytes).unwrap_err();
-    let writer = "9.1.0".to_owned();
-    assert_eq!(error, DecodeError::UnknownRecord { kind: 200, version: 0, writer });
-    assert!(error.to_string().contains("written by varve 9.1.0"), "{error}");
+fn an_unknown_record_is_rejected() {
+    let error = decode_batch(&[0, 4, 0, 0, 0, 1, 0, 200, 0, 0, 0, 0, 0, 0]).unwrap_err();
+    assert_eq!(error, DecodeError::UnknownRecord { kind: 200, version: 0 });
 }
 
 #[test]
@@ -230,6 +235,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                     in_controlled_shutdown: state[1],
                     is_draining: state[2],
                     ejected_for: state[2].then_some(BrokerFault::SlowLink),
+                    ..BrokerImage::default()
                 })
             }),
         any::<i32>().prop_map(|id| RemoveBrokerRecord { id: BrokerId(id) }.into()),

@@ -10,6 +10,7 @@ use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{PeerHelloRequest, PeerHelloResponse};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId};
 
+use super::frames::supported_apis;
 use super::identity::{Lane, LocalIdentity, LogExtent};
 
 /// The broker at the other end of a connection.
@@ -76,6 +77,9 @@ pub enum HelloError {
         /// The lane that it asks for.
         lane: i8,
     },
+    /// It has sent a version of the hello that this release does not know.
+    #[error("unsupported version {0} of the broker handshake")]
+    UnsupportedVersion(i16),
     /// One of its first voters has a negative ID.
     #[error("invalid broker handshake: invalid voter {0}")]
     InvalidVoter(BrokerId),
@@ -119,6 +123,7 @@ impl HelloError {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::OtherCluster { .. } => ErrorCode::InconsistentClusterId,
+            Self::UnsupportedVersion(_) => ErrorCode::UnsupportedVersion,
             Self::OtherVoters { .. } => ErrorCode::InvalidConfig,
             Self::SameId(_) | Self::CopiedDirectory(..) => ErrorCode::DuplicateBrokerRegistration,
             Self::StillConnected => ErrorCode::BrokerNotAvailable,
@@ -196,6 +201,7 @@ impl LocalIdentity {
             log_commit,
             first_voters,
             known: Vec::new(),
+            apis: supported_apis(),
         }
     }
 

@@ -5,7 +5,7 @@ use varve_protocol::messages::peer_hello::KnownPeer;
 use varve_protocol::vocabulary::{BrokerId, IncarnationId};
 
 use super::dial_error::DialError;
-use super::frames::{decode, encode};
+use super::frames::PeerVersions;
 use super::identity::Lane;
 use super::link_context::LinkContext;
 use super::wire::{Halves, PeerIncoming, PeerOutgoing, tls_rejection};
@@ -16,6 +16,7 @@ use crate::listener::{FrameError, FrameReader, Outgoing as _};
 pub struct Dialed {
     pub incoming: PeerIncoming,
     pub outgoing: PeerOutgoing,
+    pub versions: PeerVersions,
     /// Identifies the peer's process.
     pub(crate) incarnation: IncarnationId,
 }
@@ -29,7 +30,8 @@ pub(super) async fn exchange_hello(
 ) -> Result<Dialed, DialError> {
     let Halves { mut incoming, mut outgoing } = halves;
     let hello = shared.identity.hello(&shared.host.image(), &shared.host.log(), lane);
-    let frame = encode(0, &hello)?;
+    let own_versions = PeerVersions::default();
+    let frame = own_versions.encode(0, &hello)?;
     outgoing.send(&frame, &shared.sent).await.map_err(DialError::Write)?;
     let (budget, limits) = (&shared.budget, &shared.limits);
     let response = FrameReader::new(&mut incoming, budget, limits, &shared.received).next().await;
@@ -40,17 +42,18 @@ pub(super) async fn exchange_hello(
         }
         _ => DialError::Frame(error),
     })?;
-    let (_, mut response) = decode::<PeerHelloRequest>(response.bytes)?;
+    let (_, mut response) = own_versions.decode::<PeerHelloRequest>(response.bytes)?;
     let (cluster, incarnation) = (response.cluster_id.clone(), response.incarnation);
     if incarnation == shared.identity.incarnation {
         return Err(DialError::ConnectedToSelf);
     }
     let (image, log) = (shared.host.image(), shared.host.log());
+    let versions = PeerVersions::negotiate(&response.apis);
     let known = std::mem::take(&mut response.known);
     let log = shared.identity.check_response(&image, &log, peer, response)?;
     shared.on_hello(peer, lane, &cluster, log);
     for KnownPeer { broker_id, address } in known {
         shared.host.on_reported_address(BrokerId(broker_id), &address);
     }
-    Ok(Dialed { incoming, outgoing, incarnation })
+    Ok(Dialed { incoming, outgoing, versions, incarnation })
 }

@@ -20,7 +20,7 @@ use varve_protocol::wire::{EncodedFrame, Request};
 use super::dial::{Dialer, dial_any};
 use super::dial_error::DialError;
 use super::error::PeerError;
-use super::frames::{decode, encode};
+use super::frames::PeerVersions;
 use super::hello::HelloError;
 use super::hello_exchange::Dialed;
 use super::identity::Lane;
@@ -78,6 +78,8 @@ pub(super) struct LinkHandle {
     state: watch::Receiver<LinkState>,
     /// Guarded for a comparison.
     incarnations: Arc<Mutex<Incarnations>>,
+    /// Of the last connection.
+    versions: watch::Receiver<PeerVersions>,
     addresses: Arc<watch::Sender<Vec<String>>>,
     redial: Arc<Notify>,
 }
@@ -123,7 +125,7 @@ impl LinkHandle {
         if !self.is_connected() {
             return false;
         }
-        let Ok(frame) = encode(0, request) else { return false };
+        let Ok(frame) = self.versions.borrow().encode(0, request) else { return false };
         self.queue.try_send(Outgoing { frame, responder: None }).is_ok()
     }
 
@@ -139,16 +141,19 @@ impl LinkHandle {
             let connected = state.wait_for(|state| *state == LinkState::Connected).await;
             connected.map_err(|_| PeerError::Broken(peer))?;
             let correlation_id = self.correlation.fetch_add(1, Ordering::Relaxed);
-            let frame = encode(correlation_id, request)?;
+            let versions = self.versions.borrow().clone();
+            let frame = versions.encode(correlation_id, request)?;
             let (response, responded) = oneshot::channel();
             let responder = Some((correlation_id, response));
             let sent = self.queue.try_send(Outgoing { frame, responder });
             sent.map_err(|_| PeerError::Full(peer))?;
-            responded.await.map_err(|_| PeerError::Broken(peer))
+            responded
+                .await
+                .map(|frame| versions.decode::<R>(frame))
+                .map_err(|_| PeerError::Broken(peer))
         };
         let late = |_| PeerError::TimedOut(peer, timeout);
-        let frame = tokio::time::timeout(timeout, responded).await.map_err(late)??;
-        let decoded = decode::<R>(frame);
+        let decoded = tokio::time::timeout(timeout, responded).await.map_err(late)??;
         let unreadable = |source| PeerError::Decode { broker: peer, source };
         decoded.map(|(_, response)| response).map_err(unreadable)
     }
@@ -183,6 +188,7 @@ pub(super) struct Link {
     queue: mpsc::Receiver<Outgoing>,
     state: watch::Sender<LinkState>,
     incarnations: Arc<Mutex<Incarnations>>,
+    versions: watch::Sender<PeerVersions>,
     addresses: watch::Receiver<Vec<String>>,
     redial: Arc<Notify>,
     /// The process that the peer's control link reached last. The other lanes follow it, because
@@ -203,6 +209,7 @@ impl Link {
         let (sender, queue) = mpsc::channel(QUEUE_FRAMES_MAX);
         let (state, stands) = watch::channel(LinkState::default());
         let incarnations = Arc::default();
+        let versions = watch::Sender::default();
         let redial = Arc::new(Notify::new());
         let (known, addresses) = watch::channel(addresses);
         let handle = LinkHandle {
@@ -212,6 +219,7 @@ impl Link {
             correlation: Arc::new(AtomicI32::new(1)),
             state: stands,
             incarnations: Arc::clone(&incarnations),
+            versions: versions.subscribe(),
             addresses: Arc::new(known),
             redial: Arc::clone(&redial),
         };
@@ -223,6 +231,7 @@ impl Link {
                 queue,
                 state,
                 incarnations,
+                versions,
                 addresses,
                 redial,
                 process,
@@ -265,7 +274,8 @@ impl Link {
                 }
             };
             let dialed = dial_any(&self.dialer, self.peer, &addresses, self.lane, on_failed).await;
-            if let Some((address, Dialed { incoming, outgoing, incarnation })) = dialed {
+            if let Some((address, Dialed { incoming, outgoing, versions, incarnation })) = dialed {
+                self.versions.send_replace(versions);
                 reconnect.on_connected();
                 rejections = 0;
                 self.dialer.shared.on_connect_result(self.peer, None);

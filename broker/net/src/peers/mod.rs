@@ -41,7 +41,7 @@ pub use dial::dial;
 pub use dial::{Dialer, dial_any};
 pub use dial_error::DialError;
 pub use error::PeerError;
-pub use frames::{decode, encode};
+pub use frames::PeerVersions;
 pub use hello::{HelloError, PeerIdentity};
 pub use hello_exchange::Dialed;
 pub use host::PeerHost;

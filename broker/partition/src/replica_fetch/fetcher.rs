@@ -16,7 +16,9 @@ use std::time::Duration;
 
 use thiserror::Error;
 use varve_net::listener::{Frame, FrameError, FrameReader, Outgoing as _};
-use varve_net::peers::{self, DialError, Dialed, Lane, PeerOutgoing, Peers, Reconnect};
+use varve_net::peers::{
+    self, DialError, Dialed, Lane, PeerOutgoing, PeerVersions, Peers, Reconnect,
+};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{ReplicaFetchRequest, ReplicaProgressRequest};
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
@@ -169,7 +171,7 @@ impl Fetcher {
     }
 
     async fn exchange_on(&mut self, dialed: Dialed, appending: &mut Option<Appending>) -> Ended {
-        let Dialed { incoming, mut outgoing, .. } = dialed;
+        let Dialed { incoming, mut outgoing, versions, .. } = dialed;
         let dialer = Arc::clone(&self.dialer);
         let shared = &dialer.shared;
         let (budget, limits) = (shared.budget(), shared.limits());
@@ -181,8 +183,9 @@ impl Fetcher {
         loop {
             self.take_updates();
             let was_waiting = !in_flight.is_empty();
-            if let Err(ended) =
-                self.send_requests(&mut outgoing, &mut in_flight, appending.is_some()).await
+            if let Err(ended) = self
+                .send_requests(&mut outgoing, &versions, &mut in_flight, appending.is_some())
+                .await
             {
                 return ended;
             }
@@ -208,7 +211,7 @@ impl Fetcher {
                 }
                 frame = reader.next(), if !is_appending => {
                     let responded = frame.map_err(Ended::from)
-                        .and_then(|frame| self.on_response(&mut in_flight, frame));
+                        .and_then(|frame| self.on_response(&versions, &mut in_flight, frame));
                     match responded {
                         Ok(appended) => *appending = appended,
                         Err(ended) => return ended,
@@ -236,12 +239,13 @@ impl Fetcher {
     async fn send_requests(
         &mut self,
         outgoing: &mut PeerOutgoing,
+        versions: &PeerVersions,
         in_flight: &mut VecDeque<u64>,
         is_appending: bool,
     ) -> Result<(), Ended> {
         let progress = progress_request(self.peers.epoch(), &mut self.progress);
         let fetch = self.take_fetch_request(in_flight, is_appending);
-        if let Some(frame) = encode_together(progress, fetch)? {
+        if let Some(frame) = encode_together(versions, progress, fetch)? {
             outgoing.send(&frame, self.dialer.shared.sent()).await?;
         }
         Ok(())
@@ -272,10 +276,11 @@ impl Fetcher {
     /// Passes the content of a response to the shard. `None` if there is nothing to append.
     fn on_response(
         &mut self,
+        versions: &PeerVersions,
         in_flight: &mut VecDeque<u64>,
         frame: Frame,
     ) -> Result<Option<Appending>, Ended> {
-        let (correlation_id, response) = peers::decode::<ReplicaFetchRequest>(frame.bytes)?;
+        let (correlation_id, response) = versions.decode::<ReplicaFetchRequest>(frame.bytes)?;
         let number = in_flight.pop_front().ok_or(Ended::UnexpectedResponse)?;
         if correlation(number) != correlation_id {
             return Err(Ended::UnexpectedResponse);
@@ -338,11 +343,12 @@ fn correlation(number: u64) -> i32 {
 /// Encodes the requests for one write. The leader processes the progress first. `None` if there is
 /// no request.
 fn encode_together(
+    versions: &PeerVersions,
     progress: Option<ReplicaProgressRequest>,
     fetch: Option<(i32, ReplicaFetchRequest)>,
 ) -> Result<Option<EncodedFrame>, EncodeError> {
-    let progress = progress.map(|request| peers::encode(0, &request)).transpose()?;
-    let fetch = fetch.map(|(id, request)| peers::encode(id, &request)).transpose()?;
+    let progress = progress.map(|request| versions.encode(0, &request)).transpose()?;
+    let fetch = fetch.map(|(id, request)| versions.encode(id, &request)).transpose()?;
     Ok(match (progress, fetch) {
         (Some(mut first), Some(second)) => {
             first.len += second.len;
@@ -361,6 +367,8 @@ mod tests {
 
     #[test]
     fn the_progress_and_the_next_fetch_are_sent_with_one_write() {
+        let versions = PeerVersions::default();
+        let encode_together = |progress, fetch| encode_together(&versions, progress, fetch);
         let progress = ReplicaProgressRequest::default();
         let fetch = (7, ReplicaFetchRequest::default());
         let together = encode_together(Some(progress.clone()), Some(fetch.clone())).unwrap();

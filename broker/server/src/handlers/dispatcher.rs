@@ -317,7 +317,7 @@ impl Dispatcher {
             Ok(request) => request,
             Err(error) => return malformed(incoming.api, version, &error),
         };
-        let response = api_versions::handle(&incoming.context, &request);
+        let response = api_versions::handle(&self.broker.metadata, &incoming.context, &request);
         if let Some(session) = session
             && let Some((name, version)) = api_versions::software(&incoming.context, &request)
         {

@@ -20,6 +20,7 @@ use varve_net::peers::PeersOptions;
 use varve_net::peers::{LocalIdentity, internal_address};
 use varve_partition::consumer_fetch::session::SessionCache;
 use varve_partition::shard::{ShardObserver, ShardSettings, Shards};
+use varve_protocol::release::Release;
 use varve_protocol::vocabulary::{BrokerId, ClusterId, DirectoryId, IncarnationId, MonotonicMs};
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
@@ -55,6 +56,8 @@ const DEFAULT_SHARDS_MAX: usize = 32;
 /// What the configuration file does not set. A simulator makes the sizes tiny, and observes.
 #[derive(Clone, Debug)]
 pub struct Setup {
+    /// A simulator mixes releases.
+    pub release: Release,
     /// The configuration and the metadata override some of these options.
     pub storage: ShardOptions,
     /// The disk space that is allocated in advance for a full disk.
@@ -68,6 +71,7 @@ pub struct Setup {
 impl Default for Setup {
     fn default() -> Self {
         Self {
+            release: Release::default(),
             storage: ShardOptions::default(),
             reserve_bytes: RESERVE_BYTES,
             snapshot_bytes_min: SNAPSHOT_ENTRY_BYTES_MIN,
@@ -149,7 +153,9 @@ impl Bound {
             0 => (resources.processors / 2).clamp(1, DEFAULT_SHARDS_MAX) as u32,
             configured => u32::from(configured),
         };
-        let data_dir = with_environment(|it| it.lock_data_dir(&config.data_dir, shard_count))?;
+        let newest = setup.release.newest_version;
+        let data_dir =
+            with_environment(|it| it.lock_data_dir(&config.data_dir, shard_count, newest))?;
         // This comes before any write, because a start on a full disk may need the reserved space.
         // The task that watches the free space finds and logs an error again.
         let (disk, free_bytes_min) = (data_dir.disk(), config.storage.free_bytes_min.0);
@@ -250,6 +256,7 @@ impl Bound {
         options.fsync_duration = Arc::clone(&self.monitor.metrics.storage.quorum_fsync_duration);
         options.snapshot_bytes_min = self.setup.snapshot_bytes_min;
         options.observer.clone_from(&self.setup.metadata_observer);
+        options.registration.release = self.setup.release.clone();
         // The ID for a new data directory. An existing directory keeps its own ID.
         options.registration.directory = DirectoryId(random::id());
         options.registration.endpoints.extend(internal.map(|port| port.endpoint().clone()));

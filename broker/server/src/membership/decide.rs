@@ -17,6 +17,7 @@ use varve_protocol::messages::{
     AlterPartitionRequest, AlterPartitionResponse, BrokerHeartbeatRequest, BrokerHeartbeatResponse,
     BrokerRegistrationRequest, BrokerRegistrationResponse,
 };
+use varve_protocol::release::{ClusterVersion, Release};
 use varve_protocol::vocabulary::{
     BrokerId, DirectoryId, LeaderEpoch, MonotonicMs, PartitionIndex, TopicId, TopicIdPartition,
 };
@@ -43,17 +44,20 @@ pub(crate) async fn register(
         host: listener.host.clone(),
         port: listener.port,
     };
+    let feature = request.features.iter().find(|it| it.name == ClusterVersion::FEATURE);
+    let newest_version = ClusterVersion(feature.map_or(0, |it| it.max_supported_version));
     let registration = BrokerRegistration {
         id: BrokerId(request.broker_id),
         incarnation: request.incarnation_id,
         rack: request.rack.filter(|rack| !rack.is_empty()),
         endpoints: request.listeners.iter().map(endpoint).collect(),
         directory: request.log_dirs.first().copied().unwrap_or(DirectoryId::ZERO),
+        release: Release { name: request.release, newest_version },
     };
     match metadata.submit(RegisterMember(registration)).await {
         Ok(Ok(epoch)) => response.broker_epoch = Some(epoch),
         Ok(Err(rejected)) => {
-            response.error_code = ErrorCode::DuplicateBrokerRegistration.code();
+            response.error_code = rejected.code().code();
             response.error_message = Some(rejected.to_string());
         }
         Err(error) => response.error_code = error.code().code(),

@@ -14,15 +14,21 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request whose body is still to be read.
 pub(crate) struct IncomingRequest {
+    pub(crate) header: Header,
+    pub(crate) body: Reader,
+}
+
+/// What a response takes from its request.
+#[derive(Clone, Copy)]
+pub(crate) struct Header {
     pub(crate) version: i16,
     pub(crate) correlation_id: i32,
-    pub(crate) body: Reader,
 }
 
 impl IncomingRequest {
     /// Decodes the body. The error is the reason to close the connection.
     pub(crate) fn decode<R: Request>(mut self) -> Result<R, String> {
-        Message::decode(&mut self.body, self.version)
+        Message::decode(&mut self.body, self.header.version)
             .map_err(|error| format!("{}: {error}", R::API.name()))
     }
 }
@@ -42,11 +48,8 @@ pub(crate) async fn started<T: Clone>(mut part: watch::Receiver<Option<T>>) -> O
 }
 
 /// Encodes a response. If that fails, it is logged and the result is none.
-pub(crate) fn respond<R: Request>(
-    correlation_id: i32,
-    response: &R::Response,
-) -> Option<EncodedFrame> {
-    let version = R::API.broker_version();
+pub(crate) fn respond<R: Request>(header: Header, response: &R::Response) -> Option<EncodedFrame> {
+    let Header { version, correlation_id } = header;
     match encode_response(R::API, version, correlation_id, response) {
         Ok(frame) => Some(frame),
         Err(error) => {

@@ -80,7 +80,11 @@ impl Membership {
                     tokio::time::sleep(REGISTER_BACKOFF).await;
                 }
                 (
-                    Some(ErrorCode::DuplicateBrokerRegistration | ErrorCode::InconsistentClusterId),
+                    Some(
+                        ErrorCode::DuplicateBrokerRegistration
+                        | ErrorCode::InconsistentClusterId
+                        | ErrorCode::UnsupportedVersion,
+                    ),
                     Some(response),
                 ) => {
                     let words = response.error_message.unwrap_or_default();

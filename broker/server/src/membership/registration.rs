@@ -6,8 +6,9 @@ use varve_controller::BrokerRegistration;
 use varve_metadata::Endpoint;
 use varve_net::peers::Peers;
 use varve_protocol::error_code::ErrorCode;
-use varve_protocol::messages::broker_registration::Listener;
+use varve_protocol::messages::broker_registration::{Feature, Listener};
 use varve_protocol::messages::{BrokerRegistrationRequest, BrokerRegistrationResponse};
+use varve_protocol::release::ClusterVersion;
 
 use super::decide;
 use crate::metadata_log::MetadataHandle;
@@ -53,6 +54,12 @@ pub(crate) fn registration_request(
         cluster_id: cluster_id.to_owned(),
         incarnation_id: registration.incarnation,
         listeners: registration.endpoints.iter().map(listener).collect(),
+        features: vec![Feature {
+            name: ClusterVersion::FEATURE.to_owned(),
+            min_supported_version: ClusterVersion::FIRST.0,
+            max_supported_version: registration.release.newest_version.0,
+        }],
+        release: registration.release.name.clone(),
         rack: registration.rack.clone(),
         log_dirs: vec![registration.directory],
         ..BrokerRegistrationRequest::default()

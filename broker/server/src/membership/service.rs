@@ -23,17 +23,17 @@ use varve_protocol::messages::peer_hello::KnownPeer;
 use varve_protocol::messages::{
     AllocateProducerIdsRequest, AllocateProducerIdsResponse, AlterPartitionRequest,
     BrokerHeartbeatRequest, BrokerRegistrationRequest, ForwardRequest, PeerHelloRequest,
-    PingRequest, PingResponse, QuorumMessagesRequest, ReplicaFetchRequest, ReplicaFetchResponse,
-    ReplicaProgressRequest,
+    PeerHelloResponse, PingRequest, PingResponse, QuorumMessagesRequest, ReplicaFetchRequest,
+    ReplicaFetchResponse, ReplicaProgressRequest,
 };
 use varve_protocol::vocabulary::{
     BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition,
 };
-use varve_protocol::wire::{ApiKey, Reader, RequestHeader, encode_response};
+use varve_protocol::wire::{ApiKey, Reader, RequestHeader};
 use varve_runtime::log_rate_limit::LogRateLimit;
 use varve_runtime::{Executor, clock};
 
-use super::incoming::{IncomingRequest, check_sender, later, respond, started};
+use super::incoming::{Header, IncomingRequest, check_sender, later, respond, started};
 use super::{decide, transaction_requests};
 use crate::broker::Broker;
 use crate::forward;
@@ -120,15 +120,23 @@ impl InternalService {
             Err(error) => return Err(format!("invalid request header: {error}")),
         };
         let RequestHeader { api_key, api_version: version, correlation_id, .. } = header;
+        let header = Header { version, correlation_id };
         let is_supported =
-            |api: &ApiKey| api.is_sent_by_brokers() && version == api.broker_version();
+            |api: &ApiKey| api.is_sent_by_brokers() && api.broker_versions().contains(&version);
+        if api_key == ApiKey::PeerHello.code() && !is_supported(&ApiKey::PeerHello) {
+            // The response lists the supported versions, as that to ApiVersions does (KIP-511).
+            let rejected = HelloError::UnsupportedVersion(version);
+            let response =
+                self.identity.respond(&self.host.image(), &self.host.log(), Some(&rejected));
+            return respond_to_hello(correlation_id, &response);
+        }
         let Some(api) = ApiKey::from_code(api_key).filter(is_supported) else {
             return Err(format!(
                 "API key {api_key} v{version} is not supported on the internal listener; clients \
                  connect to listeners.kafka"
             ));
         };
-        let incoming = IncomingRequest { version, correlation_id, body };
+        let incoming = IncomingRequest { header, body };
         let Some(peer) = session.peer else {
             if session.is_rejected {
                 return Err("not a broker of this cluster".to_owned());
@@ -144,7 +152,7 @@ impl InternalService {
                 Err(format!("{} on a connection that does not accept requests", api.name()))
             }
             ApiKey::Ping => {
-                let response = respond::<PingRequest>(correlation_id, &PingResponse::default());
+                let response = respond::<PingRequest>(header, &PingResponse::default());
                 Ok(Handled::Ready(response.expect("it has a fixed size")))
             }
             ApiKey::QuorumMessages => self.on_quorum(peer, incoming),
@@ -176,7 +184,7 @@ impl InternalService {
         session: &mut PeerSession,
         incoming: IncomingRequest,
     ) -> Result<Handled, String> {
-        let (version, correlation_id) = (incoming.version, incoming.correlation_id);
+        let correlation_id = incoming.header.correlation_id;
         let hello: PeerHelloRequest = incoming.decode()?;
         let image = self.host.image();
         let log = self.host.log();
@@ -213,10 +221,7 @@ impl InternalService {
                 }
             }
         }
-        Ok(match encode_response(ApiKey::PeerHello, version, correlation_id, &response) {
-            Ok(frame) => Handled::Ready(frame),
-            Err(error) => Handled::Close(error.to_string()),
-        })
+        respond_to_hello(correlation_id, &response)
     }
 
     fn log_rejection(&self, remote: &Peer, rejected: &HelloError) {
@@ -255,7 +260,7 @@ impl InternalService {
         session: &PeerSession,
         incoming: IncomingRequest,
     ) -> Result<Handled, String> {
-        let correlation_id = incoming.correlation_id;
+        let header = incoming.header;
         let request: ReplicaFetchRequest = incoming.decode()?;
         let fetches = Arc::clone(&session.fetches);
         fetches.on_next_request();
@@ -273,7 +278,7 @@ impl InternalService {
                     ReplicaFetchResponse { error_code: code.code(), partitions: Vec::new() }
                 }
             };
-            respond::<ReplicaFetchRequest>(correlation_id, &response).map(Response::from)
+            respond::<ReplicaFetchRequest>(header, &response).map(Response::from)
         })))
     }
 
@@ -312,7 +317,7 @@ impl InternalService {
         remote: &Peer,
         incoming: IncomingRequest,
     ) -> Result<Handled, String> {
-        let correlation_id = incoming.correlation_id;
+        let header = incoming.header;
         let request: ForwardRequest = incoming.decode()?;
         // A broker that is not registered has no clients.
         if self.host.image().broker(peer.broker).is_none() {
@@ -340,7 +345,7 @@ impl InternalService {
             } else {
                 forward::not_controller()
             };
-            respond::<ForwardRequest>(correlation_id, &response)
+            respond::<ForwardRequest>(header, &response)
         }))
     }
 
@@ -349,7 +354,7 @@ impl InternalService {
         peer: PeerIdentity,
         incoming: IncomingRequest,
     ) -> Result<Handled, String> {
-        let correlation_id = incoming.correlation_id;
+        let header = incoming.header;
         let request: AllocateProducerIdsRequest = incoming.decode()?;
         check_sender(peer, request.broker_id)?;
         let code = self.check_epoch(peer.broker, request.broker_epoch);
@@ -376,7 +381,7 @@ impl InternalService {
                 }
                 Err(code) => response.error_code = code.code(),
             }
-            respond::<AllocateProducerIdsRequest>(correlation_id, &response)
+            respond::<AllocateProducerIdsRequest>(header, &response)
         }))
     }
 
@@ -385,13 +390,13 @@ impl InternalService {
         peer: PeerIdentity,
         incoming: IncomingRequest,
     ) -> Result<Handled, String> {
-        let correlation_id = incoming.correlation_id;
+        let header = incoming.header;
         let request: BrokerRegistrationRequest = incoming.decode()?;
         check_sender(peer, request.broker_id)?;
         let metadata = self.metadata.clone().ok_or(NO_QUORUM)?;
         Ok(later(async move {
             let response = decide::register(&metadata, request).await;
-            respond::<BrokerRegistrationRequest>(correlation_id, &response)
+            respond::<BrokerRegistrationRequest>(header, &response)
         }))
     }
 
@@ -400,14 +405,14 @@ impl InternalService {
         peer: PeerIdentity,
         incoming: IncomingRequest,
     ) -> Result<Handled, String> {
-        let correlation_id = incoming.correlation_id;
+        let header = incoming.header;
         let request: BrokerHeartbeatRequest = incoming.decode()?;
         check_sender(peer, request.broker_id)?;
         let metadata = self.metadata.clone().ok_or(NO_QUORUM)?;
         Ok(later(async move {
             let response =
                 decide::heartbeat(&metadata, &request, varve_runtime::clock::monotonic()).await;
-            respond::<BrokerHeartbeatRequest>(correlation_id, &response)
+            respond::<BrokerHeartbeatRequest>(header, &response)
         }))
     }
 
@@ -416,13 +421,13 @@ impl InternalService {
         peer: PeerIdentity,
         incoming: IncomingRequest,
     ) -> Result<Handled, String> {
-        let correlation_id = incoming.correlation_id;
+        let header = incoming.header;
         let request: AlterPartitionRequest = incoming.decode()?;
         check_sender(peer, request.broker_id)?;
         let metadata = self.metadata.clone().ok_or(NO_QUORUM)?;
         Ok(later(async move {
             let response = decide::alter_partition(&metadata, request).await;
-            respond::<AlterPartitionRequest>(correlation_id, &response)
+            respond::<AlterPartitionRequest>(header, &response)
         }))
     }
 
@@ -434,6 +439,11 @@ impl InternalService {
             None => ErrorCode::BrokerIdNotRegistered,
         }
     }
+}
+
+fn respond_to_hello(correlation_id: i32, response: &PeerHelloResponse) -> Result<Handled, String> {
+    let frame = respond::<PeerHelloRequest>(Header { version: 0, correlation_id }, response);
+    frame.map(Handled::Ready).ok_or_else(|| "failed to encode the broker handshake".to_owned())
 }
 
 impl Service for InternalService {

@@ -15,12 +15,12 @@ pub(super) fn on_add_partitions(
     broker: watch::Receiver<Option<Arc<Broker>>>,
     incoming: IncomingRequest,
 ) -> Result<Handled, String> {
-    let correlation_id = incoming.correlation_id;
+    let header = incoming.header;
     let request: AddPartitionsToTxnRequest = incoming.decode()?;
     Ok(later(async move {
         let broker = started(broker).await?;
         let response = add_partitions_to_txn::handle_broker(&broker, request).await;
-        respond::<AddPartitionsToTxnRequest>(correlation_id, &response)
+        respond::<AddPartitionsToTxnRequest>(header, &response)
     }))
 }
 
@@ -29,11 +29,11 @@ pub(super) fn on_write_markers(
     broker: watch::Receiver<Option<Arc<Broker>>>,
     incoming: IncomingRequest,
 ) -> Result<Handled, String> {
-    let correlation_id = incoming.correlation_id;
+    let header = incoming.header;
     let request: WriteTxnMarkersRequest = incoming.decode()?;
     Ok(later(async move {
         let broker = started(broker).await?;
         let response = write_txn_markers::write(&broker.marker_writer, request).await;
-        respond::<WriteTxnMarkersRequest>(correlation_id, &response)
+        respond::<WriteTxnMarkersRequest>(header, &response)
     }))
 }

@@ -14,6 +14,7 @@ use varve_controller::{BrokerRegistration, ChangeError};
 use varve_metadata::events::{EntryEvents, Event, list};
 use varve_metadata::{BrokerImage, Delta, MetadataImage, decode_batch, diff};
 use varve_net::peers::LogExtent;
+use varve_protocol::release::NewerVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, IncarnationId};
 use varve_replication::quorum::{
     LogEntry, MembershipChange, Payload, Persist, Quorum, QuorumDoubt, QuorumRole, QuorumStatus,
@@ -50,6 +51,8 @@ pub(super) struct Node {
     doubt: Option<QuorumDoubt>,
     log: Box<dyn QuorumLog>,
     log_state: LogState,
+    /// Set once the leader has sent entries that this release does not support.
+    newer_version: Option<NewerVersion>,
     /// As of the last applied entry.
     image: Arc<MetadataImage>,
     applied: u64,
@@ -85,6 +88,7 @@ impl Node {
             quorum,
             log,
             log_state: LogState::Writable,
+            newer_version: None,
             image: Arc::new(image),
             confirmed: 0,
             planner,
@@ -98,9 +102,15 @@ impl Node {
 
     /// Whether the process has to end, because its partitions use metadata that the cluster has
     /// replaced. The next start discards that metadata before it opens them.
-    pub(super) fn must_restart(&self) -> bool {
+    fn must_restart(&self) -> bool {
         self.quorum.has_diverged()
             && self.image.broker(self.broker).is_some_and(|own| own.incarnation == self.incarnation)
+    }
+
+    /// Why the process has to end, if it has to.
+    pub(super) fn exit_reason(&self) -> Option<String> {
+        let diverged = || "the metadata has to be discarded; start the broker again".to_owned();
+        self.newer_version.map(|it| it.to_string()).or_else(|| self.must_restart().then(diverged))
     }
 
     fn is_writable(&self) -> bool {
@@ -444,6 +454,10 @@ impl Node {
                 self.planner.stop(&ChangeError::Uncertain);
             }
             AppendError::Failed(reason) => self.on_log_failed(reason),
+            AppendError::Newer(newer) => {
+                self.newer_version = Some(newer);
+                self.log_state = LogState::Failed(error.into());
+            }
         }
     }
 

@@ -9,6 +9,7 @@ use varve_controller::plan::PlanSettings;
 use varve_controller::{ChangeError, IdSource, LogReports, Planning};
 use varve_metadata::record::{CauseRecord, MetadataRecord};
 use varve_metadata::{MetadataImage, encode_batch};
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_replication::quorum::{LogEntry, MembershipChange, Proposed, Quorum};
 use varve_runtime::clock;
@@ -163,7 +164,7 @@ impl Planner {
             if !records.is_empty() {
                 records.insert(0, CauseRecord { time: clock::wall(), reason }.into());
             }
-            match propose(&records, membership, quorum, log) {
+            match propose(&records, image.cluster_version(), membership, quorum, log) {
                 Ok(proposed) => {
                     // A change without effect gets its response after the entry that it was planned on.
                     let last = || self.pending.back().map(|last| last.proposed);
@@ -209,6 +210,7 @@ impl Planner {
 /// has no effect.
 fn propose(
     records: &[MetadataRecord],
+    version: ClusterVersion,
     membership: Option<MembershipChange>,
     quorum: &mut Quorum,
     log: &mut dyn QuorumLog,
@@ -218,7 +220,7 @@ fn propose(
         proposed = Some(quorum.propose_membership(change)?);
     }
     if !records.is_empty() {
-        let entry = encode_batch(records).map_err(ChangeError::TooLong)?;
+        let entry = encode_batch(records, version).map_err(ChangeError::TooLong)?;
         if let Err(error) = log.reserve(entry.len()) {
             tracing::warn!(%error, "rejected metadata change");
             return Err(error.into());

@@ -16,6 +16,7 @@ use varve_controller::{
     Change, ChangeError, Ejections, EnsureClusterId, FailedLogs, IdSource, Liveness, RegisterBroker,
 };
 use varve_metadata::{Endpoint, MetadataImage};
+use varve_protocol::release::Release;
 use varve_protocol::vocabulary::{BrokerId, DirectoryId, IncarnationId, MonotonicMs};
 use varve_replication::quorum::{Quorum, QuorumOptions};
 use varve_runtime::clock;
@@ -107,6 +108,7 @@ impl MetadataOptions {
                 rack: config.rack.clone(),
                 endpoints: vec![Endpoint { listener: KAFKA_LISTENER.to_owned(), host, port }],
                 directory: DirectoryId::ZERO,
+                release: Release::default(),
             },
             settings: PlanSettings {
                 fixed: config.static_config(bound, &shown),
@@ -157,6 +159,7 @@ impl OpenedMetadata {
         let store_options = StoreOptions {
             is_alone: options.is_alone,
             snapshot_bytes_min: options.snapshot_bytes_min,
+            newest_version: options.registration.release.newest_version,
             clock: Box::new(clock::wall),
         };
         let (log, recovered) = MetadataStore::open(disk, owner, store_options)?;
@@ -217,7 +220,7 @@ impl OpenedMetadata {
         let Self { image, log, quorum, options, .. } = self;
         let MetadataOptions {
             registration,
-            settings,
+            mut settings,
             cluster_id,
             is_alone,
             fsync_duration,
@@ -225,6 +228,7 @@ impl OpenedMetadata {
             ..
         } = options;
         let (broker_id, incarnation) = (registration.id, registration.incarnation);
+        settings.newest_version = registration.release.newest_version;
         let fixed = settings.fixed.clone();
         let metrics = Arc::new(QuorumMetrics { fsync_duration, ..QuorumMetrics::default() });
         let log = Box::new(TimedLog::new(log, Arc::clone(&metrics)));

@@ -6,6 +6,9 @@
 //! short. The owner of the log and the initial voters are stored with the vote. A later change of
 //! the configuration file therefore cannot change the meaning of the log.
 //!
+//! Nothing of a cluster version is stored before the format file of the data directory has that
+//! version. A release that does not support it therefore exits before it reads or writes anything.
+//!
 //! A damaged log is set aside, and replaced by its readable beginning. That log is in doubt, like a
 //! new or restored one, until the quorum has caught up. A broker that is a cluster by itself cannot
 //! catch up. It continues only if no entry is missing, or if an operator has accepted the loss.
@@ -15,8 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use varve_controller::ChangeError;
 use varve_metadata::record::{ClusterIdRecord, MetadataRecord};
-use varve_metadata::{ApplyError, DecodeError, MetadataImage, decode_batch};
+use varve_metadata::{ApplyError, DecodeError, MetadataImage, batch_version, decode_batch};
 use varve_net::peers::internal_address;
+use varve_protocol::release::{ClusterVersion, NewerVersion};
 use varve_protocol::vocabulary::{BrokerId, DirectoryId, TimestampMs};
 use varve_replication::quorum::{
     HardState, LogEntry, MalformedBytes, MembershipChange, Payload, Persist, QuorumDoubt,
@@ -25,7 +29,7 @@ use varve_replication::quorum::{
 use varve_replication::sabotage::{self, Sabotage};
 use varve_storage::{
     Disk, Entry, EntryLog, EntryLogError, RESTORED_FILE, RecoveredEntries, SetAside,
-    SetAsideReason, renew_dir, set_aside_shards,
+    SetAsideReason, is_full, raise_directory_version, renew_dir, set_aside_shards,
 };
 
 /// The directory of the metadata log, inside the data directory.
@@ -49,6 +53,7 @@ pub trait QuorumLog: Send {
     /// # Errors
     /// [`AppendError::Full`]: the disk is full. [`AppendError::Failed`]: it is unknown which bytes
     /// are on the disk, and nothing may be written until a restart.
+    /// [`AppendError::Newer`]: the broker has to exit.
     fn persist(&mut self, persist: &Persist) -> Result<(), AppendError>;
 
     /// Replaces the initial voters and the hard state while the log has no entries. Durable on
@@ -93,6 +98,8 @@ pub struct StoreOptions {
     pub is_alone: bool,
     /// A snapshot is written after at least this many bytes of entries.
     pub snapshot_bytes_min: u64,
+    /// The highest cluster version that this release supports.
+    pub newest_version: ClusterVersion,
     /// The wall clock, for data that is set aside.
     pub clock: Box<dyn Fn() -> TimestampMs + Send>,
 }
@@ -112,6 +119,9 @@ pub enum AppendError {
     /// The disk failed.
     #[error("{0}")]
     Failed(String),
+    /// This release does not support the entries; nothing has changed.
+    #[error(transparent)]
+    Newer(#[from] NewerVersion),
 }
 
 impl From<AppendError> for ChangeError {
@@ -119,6 +129,7 @@ impl From<AppendError> for ChangeError {
         match error {
             AppendError::Full => Self::DiskFull,
             AppendError::Failed(reason) => Self::StoreFailed(reason),
+            AppendError::Newer(error) => Self::StoreFailed(error.to_string()),
         }
     }
 }
@@ -129,6 +140,9 @@ pub enum OpenError {
     /// The log itself cannot be opened.
     #[error("failed to open the metadata log: {0}")]
     Log(#[from] EntryLogError),
+    /// A newer release has written it, and the format file of the data directory was damaged.
+    #[error(transparent)]
+    Newer(#[from] NewerVersion),
     /// A snapshot or an entry has bytes that this version does not understand.
     #[error("failed to decode the metadata log at {location}: {reason}")]
     Decode {
@@ -232,6 +246,8 @@ pub struct MetadataStore<D: Disk> {
     hard_state: HardState,
     /// A snapshot is written after at least this many bytes of entries.
     snapshot_due_bytes: u64,
+    /// The format file has at least this version.
+    directory_version: ClusterVersion,
 }
 
 /// The state that was recovered from a metadata log.
@@ -277,15 +293,25 @@ impl<D: Disk> MetadataStore<D> {
             None => owner,
         };
         let hard_state = found.choose_hard_state(&owner, options.is_alone)?;
-        let recovered = decode_log(&found.content, hard_state)?;
+        let recovered = decode_log(&found.content, hard_state, options.newest_version)?;
         if options.is_alone {
             check_alone(&recovered.quorum, owner.broker)?;
+        }
+        let directory_version =
+            version_of(recovered.quorum.snapshot.as_ref(), &recovered.quorum.entries);
+        if directory_version > ClusterVersion::FIRST
+            && varve_storage::directory_version(&disk).map_err(io_error)? < Some(directory_version)
+        {
+            raise_directory_version(&disk, directory_version).map_err(io_error)?;
         }
         let log = found.into_log(&disk, encode_vote(&hard_state, &owner), now)?;
         let snapshot = recovered.quorum.snapshot.as_ref();
         let snapshot_bytes = snapshot.map_or(0, |snapshot| snapshot.data.len() as u64);
         let snapshot_due_bytes = options.snapshot_bytes_min.max(snapshot_bytes);
-        Ok((Self { disk, log, options, owner, hard_state, snapshot_due_bytes }, recovered))
+        Ok((
+            Self { disk, log, options, owner, hard_state, snapshot_due_bytes, directory_version },
+            recovered,
+        ))
     }
 
     #[must_use]
@@ -301,6 +327,7 @@ impl<D: Disk> QuorumLog for MetadataStore<D> {
     }
 
     fn persist(&mut self, persist: &Persist) -> Result<(), AppendError> {
+        self.require_version(version_of(persist.snapshot.as_ref(), &persist.entries))?;
         if let Some(snapshot) = &persist.snapshot {
             self.install(snapshot)?;
         }
@@ -372,6 +399,21 @@ impl<D: Disk> QuorumLog for MetadataStore<D> {
 }
 
 impl<D: Disk> MetadataStore<D> {
+    fn require_version(&mut self, version: ClusterVersion) -> Result<(), AppendError> {
+        if version <= self.directory_version || sabotage::is_on(Sabotage::KeepDirectoryVersion) {
+            return Ok(());
+        }
+        if !sabotage::is_on(Sabotage::AcceptAnyRelease) {
+            version.check(self.options.newest_version)?;
+        }
+        raise_directory_version(&self.disk, version).map_err(|error| match is_full(&error) {
+            true => AppendError::Full,
+            false => AppendError::Failed(error.to_string()),
+        })?;
+        self.directory_version = version;
+        Ok(())
+    }
+
     fn install(&mut self, snapshot: &QuorumSnapshot) -> Result<(), AppendError> {
         let data = snapshot.encode_data();
         let installed = self.log.install_snapshot(snapshot.index, snapshot.term, &data);
@@ -508,9 +550,29 @@ fn io_error(source: std::io::Error) -> EntryLogError {
     EntryLogError::Io { path: METADATA_DIRECTORY.to_owned(), source }
 }
 
+/// The highest cluster version of these batches.
+fn version_of(snapshot: Option<&QuorumSnapshot>, entries: &[LogEntry]) -> ClusterVersion {
+    let batches = entries.iter().filter_map(|entry| match &entry.payload {
+        Payload::Data(data) => Some(data),
+        _ => None,
+    });
+    let batches = batches.chain(snapshot.map(|snapshot| &snapshot.data));
+    batches.filter_map(|data| batch_version(data)).max().unwrap_or_default()
+}
+
+fn decode_at(
+    data: &[u8],
+    location: Location,
+    newest: ClusterVersion,
+) -> Result<Vec<MetadataRecord>, OpenError> {
+    batch_version(data).unwrap_or_default().check(newest)?;
+    decode_batch(data).map_err(|reason| OpenError::Decode { location, reason })
+}
+
 fn decode_log(
     content: &RecoveredEntries,
     hard_state: HardState,
+    newest: ClusterVersion,
 ) -> Result<RecoveredMetadata, OpenError> {
     let mut image = MetadataImage::default();
     let mut snapshot = None;
@@ -518,7 +580,8 @@ fn decode_log(
         let location = Location::Snapshot(stored.index);
         let decoded = QuorumSnapshot::decode(stored.index, stored.term, stored.data);
         let decoded = decoded.map_err(|reason| OpenError::Entry { location, reason })?;
-        replay(&mut image, &decoded.data, location)?;
+        let applied = image.apply_all(&decode_at(&decoded.data, location, newest)?);
+        applied.map_err(|reason| OpenError::Apply { location, reason })?;
         snapshot = Some(decoded);
     }
     let mut cluster_id = Some(image.cluster_id().to_owned()).filter(|id| !id.is_empty());
@@ -530,9 +593,7 @@ fn decode_log(
             Payload::decode(data).map_err(|reason| OpenError::Entry { location, reason })?;
         // An entry that cannot be decoded is rejected now, not when it is committed.
         if let Payload::Data(data) = &payload {
-            let records = decode_batch(data);
-            let records = records.map_err(|reason| OpenError::Decode { location, reason })?;
-            for record in records {
+            for record in decode_at(data, location, newest)? {
                 match record {
                     MetadataRecord::ClusterId(ClusterIdRecord { id })
                         if index <= hard_state.commit =>
@@ -573,12 +634,6 @@ fn check_alone(quorum: &RecoveredQuorum, own: BrokerId) -> Result<(), OpenError>
         return Ok(());
     }
     Err(OpenError::NotAlone { found: others.iter().map(|id| id.0).collect() })
-}
-
-fn replay(image: &mut MetadataImage, data: &[u8], location: Location) -> Result<(), OpenError> {
-    let records = decode_batch(data).map_err(|reason| OpenError::Decode { location, reason })?;
-    let applied = image.apply_all(&records);
-    applied.map(drop).map_err(|reason| OpenError::Apply { location, reason })
 }
 
 /// With five voters, the vote has 66 bytes.

@@ -74,8 +74,8 @@ impl MetadataWriter {
         let mut ticks = interval_at((clock::now() + QUORUM_TICK).into(), QUORUM_TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.step(clock::monotonic()).await {
-            if self.node.must_restart() {
-                tracing::error!("exiting to discard the metadata; start the broker again");
+            if let Some(reason) = self.node.exit_reason() {
+                tracing::error!(reason, "exiting");
                 return with_environment(|environment| environment.exit());
             }
             let has_ticked = tokio::select! {

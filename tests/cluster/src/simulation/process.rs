@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::TimestampMs;
 use varve_runtime::{
     Acceptor, BoxFuture, Environment, Executor, Job, Resources, Socket, ThreadKind,
@@ -141,8 +142,13 @@ impl Environment for SimThread {
         })))
     }
 
-    fn lock_data_dir(&self, path: &Path, shard_count: u32) -> Result<DataDir, DataDirError> {
-        DataDir::open(self.disk.clone().into(), path, shard_count)
+    fn lock_data_dir(
+        &self,
+        path: &Path,
+        shard_count: u32,
+        newest: ClusterVersion,
+    ) -> Result<DataDir, DataDirError> {
+        DataDir::open(self.disk.clone().into(), path, shard_count, newest)
     }
 
     fn listen(&self, address: SocketAddr) -> io::Result<Box<dyn Acceptor>> {

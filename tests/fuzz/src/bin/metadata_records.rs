@@ -4,9 +4,10 @@
 
 use libfuzzer_sys::fuzz_target;
 use varve_metadata::{decode_batch, encode_batch};
+use varve_protocol::release::ClusterVersion;
 
 fuzz_target!(|input: &[u8]| {
     let Ok(records) = decode_batch(input) else { return };
-    let bytes = encode_batch(&records).expect("what was read can be written");
+    let bytes = encode_batch(&records, ClusterVersion::NEWEST).expect("what was read can be written");
     assert!(decode_batch(&bytes).expect("own bytes can be read") == records);
 });

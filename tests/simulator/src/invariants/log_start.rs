@@ -46,6 +46,12 @@ impl LogStarts {
         }
     }
 
+    /// Whether a replica still has records whose deletion was confirmed.
+    pub(super) fn lacks_deletion(&self, tp: TopicIdPartition, id: BrokerId) -> bool {
+        let starts = self.known.get(&(tp, id)).zip(self.deleted.get(&tp));
+        starts.is_some_and(|((_, start), (deleted, _))| start < deleted)
+    }
+
     pub(super) fn check(
         &mut self,
         SeenReplica { seen, tp, view }: SeenReplica<'_>,

@@ -338,7 +338,8 @@ impl Invariants {
         known.is_some_and(|(status, durable_log)| self.quorum.has_all(id, status, durable_log))
     }
 
-    /// Returns a leader that lacks committed records, or that has records which no replica can read.
+    /// Returns a leader that lacks committed records or a confirmed deletion, or that has records
+    /// which no replica can read.
     #[must_use]
     pub fn incomplete_leader(&self) -> Option<(TopicIdPartition, BrokerId)> {
         let topics = self.newest.image.topics();
@@ -346,7 +347,9 @@ impl Invariants {
         let mut leaders = partitions.filter_map(|(tp, partition)| Some((tp, partition.leader?)));
         leaders.find(|(tp, id)| {
             let has_unknown_end = self.replicas.get(*tp, *id).is_some_and(|it| it.has_unknown_end);
-            has_unknown_end || !self.has_all_records(*tp, *id)
+            has_unknown_end
+                || !self.has_all_records(*tp, *id)
+                || self.log_starts.lacks_deletion(*tp, *id)
         })
     }
 

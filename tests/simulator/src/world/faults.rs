@@ -209,6 +209,7 @@ impl World {
             self.machines[index].disk.evict_all();
         }
         self.prepare_address(index, !self.is_healed);
+        self.prepare_release(index);
         if self.is_healed {
             return;
         }

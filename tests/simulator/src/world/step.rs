@@ -67,17 +67,19 @@ impl World {
             return Ok(());
         }
         let wall_ms = WALL_MS + (now_us / 1_000).cast_signed() + machine.wall_skew_ms;
-
         let checked =
             self.invariants.after_step(id, run, wall_ms, broker, role_views, &mut self.coverage);
-        checked.or_else(|violation| self.excuse(violation))
+        checked.or_else(|violation| self.excuse(violation))?;
+        self.check_versions(index)
     }
 
     fn on_exit(&mut self, index: usize, exit: &Exit) -> CheckResult {
+        let is_outdated = self.is_exit_after_upgrade(index, exit);
         let machine = &self.machines[index];
         self.trace.line(self.now_us, format_args!("{} exits: {exit:?}", machine.id));
         match exit {
             Exit::Stopped => self.coverage.hit(Branch::Shutdown),
+            _ if is_outdated => {}
             Exit::NotStarted(_) if machine.has_failed => {}
             Exit::NotStarted(_) if machine.was_full => self.coverage.hit(Branch::FullAtStart),
             Exit::NotStarted(error) if !self.damages.has_lost() => {

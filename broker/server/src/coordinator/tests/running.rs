@@ -7,6 +7,7 @@ use tokio::sync::mpsc;
 use varve_coordinator::partition_of;
 use varve_partition::shard::{HostedLog, PartitionRole, Partitions, ShardSettings, Shards};
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, LeaderEpoch, PartitionIndex, TopicIdPartition};
 use varve_runtime::metrics::Metrics;
 use varve_storage::config::ShardOptions;
@@ -125,7 +126,7 @@ fn the_runtime_hosts_any_state_machine() {
     let folder = tempfile::tempdir().unwrap();
     let (log, memory_host) = (MemoryLog::default(), Arc::new(MemoryHost::default()));
     with_metadata(&log, &memory_host, async |metadata| {
-        let data_dir = DataDir::lock(folder.path(), 1).unwrap();
+        let data_dir = DataDir::lock(folder.path(), 1, ClusterVersion::NEWEST).unwrap();
         let settings = ShardSettings {
             clock: Arc::default(),
             broker: BrokerId(1),

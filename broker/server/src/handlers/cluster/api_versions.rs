@@ -4,15 +4,17 @@
 //! list. The client can then retry with a supported version (KIP-511).
 //!
 //! The response also contains features: settings of the whole cluster that clients depend on
-//! (KIP-584). They never change, so their epoch is constant.
+//! (KIP-584). Only the cluster version changes, so it is also their epoch.
 
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::api_versions::{
     ApiVersion, ApiVersionsRequest, ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey,
 };
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::wire::ApiKey;
 
 use crate::handlers::RequestContext;
+use crate::metadata_log::MetadataHandle;
 
 /// The first version in which the client reports its software.
 const SOFTWARE_VERSION_MIN: i16 = 3;
@@ -26,15 +28,18 @@ const TRANSACTION_LEVEL: i16 = 2;
 /// Tools take the Kafka release from this feature. The level is that of Kafka 4.3 (4.3-IV0).
 const METADATA_VERSION: &str = "metadata.version";
 const METADATA_LEVEL: i16 = 30;
-/// The name, the lowest supported level and the finalized level of each feature.
-const FEATURES: [(&str, i16, i16); 2] = [
-    (METADATA_VERSION, METADATA_LEVEL, METADATA_LEVEL),
-    (TRANSACTION_VERSION, 0, TRANSACTION_LEVEL),
+
+/// The name, the lowest and the highest supported level, and the finalized level.
+pub(super) type Feature = (&'static str, i16, i16, i16);
+
+/// The features whose levels never change.
+pub(super) const FIXED_FEATURES: [Feature; 2] = [
+    (METADATA_VERSION, METADATA_LEVEL, METADATA_LEVEL, METADATA_LEVEL),
+    (TRANSACTION_VERSION, 0, TRANSACTION_LEVEL, TRANSACTION_LEVEL),
 ];
-/// Clients ignore finalized features with a negative epoch.
-const FEATURES_EPOCH: i64 = 0;
 
 pub(crate) fn handle(
+    metadata: &MetadataHandle,
     context: &RequestContext,
     request: &ApiVersionsRequest,
 ) -> ApiVersionsResponse {
@@ -48,20 +53,25 @@ pub(crate) fn handle(
             ..ApiVersionsResponse::default()
         };
     }
-    let supported = |(name, min_version, max_version): (&str, i16, i16)| {
+    let image = metadata.load();
+    let version = image.cluster_version();
+    let newest = image.broker(metadata.broker_id()).map_or(version, |own| own.newest_version);
+    let cluster = (ClusterVersion::FEATURE, ClusterVersion::FIRST.0, newest.0, version.0);
+    let features = || std::iter::once(cluster).chain(FIXED_FEATURES);
+    let supported = |(name, min_version, max_version, _): Feature| {
         let is_readable = min_version > 0 || context.api_version >= LEVEL_ZERO_VERSION_MIN;
         is_readable.then(|| SupportedFeatureKey { name: name.to_owned(), min_version, max_version })
     };
-    let finalized = |(name, _, level): (&str, i16, i16)| FinalizedFeatureKey {
+    let finalized = |(name, .., level): Feature| FinalizedFeatureKey {
         name: name.to_owned(),
         max_version_level: level,
         min_version_level: level,
     };
     ApiVersionsResponse {
         api_keys: api_keys(),
-        supported_features: FEATURES.into_iter().filter_map(supported).collect(),
-        finalized_features_epoch: FEATURES_EPOCH,
-        finalized_features: FEATURES.map(finalized).into(),
+        supported_features: features().filter_map(supported).collect(),
+        finalized_features_epoch: version.0.into(),
+        finalized_features: features().map(finalized).collect(),
         ..ApiVersionsResponse::default()
     }
 }

@@ -62,6 +62,8 @@ pub(crate) fn respond(
             rack: broker.rack.clone(),
             is_fenced: broker.is_fenced,
             ejected_for: broker.ejected_for.map(|fault| fault.to_string()).unwrap_or_default(),
+            release: broker.release.clone(),
+            newest_version: broker.newest_version.0,
         })
     };
     let is_wanted =
@@ -73,6 +75,7 @@ pub(crate) fn respond(
         controller_id: controller_id(metadata, &image),
         brokers: image.brokers().filter(is_wanted).filter_map(describe).collect(),
         cluster_authorized_operations,
+        cluster_version: image.cluster_version().0,
         ..DescribeClusterResponse::default()
     }
 }

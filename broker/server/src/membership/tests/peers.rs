@@ -18,7 +18,7 @@ use varve_protocol::messages::{
     ForwardRequest, PeerHelloRequest, QuorumMessagesRequest, ReplicaFetchRequest,
 };
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId};
-use varve_protocol::wire::Request;
+use varve_protocol::wire::{Request, RequestHeader, encode_request};
 use varve_runtime::memory::{Memory, MemoryBudget};
 use varve_runtime::metrics::{Counter, Metrics};
 use varve_runtime::spawn;
@@ -302,12 +302,18 @@ async fn has_response<R: Request>(hello: Option<PeerHelloRequest>, request: &R) 
     let (budget, counter) = (MemoryBudget::new(1 << 20), Counter::default());
     let mut reader = FrameReader::new(&stream, &budget, &limits(), &counter);
     if let Some(hello) = hello {
-        (&stream).send(&encode(7, &hello).unwrap(), &counter).await.unwrap();
-        let (id, response) =
-            decode::<PeerHelloRequest>(reader.next().await.unwrap().bytes).unwrap();
+        (&stream)
+            .send(&PeerVersions::default().encode(7, &hello).unwrap(), &counter)
+            .await
+            .unwrap();
+        let (id, response) = PeerVersions::default()
+            .decode::<PeerHelloRequest>(reader.next().await.unwrap().bytes)
+            .unwrap();
         assert_eq!((id, response.error_code), (7, 0));
     }
-    (&stream).send(&encode(8, request).unwrap(), &counter).await.unwrap();
+    let (api_key, api_version) = (R::API.code(), *R::API.broker_versions().end());
+    let header = RequestHeader { api_key, api_version, correlation_id: 8, client_id: None };
+    (&stream).send(&encode_request(&header, request).unwrap(), &counter).await.unwrap();
     reader.next().await.is_ok()
 }
 

@@ -32,6 +32,7 @@ use varve_protocol::records::{
     BatchBuilder, BatchOrigin, Compression, NewRecord, ValidatedBatch, ValidationLimits,
     validate_batch,
 };
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{
     Acks, BrokerEpoch, BrokerId, DirectoryId, IncarnationId, LeaderEpoch, Offset, PartitionIndex,
     TimestampMs, TopicId, TopicIdPartition,
@@ -220,7 +221,8 @@ struct Node {
 
 impl Node {
     async fn start(metadata: &Arc<SharedMetadata>, folder: &Path, id: i32, epoch: i64) -> Node {
-        let data_dir = DataDir::lock(folder.join(id.to_string()), 2).unwrap();
+        let data_dir =
+            DataDir::lock(folder.join(id.to_string()), 2, ClusterVersion::NEWEST).unwrap();
         let metrics = Arc::new(Metrics::new());
         let settings = ShardSettings {
             clock: Arc::default(),

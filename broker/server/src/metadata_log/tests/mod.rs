@@ -10,6 +10,7 @@ use varve_controller::plan::{PlanSettings, plan_create_topic, plan_register_brok
 use varve_controller::{BrokerRegistration, NewTopic};
 use varve_metadata::record::{ClusterIdRecord, MetadataRecord};
 use varve_metadata::{Delta, Endpoint, MetadataImage};
+use varve_protocol::release::Release;
 use varve_protocol::vocabulary::{BrokerId, DirectoryId, IncarnationId, TopicId};
 
 pub(super) fn registration(id: i32, rack: Option<&str>) -> BrokerRegistration {
@@ -23,6 +24,7 @@ pub(super) fn registration(id: i32, rack: Option<&str>) -> BrokerRegistration {
             port: 9092,
         }],
         directory: DirectoryId(u128::try_from(id).unwrap() + 70),
+        release: Release::default(),
     }
 }
 

@@ -9,6 +9,7 @@ use varve_controller::{ConfigChange, ConfigEdits, ConfigResource, NewTopic, Topi
 use varve_metadata::record::{ClusterIdRecord, MetadataRecord};
 use varve_metadata::topic_config::{ConfigEdit, StaticConfig};
 use varve_metadata::{MetadataImage, decode_batch, encode_batch};
+use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, DirectoryId, TimestampMs, TopicId};
 use varve_replication::quorum::{
     HardState, LogEntry, Membership, Payload, Persist, QuorumDoubt, QuorumSnapshot,
@@ -65,7 +66,7 @@ fn expected_images(steps: u128) -> Vec<MetadataImage> {
 
 fn snapshot(index: u64, voters: Vec<BrokerId>, records: &[MetadataRecord]) -> QuorumSnapshot {
     let membership = Membership { voters, learners: Vec::new() };
-    let data = encode_batch(records).unwrap();
+    let data = encode_batch(records, ClusterVersion::FIRST).unwrap();
     QuorumSnapshot { index, term: 1, membership, terms: <_>::default(), data }
 }
 
@@ -80,7 +81,11 @@ fn open(
     snapshot_bytes_min: u64,
 ) -> Result<(MetadataStore<SimDisk>, RecoveredMetadata), OpenError> {
     let (is_alone, clock) = (owner.voters.len() == 1, Box::new(|| TimestampMs(1)));
-    MetadataStore::open(disk.clone(), owner, StoreOptions { is_alone, snapshot_bytes_min, clock })
+    MetadataStore::open(
+        disk.clone(),
+        owner,
+        StoreOptions { is_alone, snapshot_bytes_min, newest_version: ClusterVersion::FIRST, clock },
+    )
 }
 
 /// The log under test, as the quorum of one broker uses it: a step is an entry with its term and
@@ -109,7 +114,7 @@ impl Store {
         let entry = |(index, records): (u64, &Vec<MetadataRecord>)| LogEntry {
             index,
             term: 1,
-            payload: Payload::Data(encode_batch(records).unwrap()),
+            payload: Payload::Data(encode_batch(records, ClusterVersion::FIRST).unwrap()),
         };
         let entries: Vec<_> = (self.last + 1..).zip(batches).map(entry).collect();
         let last = self.last + entries.len() as u64;
@@ -281,18 +286,17 @@ fn a_single_broker_rejects_a_log_that_lacks_entries() {
 }
 
 #[test]
-fn a_log_of_a_later_version_says_who_wrote_it() {
+fn a_log_of_a_later_version_is_not_taken_for_a_corrupt_one() {
     let disk = SimDisk::new(6);
     {
         let (mut log, _) = varve_storage::EntryLog::open(disk.clone(), METADATA_DIRECTORY).unwrap();
-        let mut data = vec![0xf1, 2, 0, 5];
-        data.extend_from_slice(b"9.1.0");
-        data.extend_from_slice(&[0, 0, 0, 1, 0, 200, 0, 0, 0, 0, 0, 0]);
+        let mut data = vec![0xf1, 0, 5];
+        data.extend_from_slice(b"an unknown layout");
         log.append(&[varve_storage::Entry { index: 1, term: 1, data: data.into() }]).unwrap();
         log.sync().unwrap();
     }
     let error = Store::open_with(&disk, u64::MAX).err().unwrap().to_string();
-    assert!(error.contains("entry 1") && error.contains("written by varve 9.1.0"), "{error}");
+    assert!(error.contains("upgraded to cluster version 5"), "{error}");
 }
 
 #[test]

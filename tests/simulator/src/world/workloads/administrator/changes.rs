@@ -98,6 +98,9 @@ impl World {
             }
             return;
         }
+        if self.profile.upgrades {
+            self.continue_upgrade();
+        }
         let is_busy = self.now_us > QUIET_US && !self.is_healed;
         let tps = self.clients.all_partitions();
         let tp = tps[self.random.index(tps.len())];

@@ -31,12 +31,12 @@ const REPLICAS: i16 = 3;
 const TIMEOUT_MS: i32 = 5_000;
 
 impl World {
-    fn any_broker(&mut self) -> Route {
+    pub(crate) fn any_broker(&mut self) -> Route {
         Route::to(self.random.index(self.machines.len()))
     }
 
     /// Sends a request, and counts the branch that `branch_of` finds in its response.
-    fn submit<R: Request + std::fmt::Debug + 'static>(
+    pub(crate) fn submit<R: Request + std::fmt::Debug + 'static>(
         &mut self,
         route: Route,
         request: &R,

@@ -1,0 +1,106 @@
+//! `varve cluster upgrade`.
+
+use clap::Subcommand;
+use serde_json::json;
+use varve_client::{Admin, BrokerDescription};
+
+use crate::connection::ConnectionArgs;
+use crate::exit::CliError;
+use crate::output::{OutputArgs, confirm, print_json, print_text};
+use crate::style::Style;
+use crate::table::Table;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum UpgradeCommand {
+    /// Show the cluster version, and the release of each broker
+    Status(OutputArgs),
+    /// Raise the cluster version after all brokers were upgraded; this cannot be undone
+    Finalize(FinalizeArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct FinalizeArgs {
+    /// Only check whether the upgrade can be finalized
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// The versions in a cluster.
+struct Versions {
+    current: i16,
+    /// The highest one that any broker supports.
+    newest: i16,
+    brokers: Vec<BrokerDescription>,
+}
+
+pub(super) async fn run(
+    connection: &ConnectionArgs,
+    command: &UpgradeCommand,
+) -> Result<(), CliError> {
+    let admin = connection.admin().await?;
+    let cluster = admin.describe_all_brokers().await?;
+    let current = cluster.cluster_version;
+    let current = current.ok_or_else(|| CliError::failed("this is not a varve cluster"))?;
+    let newest = cluster.brokers.iter().filter_map(|broker| broker.newest_version).max();
+    let versions =
+        Versions { current, newest: newest.unwrap_or(current), brokers: cluster.brokers };
+    match command {
+        UpgradeCommand::Status(output) => status(&versions, output),
+        UpgradeCommand::Finalize(arguments) => finalize(&admin, &versions, arguments).await,
+    }
+}
+
+fn status(versions: &Versions, output: &OutputArgs) -> Result<(), CliError> {
+    let Versions { current, newest, brokers } = versions;
+    let mut table = Table::new(["ID", "RELEASE", "NEWEST-VERSION", "RUNNING"]);
+    for broker in brokers {
+        table.row([
+            broker.id.into(),
+            broker.release.clone().into(),
+            broker.newest_version.map(i32::from).into(),
+            if broker.is_fenced { "no" } else { "yes" }.into(),
+        ]);
+    }
+    if output.is_json() {
+        return print_json(&json!({ "cluster_version": current, "brokers": table.json() }));
+    }
+    let is_ready =
+        |broker: &BrokerDescription| broker.newest_version == Some(*newest) && !broker.is_fenced;
+    let advice = if newest == current {
+        "There is nothing to finalize."
+    } else if brokers.iter().all(is_ready) {
+        "All brokers are upgraded, and can still go back. To finish: varve cluster upgrade finalize"
+    } else {
+        "The upgrade is under way. Upgrade and start the other brokers, or go back."
+    };
+    let table = table.text(Style::of_stdout());
+    print_text(&format!("CLUSTER VERSION  {current}\n\n{table}\n\n{advice}"))
+}
+
+async fn finalize(
+    admin: &Admin,
+    versions: &Versions,
+    arguments: &FinalizeArgs,
+) -> Result<(), CliError> {
+    let Versions { current, newest, .. } = *versions;
+    if newest == current {
+        return print_text(&format!(
+            "the cluster version is {current}; no broker supports a higher one"
+        ));
+    }
+    admin.finalize_upgrade(newest, true).await?;
+    if arguments.dry_run {
+        return print_text(&format!(
+            "the cluster version can be raised from {current} to {newest}"
+        ));
+    }
+    let question = format!(
+        "Raise the cluster version from {current} to {newest}? Older releases cannot start afterwards."
+    );
+    confirm(&question, arguments.yes, false)?;
+    admin.finalize_upgrade(newest, false).await?;
+    print_text(&format!("the cluster version is now {newest}"))
+}
