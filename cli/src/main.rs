@@ -26,6 +26,7 @@ mod produce;
 mod profile;
 mod progress;
 mod receipt;
+mod recover;
 mod reload;
 mod security;
 mod span;
@@ -99,6 +100,9 @@ enum Command {
     /// Check and print the files of a data directory
     #[command(subcommand)]
     Storage(storage::StorageCommand),
+    /// Continue a cluster that has lost most of its voters for good
+    #[command(subcommand)]
+    Recover(recover::RecoverCommand),
     /// Generate shell completions
     #[command(subcommand)]
     Generate(GenerateCommand),
@@ -142,6 +146,7 @@ fn main() -> ExitCode {
         Command::Security(command) => security::run(&command),
         Command::Config(command) => config::run(&command),
         Command::Storage(command) => storage::run(&command),
+        Command::Recover(command) => recover::run(&command),
         Command::Generate(GenerateCommand::Completions { shell }) => completions(shell),
         Command::Version(arguments) => version(&arguments),
     };

@@ -88,17 +88,8 @@ fn check(arguments: &CheckArgs) -> Result<(), CliError> {
             directory.display()
         );
     }
-    let mut progress = None;
-    let mut done = 0;
-    let report = data_dir::check(&disk, shard_count, |at| {
-        let bar =
-            progress.get_or_insert_with(|| Progress::new("segments checked", Some(at.segments)));
-        bar.add(at.segments_done - done);
-        done = at.segments_done;
-    });
-    if let Some(progress) = progress {
-        progress.finish();
-    }
+    let report =
+        with_check_progress(|on_progress| data_dir::check(&disk, shard_count, on_progress));
     let report =
         report.map_err(|error| CliError::failed(format!("{}: {error}", directory.display())))?;
     if let Some(newer) = report.problems.iter().find(|it| it.severity() == Severity::Unsupported) {
@@ -111,6 +102,23 @@ fn check(arguments: &CheckArgs) -> Result<(), CliError> {
         print_text(&report_text(&report))?;
     }
     if report.is_intact() { Ok(()) } else { Err(CliError::reported(EXIT_UNHEALTHY)) }
+}
+
+/// Shows a progress bar while `check` reads a data directory.
+pub(crate) fn with_check_progress<T>(
+    check: impl FnOnce(&mut dyn FnMut(data_dir::CheckProgress)) -> T,
+) -> T {
+    let (mut progress, mut done) = (None, 0);
+    let outcome = check(&mut |at| {
+        let bar =
+            progress.get_or_insert_with(|| Progress::new("segments checked", Some(at.segments)));
+        bar.add(at.segments_done - done);
+        done = at.segments_done;
+    });
+    if let Some(progress) = progress {
+        progress.finish();
+    }
+    outcome
 }
 
 fn report_json(report: &CheckReport) -> Value {

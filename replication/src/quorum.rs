@@ -27,6 +27,7 @@ mod malformed;
 mod message;
 mod node;
 mod raft_ids;
+mod refound;
 mod rejoin;
 mod report;
 mod start;

@@ -85,7 +85,8 @@ pub use shard::{
     TrackedMap,
 };
 pub use tools::{
-    CheckProgress, CheckReport, DumpLine, Problem, Remedy, Severity, check, dump, dump_records,
+    CheckProgress, CheckReport, CheckedLog, DumpLine, Problem, Remedy, Severity, check, dump,
+    dump_records,
 };
 
 /// The shard of a partition's log. The partitions of one topic are distributed evenly.

@@ -3,5 +3,5 @@
 mod check;
 mod dump;
 
-pub use check::{CheckProgress, CheckReport, Problem, Remedy, Severity, check};
+pub use check::{CheckProgress, CheckReport, CheckedLog, Problem, Remedy, Severity, check};
 pub use dump::{DumpLine, dump, dump_records};

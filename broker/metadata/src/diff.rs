@@ -31,6 +31,7 @@ pub fn diff(old: &MetadataImage, new: &MetadataImage) -> Delta {
         // A delta does not contain these.
         cluster_id: _,
         cluster_version: _,
+        lost_directories: _,
         producer_ids: _,
         broker_epoch_last: _,
         topics_created: _,

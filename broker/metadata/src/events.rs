@@ -173,6 +173,7 @@ impl EntryEvents {
             | MetadataRecord::Cause(_)
             | MetadataRecord::ClusterId(_)
             | MetadataRecord::ClusterSettings(_)
+            | MetadataRecord::LostDirectories(_)
             | MetadataRecord::ProducerIdBlock(_)
             | MetadataRecord::TopicsCreated(_) => {}
         }

@@ -7,11 +7,11 @@
 //! The copies of an image share their unchanged parts. The first change to a topic copies a 64th of
 //! the map of topics, and up to 64 of the topic's partitions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use varve_protocol::release::ClusterVersion;
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, TopicId, TopicIdPartition};
 
 use super::broker_image::BrokerImage;
 use super::topic_image::{PartitionImage, TopicImage};
@@ -25,6 +25,7 @@ pub struct MetadataImage {
     pub(crate) cluster_id: Arc<str>,
     pub(crate) cluster_version: ClusterVersion,
     pub(crate) brokers: BTreeMap<BrokerId, Arc<BrokerImage>>,
+    pub(crate) lost_directories: BTreeSet<DirectoryId>,
     pub(crate) topics: Arc<SharedMap<TopicId, Arc<TopicImage>>>,
     /// Invariant: exactly the names of `topics`.
     pub(crate) ids_by_name: Arc<SharedMap<Arc<str>, TopicId>>,
@@ -168,6 +169,12 @@ impl MetadataImage {
     #[must_use]
     pub fn broker_count(&self) -> usize {
         self.brokers.len()
+    }
+
+    /// Whether a recovery has declared this data directory lost.
+    #[must_use]
+    pub fn is_lost(&self, directory: DirectoryId) -> bool {
+        self.lost_directories.contains(&directory)
     }
 
     /// The dynamic values of one broker.

@@ -8,7 +8,8 @@ use super::codec::encode_batch;
 use super::image::{MetadataImage, ProducerIdsImage};
 use super::record::{
     ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord, ConfigRecord, ConfigTarget,
-    MetadataRecord, PartitionRecord, ProducerIdBlockRecord, TopicRecord, TopicsCreatedRecord,
+    LostDirectoriesRecord, MetadataRecord, PartitionRecord, ProducerIdBlockRecord, TopicRecord,
+    TopicsCreatedRecord,
 };
 use super::topic_image::{PartitionImage, TopicImage};
 use crate::topic_config::ConfigMap;
@@ -23,6 +24,7 @@ impl MetadataImage {
             cluster_id,
             cluster_version,
             brokers,
+            lost_directories,
             topics,
             broker_configs,
             cluster_configs,
@@ -50,6 +52,10 @@ impl MetadataImage {
         let mut brokers: Vec<_> = brokers.values().collect();
         brokers.sort_by_key(|broker| broker.epoch);
         records.extend(brokers.into_iter().map(|broker| BrokerImage::clone(broker).into()));
+        if !lost_directories.is_empty() {
+            let directories = lost_directories.iter().copied().collect();
+            records.push(LostDirectoriesRecord { directories }.into());
+        }
         records.extend(config_records(ConfigTarget::Cluster, cluster_configs));
         for (id, configs) in broker_configs {
             records.extend(config_records(ConfigTarget::Broker(*id), configs));

@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! lifecycle       starts and stops everything
+//! recovery        forms a new quorum from stopped brokers
 //! membership      registers the broker, sends heartbeats, and serves other brokers
 //! handlers        the requests of clients
 //! broker          the state that the handlers share
@@ -25,6 +26,7 @@ mod membership;
 pub mod metadata_log;
 pub mod overview;
 mod ports;
+pub mod recovery;
 mod response_cache;
 mod security;
 pub mod start_error;
@@ -32,8 +34,9 @@ pub mod start_error;
 /// Checks and prints the files of a data directory; does not change them.
 pub mod data_dir {
     pub use varve_storage::{
-        CheckReport, DumpLine, Problem, RealDisk, SET_ASIDE_DIR, SetAsideItem, Severity, check,
-        dump, dump_records, inspect, is_in_use, list_set_aside, mark_restored,
+        CheckProgress, CheckReport, DataDir, DumpLine, Problem, RealDisk, SET_ASIDE_DIR,
+        SetAsideItem, Severity, check, dump, dump_records, inspect, is_in_use, list_set_aside,
+        mark_restored,
     };
 
     pub use crate::metadata_log::METADATA_DIRECTORY;

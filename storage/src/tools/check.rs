@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 
-use varve_protocol::vocabulary::TopicIdPartition;
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
 
 use crate::config::ShardId;
 use crate::disk::{DirEntry, Disk};
@@ -137,13 +137,31 @@ pub struct CheckReport {
     pub entries: u64,
     /// All problems that were found.
     pub problems: Vec<Problem>,
+    /// Each log that has a segment.
+    pub ends: BTreeMap<TopicIdPartition, CheckedLog>,
+}
+
+/// How far the valid batches of a log go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CheckedLog {
+    /// The offset after the last batch.
+    pub end: Offset,
+    /// The leader epoch of the last batch; −1 without one.
+    pub epoch: LeaderEpoch,
+    /// Whether all its durable records can be read, and its shard's journal too.
+    pub is_intact: bool,
 }
 
 impl CheckReport {
     /// Whether all durable data can be read.
     #[must_use]
     pub fn is_intact(&self) -> bool {
-        self.problems.iter().all(|problem| problem.severity() < Severity::Corruption)
+        self.is_intact_since(0)
+    }
+
+    /// Ignores the first `reported` problems.
+    fn is_intact_since(&self, reported: usize) -> bool {
+        self.problems[reported..].iter().all(|problem| problem.severity() < Severity::Corruption)
     }
 
     fn note(&mut self, path: &str, position: Option<u64>, remedy: Remedy, what: impl ToString) {
@@ -174,8 +192,11 @@ pub fn check<D: Disk>(
 ) -> io::Result<CheckReport> {
     let mut report = CheckReport::default();
     let mut evidence = BTreeMap::new();
+    let mut damaged_shards = BTreeSet::new();
     for shard in (0..shard_count).map(ShardId) {
+        let reported = report.problems.len();
         report.check_shard(disk, shard, shard_count, &mut evidence)?;
+        damaged_shards.extend((!report.is_intact_since(reported)).then_some(shard));
     }
     let mut entry_logs = BTreeSet::new();
     for entry in names(disk, "")? {
@@ -212,11 +233,15 @@ pub fn check<D: Disk>(
     for (tp, files) in logs {
         let mut evidence = evidence.remove(&tp).unwrap_or_default();
         evidence.drop_deleted();
+        let reported = report.problems.len();
         report.check_log(disk, tp, &files, &evidence, &mut |report| {
             let (segments_done, bytes) = (report.segments, report.bytes);
             on_progress(CheckProgress { segments_done, segments, bytes });
         })?;
         report.logs += 1;
+        let is_intact = report.is_intact_since(reported)
+            && !damaged_shards.contains(&shard_of(&tp, shard_count));
+        report.ends.entry(tp).and_modify(|log| log.is_intact = is_intact);
     }
     // The directories of these logs are missing.
     for (tp, mut evidence) in evidence {

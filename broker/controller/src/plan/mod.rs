@@ -16,6 +16,7 @@ mod partition_changes;
 mod partitions;
 mod producer_ids;
 mod reassign;
+mod recovery;
 mod remaining_copies;
 mod topics;
 mod upgrade;
@@ -41,6 +42,7 @@ pub use internal_topics::plan_internal_replicas;
 pub use partitions::{NewPartitions, plan_create_partitions};
 pub use producer_ids::{PRODUCER_ID_BLOCK_SIZE, ProducerIdBlock, plan_producer_ids};
 pub use reassign::{Reassignment, ReassignmentError, plan_reassignment};
+pub use recovery::{Loss, RecoveredPartition, RecoveryPlan, SurvivingLog, Survivor, plan_recovery};
 pub use topics::{
     NewTopic, PlannedTopic, ReplicaAssignment, TopicSelector, plan_create_topic, plan_delete_topic,
 };

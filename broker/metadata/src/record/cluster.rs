@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use varve_protocol::codec::{NEVER, message};
 use varve_protocol::release::ClusterVersion;
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TimestampMs};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, TimestampMs};
 
 use super::kind::RecordKind;
 use crate::delta::Delta;
@@ -113,6 +113,24 @@ impl RecordKind for CauseRecord {
     const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, _: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
+        Ok(())
+    }
+}
+
+message! {
+    /// A recovery has declared these data directories lost. No broker may ever use them again.
+    #[derive(Eq)]
+    pub struct LostDirectoriesRecord, versions 0..=0, flexible NEVER {
+        directories: Vec<DirectoryId> = Vec::new(), 0..;
+    }
+}
+
+impl RecordKind for LostDirectoriesRecord {
+    const KIND: i16 = 16;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
+
+    fn apply(&self, image: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
+        image.lost_directories.extend(&self.directories);
         Ok(())
     }
 }

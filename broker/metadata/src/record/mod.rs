@@ -14,7 +14,7 @@ mod topics;
 pub use brokers::{BrokerChangeRecord, EjectionRecord, RemoveBrokerRecord};
 pub use cluster::{
     CauseRecord, ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord,
-    ProducerIdBlockRecord,
+    LostDirectoriesRecord, ProducerIdBlockRecord,
 };
 pub use configs::{ConfigRecord, ConfigTarget};
 pub use partitions::{PartitionChangeRecord, PartitionRecord};
@@ -102,6 +102,8 @@ records! {
         Ejection(EjectionRecord),
         /// A broker was removed from the cluster.
         RemoveBroker(RemoveBrokerRecord),
+        /// A recovery has declared data directories lost.
+        LostDirectories(LostDirectoriesRecord),
         /// A topic without partitions; its partitions follow in the same batch.
         Topic(TopicRecord),
         /// A new partition of a topic.

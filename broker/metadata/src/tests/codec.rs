@@ -11,9 +11,9 @@ use varve_replication::{LogEnd, Recovery};
 
 use crate::record::{
     BrokerChangeRecord, CauseRecord, ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord,
-    ConfigRecord, ConfigTarget, EjectionRecord, MetadataRecord, PartitionChangeRecord,
-    PartitionRecord, ProducerIdBlockRecord, RemoveBrokerRecord, RemoveTopicRecord, TopicRecord,
-    TopicsCreatedRecord,
+    ConfigRecord, ConfigTarget, EjectionRecord, LostDirectoriesRecord, MetadataRecord,
+    PartitionChangeRecord, PartitionRecord, ProducerIdBlockRecord, RemoveBrokerRecord,
+    RemoveTopicRecord, TopicRecord, TopicsCreatedRecord,
 };
 use crate::{BrokerFault, BrokerImage};
 use crate::{DecodeError, Endpoint, batch_version, decode_batch};
@@ -160,6 +160,10 @@ fn the_bytes_of_each_record_stay_what_they_are() {
         "000e 0000 0000000000000009 0001 72",
     );
     check(ClusterVersionRecord { version: ClusterVersion(5) }, "000f 0000 0005");
+    check(
+        LostDirectoriesRecord { directories: vec![DirectoryId(6)] },
+        &format!("0010 0000 00000001 {directory}"),
+    );
     check(RemoveBrokerRecord { id: BrokerId(1) }, "000b 0000 00000001");
     check(
         ClusterSettingsRecord { values: [("n".to_owned(), "v".to_owned())].into() },

@@ -48,6 +48,12 @@ pub enum HelloError {
          directory"
     )]
     CopiedDirectory(BrokerId, BrokerId),
+    /// The cluster has continued without it.
+    #[error(
+        "the cluster was recovered without the data directory of broker {0}, so that directory can \
+         never be used again; start the broker with an empty data directory"
+    )]
+    LostDirectory(BrokerId),
     /// It has been registered again since.
     #[error("broker {broker} has the stale broker epoch {theirs}, the current one is {registered}")]
     StaleEpoch {
@@ -126,6 +132,7 @@ impl HelloError {
             Self::UnsupportedVersion(_) => ErrorCode::UnsupportedVersion,
             Self::OtherVoters { .. } => ErrorCode::InvalidConfig,
             Self::SameId(_) | Self::CopiedDirectory(..) => ErrorCode::DuplicateBrokerRegistration,
+            Self::LostDirectory(_) => ErrorCode::LogDirNotFound,
             Self::StillConnected => ErrorCode::BrokerNotAvailable,
             Self::StaleEpoch { .. } => ErrorCode::StaleBrokerEpoch,
             Self::OtherCertificate { .. } | Self::Untrusted { .. } => {
@@ -158,6 +165,9 @@ impl LocalIdentity {
         if !ours.is_empty() && !hello.cluster_id.is_empty() && hello.cluster_id != ours {
             let (theirs, ours) = (hello.cluster_id.clone(), ours.to_owned());
             return Err(HelloError::OtherCluster { broker, theirs, ours });
+        }
+        if image.is_lost(hello.directory_id) {
+            return Err(HelloError::LostDirectory(broker));
         }
         if broker == self.broker {
             return Err(HelloError::SameId(broker));
@@ -218,6 +228,10 @@ impl LocalIdentity {
     ) -> Result<LogExtent, HelloError> {
         if response.error_code == HelloError::StillConnected.code().code() {
             return Err(HelloError::StillConnected);
+        }
+        let lost = HelloError::LostDirectory(self.broker);
+        if response.error_code == lost.code().code() {
+            return Err(lost);
         }
         if response.error_code != 0 {
             let code = ErrorCode::from_code(response.error_code);

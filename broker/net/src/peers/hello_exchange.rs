@@ -6,6 +6,7 @@ use varve_protocol::vocabulary::{BrokerId, IncarnationId};
 
 use super::dial_error::DialError;
 use super::frames::PeerVersions;
+use super::hello::HelloError;
 use super::identity::Lane;
 use super::link_context::LinkContext;
 use super::wire::{Halves, PeerIncoming, PeerOutgoing, tls_rejection};
@@ -50,7 +51,11 @@ pub(super) async fn exchange_hello(
     let (image, log) = (shared.host.image(), shared.host.log());
     let versions = PeerVersions::negotiate(&response.apis);
     let known = std::mem::take(&mut response.known);
-    let log = shared.identity.check_response(&image, &log, peer, response)?;
+    let checked = shared.identity.check_response(&image, &log, peer, response);
+    if let Err(lost @ HelloError::LostDirectory(_)) = &checked {
+        shared.host.on_directory_lost(lost);
+    }
+    let log = checked?;
     shared.on_hello(peer, lane, &cluster, log);
     for KnownPeer { broker_id, address } in known {
         shared.host.on_reported_address(BrokerId(broker_id), &address);

@@ -28,6 +28,10 @@ pub trait PeerHost: std::fmt::Debug + Send + Sync + 'static {
     /// follow. Must not block.
     fn on_peer_log(&self, _: BrokerId, _: LogExtent) {}
 
+    /// The cluster has continued without this broker's data directory. The process must end at once,
+    /// or it could form the old cluster again with other lost brokers.
+    fn on_directory_lost(&self, _: &HelloError) {}
+
     /// A broker has connected from, or was reached at, this address.
     fn on_peer_address(&self, _: BrokerId, _: &str) {}
 

@@ -325,8 +325,8 @@ impl Fetcher {
             ReplicaAppendError::NotFollower
             | ReplicaAppendError::ElectionPending
             | ReplicaAppendError::ShuttingDown => {}
-            // The fetch is retried about every second, and the broker logs the full disk once.
-            ReplicaAppendError::DiskFull => {}
+            // The fetch is retried about every second, and the broker logs these once.
+            ReplicaAppendError::DiskFull | ReplicaAppendError::DirectoryFailed(_) => {}
             error => tracing::warn!(
                 partition = %tp, leader = %self.leader, %error,
                 "failed to append records from the leader"

@@ -27,7 +27,7 @@ use varve_runtime::metrics::Metrics;
 use varve_runtime::spawn::{self, Tasks, Thread};
 use varve_runtime::{Resources, ThreadKind, clock, random, with_environment};
 use varve_storage::config::{CompactionMemory, ShardOptions};
-use varve_storage::{DataDir, Disk, RESERVE_BYTES, RESTORED_FILE, SpaceLimits};
+use varve_storage::{DataDir, Disk, RESERVE_BYTES, SpaceLimits};
 
 use super::disk_probe::probe_disk;
 use super::observer::BrokerMonitor;
@@ -40,10 +40,10 @@ use crate::coordinator::transactions::{MarkerSender, TransactionCoordinator};
 use crate::http::MonitoredBroker;
 use crate::lease::Lease;
 use crate::membership::{Membership, PeersTransport};
-use crate::metadata_log::store::SNAPSHOT_ENTRY_BYTES_MIN;
+use crate::metadata_log::store::{SNAPSHOT_ENTRY_BYTES_MIN, is_marked_restored};
 use crate::metadata_log::{
-    HostReady, METADATA_DIRECTORY, MetadataHandle, MetadataObserver, MetadataOptions, OpenError,
-    OpenedMetadata, Reconciled, StartedMetadata, count_replica_changes, log_epochs,
+    HostReady, MetadataHandle, MetadataObserver, MetadataOptions, OpenError, OpenedMetadata,
+    Reconciled, StartedMetadata, count_replica_changes, log_epochs,
 };
 use crate::ports::{InternalPort, KafkaPorts};
 use crate::response_cache::ResponseCache;
@@ -193,7 +193,8 @@ impl Bound {
         let (config, metrics) = (&self.config, &self.monitor.metrics);
         let internal = InternalPort::bind(config)?;
         // No other broker can correct the settings of a backup, and the logs may be newer.
-        let is_cleanup_paused = config.cluster.voters.len() <= 1 && self.is_marked_restored();
+        let is_cleanup_paused =
+            config.cluster.voters.len() <= 1 && is_marked_restored(&self.data_dir.disk());
         let opened = self.open_metadata(internal.as_ref())?;
         let (registration, addresses) = (opened.registration().clone(), opened.addresses().clone());
         let identity = LocalIdentity {
@@ -242,11 +243,6 @@ impl Bound {
         let cluster =
             ClusterTasks { registration, membership, tasks, publisher_ended, writer_ended };
         Ok(Joined { bound: self, metadata, memory, cluster, is_cleanup_paused, host_ready })
-    }
-
-    fn is_marked_restored(&self) -> bool {
-        let names = self.data_dir.disk().list(METADATA_DIRECTORY).unwrap_or_default();
-        names.iter().any(|entry| entry.name == RESTORED_FILE)
     }
 
     fn open_metadata(&self, internal: Option<&InternalPort>) -> Result<OpenedMetadata, StartError> {

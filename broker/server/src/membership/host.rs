@@ -6,6 +6,7 @@ use bytes::Bytes;
 use varve_metadata::MetadataImage;
 use varve_net::peers::{HelloError, LogExtent, PeerHost, PeerIdentity, Peers};
 use varve_protocol::vocabulary::BrokerId;
+use varve_runtime::with_environment;
 
 use crate::metadata_log::{MetadataHandle, QuorumTransport};
 
@@ -54,6 +55,11 @@ impl PeerHost for Host {
 
     fn on_peer_log(&self, broker: BrokerId, log: LogExtent) {
         self.metadata.on_peer_log(broker, log);
+    }
+
+    fn on_directory_lost(&self, reason: &HelloError) {
+        tracing::error!(%reason, "exiting");
+        with_environment(|environment| environment.exit());
     }
 
     fn on_peer_address(&self, broker: BrokerId, address: &str) {

@@ -140,9 +140,9 @@ impl Membership {
                 "waiting for the other voters: this broker's metadata log is new, damaged or \
                  restored, so it does not vote before all other voters have reported their logs. \
                  Start the missing voters. If none is missing and a majority has lost its log, \
-                 committed metadata may be lost: to continue with the most complete log, stop those \
-                 voters, restore backups if you have any, and run 'varve storage mark-restored' on \
-                 each"
+                 committed metadata may be lost. If their disks are gone, see 'varve recover --help'. \
+                 Otherwise continue with the most complete log: stop those voters, restore backups \
+                 if you have any, and run 'varve storage mark-restored' on each"
             );
             return;
         }
@@ -158,7 +158,8 @@ impl Membership {
             last_index = last,
             "waiting to register with the controller: a majority of the voters must be running \
              and connected to each other. Start the missing voters; if they have other addresses \
-             than those tried, correct cluster.voters"
+             than those tried, correct cluster.voters. If they are gone for good, see 'varve recover \
+             --help'"
         );
     }
 

@@ -423,6 +423,45 @@ impl<D: Disk> MetadataStore<D> {
     }
 }
 
+/// What is readable of a metadata log.
+#[derive(Debug)]
+pub struct InspectedLog {
+    pub owner: LogOwner,
+    pub quorum: RecoveredQuorum,
+    /// With all entries, committed or not.
+    pub image: MetadataImage,
+    /// Whether it is neither damaged nor in doubt.
+    pub is_intact: bool,
+}
+
+/// Reads a metadata log, and changes nothing. `None` if it names no owner.
+///
+/// # Errors
+/// [`OpenError`].
+pub fn inspect_log<D: Disk>(disk: &D) -> Result<Option<InspectedLog>, OpenError> {
+    let left = EntryLog::salvage(disk, METADATA_DIRECTORY)?;
+    let vote = left.synced_hard_state.as_ref().or(left.recovered.hard_state.as_ref());
+    let invalid = |reason| OpenError::Entry { location: Location::HardState, reason };
+    let Some((state, owner)) = vote.map(decode_vote).transpose().map_err(invalid)? else {
+        return Ok(None);
+    };
+    let RecoveredMetadata { quorum, mut image, .. } =
+        decode_log(&left.recovered, state, ClusterVersion::NEWEST)?;
+    for LogEntry { index, payload, .. } in &quorum.entries {
+        if let Payload::Data(data) = payload {
+            replay(&mut image, data, Location::Entry(*index), ClusterVersion::NEWEST)?;
+        }
+    }
+    let is_intact = left.is_complete && state.doubt.is_none() && !is_marked_restored(disk);
+    Ok(Some(InspectedLog { owner, quorum, image, is_intact }))
+}
+
+/// Whether an operator has marked the log as restored.
+pub(crate) fn is_marked_restored(disk: &impl Disk) -> bool {
+    let names = disk.list(METADATA_DIRECTORY).unwrap_or_default();
+    names.iter().any(|entry| entry.name == RESTORED_FILE)
+}
+
 /// What a start finds in the directory of the log.
 struct FoundLog<D: Disk> {
     /// None if the files have to be replaced.
@@ -448,8 +487,7 @@ impl<D: Disk> FoundLog<D> {
                 vote.map_err(|reason| OpenError::Entry { location: Location::HardState, reason });
             vote.map(Option::unzip)
         };
-        let names = disk.list(METADATA_DIRECTORY).unwrap_or_default();
-        let is_restored = names.iter().any(|entry| entry.name == RESTORED_FILE);
+        let is_restored = is_marked_restored(disk);
         // Opening the log replaces its synced end.
         let left = is_restored.then(|| EntryLog::salvage(disk, METADATA_DIRECTORY)).transpose()?;
         let (_, keeper) = decode(left.and_then(|left| left.synced_hard_state).as_ref())?;
@@ -569,6 +607,16 @@ fn decode_at(
     decode_batch(data).map_err(|reason| OpenError::Decode { location, reason })
 }
 
+fn replay(
+    image: &mut MetadataImage,
+    data: &[u8],
+    location: Location,
+    newest: ClusterVersion,
+) -> Result<(), OpenError> {
+    let applied = image.apply_all(&decode_at(data, location, newest)?);
+    applied.map(drop).map_err(|reason| OpenError::Apply { location, reason })
+}
+
 fn decode_log(
     content: &RecoveredEntries,
     hard_state: HardState,
@@ -580,8 +628,7 @@ fn decode_log(
         let location = Location::Snapshot(stored.index);
         let decoded = QuorumSnapshot::decode(stored.index, stored.term, stored.data);
         let decoded = decoded.map_err(|reason| OpenError::Entry { location, reason })?;
-        let applied = image.apply_all(&decode_at(&decoded.data, location, newest)?);
-        applied.map_err(|reason| OpenError::Apply { location, reason })?;
+        replay(&mut image, &decoded.data, location, newest)?;
         snapshot = Some(decoded);
     }
     let mut cluster_id = Some(image.cluster_id().to_owned()).filter(|id| !id.is_empty());

@@ -3,10 +3,10 @@
 use std::io;
 use std::ops::Range;
 
-use varve_protocol::vocabulary::{LeaderEpoch, TopicIdPartition};
+use varve_protocol::vocabulary::{LeaderEpoch, Offset, TopicIdPartition};
 
 use super::replayed::Replayed;
-use super::{CheckReport, Remedy, Severity};
+use super::{CheckReport, CheckedLog, Remedy};
 use crate::disk::{DirEntry, Disk, DiskFile, OpenMode, read_file, read_lossy};
 use crate::format::epochs::EpochCache;
 use crate::format::index::{IndexEntry, SegmentIndex};
@@ -150,11 +150,13 @@ impl CheckReport {
         let known = known(state, evidence, identities, &live);
         self.replay(disk, dir, evidence, &known, &mut live, &mut headerless)?;
         let reported = self.problems.len();
-        self.walk_log(disk, dir, &live, &known, on_segment)?;
+        let walked = self.walk_log(disk, dir, &live, &known, on_segment)?;
         // The same rule as at a start: if the log is complete without this file, the file was never
         // durable, or is void.
-        let is_intact =
-            self.problems[reported..].iter().all(|p| p.severity() < Severity::Corruption);
+        let is_intact = self.is_intact_since(reported);
+        if let Some(Progress { next_offset, epoch }) = walked {
+            self.ends.insert(tp, CheckedLog { end: Offset(next_offset), epoch, is_intact });
+        }
         let remedy = if is_intact { Remedy::NextStart } else { Remedy::RestoreLog };
         for (base_offset, what) in headerless {
             self.note(&format!("{dir}/{}", segment_name(base_offset)), Some(0), remedy, what);
@@ -233,13 +235,13 @@ impl CheckReport {
         live: &[SegmentFile],
         known: &DurableBounds,
         on_segment: &mut dyn FnMut(&Self),
-    ) -> io::Result<()> {
+    ) -> io::Result<Option<Progress>> {
         let log_start = known.log_start.filter(|start| *start >= 0);
         let Some(first) = live.first() else {
             if known.durable_end.is_some_and(|end| end > log_start.unwrap_or(0)) {
                 self.note(dir, None, Remedy::RestoreLog, "the segments are missing");
             }
-            return Ok(());
+            return Ok(None);
         };
         let first_base = first.identity.base_offset;
         let start = log_start.map_or(first_base, |start| start.min(first_base));
@@ -261,7 +263,7 @@ impl CheckReport {
             let what = format!("offsets {} to {end} are missing", progress.next_offset);
             self.note(dir, None, Remedy::RestoreLog, what);
         }
-        Ok(())
+        Ok(Some(progress))
     }
 
     fn check_snapshot<D: Disk>(&mut self, disk: &D, dir: &str, offset: i64) -> io::Result<()> {

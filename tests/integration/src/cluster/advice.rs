@@ -8,13 +8,14 @@ use std::process::Command;
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::{Cluster, PATIENCE};
 use varve_harness::connection::create_topic_request;
-use varve_harness::peers::run;
 use varve_harness::process::binary;
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::create_topics::CreatableReplicaAssignment;
 
 use super::damaged_disks::{OLD_RECORDS, RECORDS, TOPIC, back_up, check_records, write};
-use super::{compare_replicas, connect_to, create, data, produce_all, restart, start};
+use super::{
+    compare_replicas, connect_to, create, data, order, produce_all, restart, start, varve,
+};
 use crate::files::{files_below, find_record, flip_bit, position_of, restore};
 
 /// The record that the tests corrupt.
@@ -338,21 +339,6 @@ fn mark_restored(cluster: &Cluster, broker: i32) {
 /// Runs `varve storage`. Returns whether it succeeded, and what it printed.
 fn storage(command: &str, data: &Path, arguments: &[&str]) -> (bool, String) {
     varve(Command::new(binary()).args(["storage", command]).arg(data).args(arguments))
-}
-
-/// Runs a command against the cluster until it succeeds.
-#[track_caller]
-fn order(cluster: &Cluster, arguments: &[&str]) {
-    let address = cluster.brokers()[0].address().to_string();
-    wait_for(&arguments.join(" "), PATIENCE, || {
-        varve(Command::new(binary()).args(["--brokers", &address]).args(arguments)).0.then_some(())
-    });
-}
-
-fn varve(command: &mut Command) -> (bool, String) {
-    let output = run(command, b"", PATIENCE);
-    let text = [output.stdout, output.stderr].concat();
-    (output.status.success(), String::from_utf8(text).unwrap())
 }
 
 /// Flips a bit of the record [`CORRUPT`], and returns its segment.

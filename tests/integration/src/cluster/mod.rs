@@ -8,6 +8,7 @@ mod coordinator;
 mod corruption;
 mod damaged_disks;
 mod dead_brokers;
+mod disasters;
 mod lost_quorum;
 mod lost_racks;
 mod paused_brokers;
@@ -17,11 +18,15 @@ mod returning;
 
 use std::ops::Range;
 use std::path::PathBuf;
+use std::process::Command;
 
 use bytes::Bytes;
 use varve_harness::batches::batch_of;
-use varve_harness::cluster::Cluster;
+use varve_harness::clock::wait_for;
+use varve_harness::cluster::{Cluster, PATIENCE};
 use varve_harness::connection::{Connection, PRODUCE_VERSION, only_partition, produce_request};
+use varve_harness::peers::run;
+use varve_harness::process::binary;
 use varve_harness::replicas::compare;
 use varve_protocol::ErrorCode;
 use varve_protocol::messages::ProduceRequest;
@@ -128,4 +133,19 @@ fn others(broker: i32) -> [i32; 2] {
 /// The data directory of a broker.
 pub(crate) fn data(cluster: &Cluster, broker: i32) -> PathBuf {
     cluster.process(broker).folder().join("data")
+}
+
+/// Runs a command against the cluster until it succeeds.
+#[track_caller]
+fn order(cluster: &Cluster, arguments: &[&str]) {
+    let address = cluster.brokers()[0].address().to_string();
+    wait_for(&arguments.join(" "), PATIENCE, || {
+        varve(Command::new(binary()).args(["--brokers", &address]).args(arguments)).0.then_some(())
+    });
+}
+
+fn varve(command: &mut Command) -> (bool, String) {
+    let output = run(command, b"", PATIENCE);
+    let text = [output.stdout, output.stderr].concat();
+    (output.status.success(), String::from_utf8(text).unwrap())
 }

@@ -1,0 +1,173 @@
+//! Plans how a cluster continues with only some of its brokers, after the quorum is lost for good.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use varve_metadata::record::{LostDirectoriesRecord, MetadataRecord, ProducerIdBlockRecord};
+use varve_metadata::topic_config::StaticConfig;
+use varve_metadata::{MetadataImage, PartitionImage};
+use varve_protocol::codec::{NEVER, message};
+use varve_protocol::vocabulary::{
+    BrokerId, DirectoryId, Offset, PartitionIndex, TopicId, TopicIdPartition,
+};
+use varve_replication::LogEnd;
+
+use super::broker_state::plan_fence;
+use super::partition_changes::change;
+
+/// The lost voters may have allocated producer IDs that no survivor knows of, but not so many.
+const SKIPPED_PRODUCER_IDS: i64 = 1 << 32;
+
+message! {
+    /// What the data directory of a surviving broker contains.
+    pub struct Survivor, versions 0..=0, flexible NEVER {
+        broker: BrokerId = BrokerId(-1), 0..;
+        directory: DirectoryId = DirectoryId::ZERO, 0..;
+        /// Empty if its metadata log has none.
+        cluster_id: String = String::new(), 0..;
+        /// The newest term that it knows.
+        term: u64 = 0, 0..;
+        /// The last entry of its metadata log.
+        last_term: u64 = 0, 0..;
+        last_index: u64 = 0, 0..;
+        /// Whether its metadata log is neither damaged nor in doubt.
+        is_intact: bool = false, 0..;
+        logs: Vec<SurvivingLog> = Vec::new(), 0..;
+    }
+
+    /// Part of [`Survivor`].
+    #[derive(Copy)]
+    pub struct SurvivingLog, versions 0..=0, flexible NEVER {
+        topic_id: TopicId = TopicId::ZERO, 0..;
+        partition: PartitionIndex = PartitionIndex(0), 0..;
+        end: LogEnd = LogEnd::default(), 0..;
+        is_intact: bool = false, 0..;
+    }
+}
+
+/// The acknowledged records that a partition may lose. The smallest loss comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Loss {
+    /// None, unless the survivors had lost contact with the cluster before the disaster.
+    Nothing,
+    /// Those after the end of the best log.
+    End,
+    /// Those after the end of the best log, and some that this log cannot read.
+    Damaged,
+    Everything,
+}
+
+/// What remains of one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecoveredPartition {
+    pub topic: String,
+    pub partition: PartitionIndex,
+    /// The survivor with the best log, and the end of that log.
+    pub best: Option<(BrokerId, Offset)>,
+    pub loss: Loss,
+}
+
+#[derive(Clone, Debug)]
+pub struct RecoveryPlan {
+    /// The metadata with which the cluster continues.
+    pub image: MetadataImage,
+    pub lost_brokers: Vec<BrokerId>,
+    /// By topic name and partition.
+    pub partitions: Vec<RecoveredPartition>,
+    /// The logs that the metadata does not place on their survivors. They will be set aside.
+    pub unknown_logs: usize,
+}
+
+/// `image` is the newest metadata of any survivor. All brokers are fenced, so that each partition
+/// elects its leader from the logs that the replicas report.
+#[must_use]
+pub fn plan_recovery(image: &MetadataImage, survivors: &[Survivor]) -> RecoveryPlan {
+    let mut next = image.clone();
+    let mut apply = |records: Vec<MetadataRecord>| {
+        next.apply_all(&records).expect("records planned on an image fit that image");
+        next.clone()
+    };
+    let all: Vec<_> = image.brokers().map(|broker| (broker.id, broker.epoch)).collect();
+    let fenced = apply(plan_fence(image, &StaticConfig::default(), &all));
+    let (lost_brokers, mut records) = plan_lost_brokers(image, survivors);
+
+    let mut logs = logs_by_partition(survivors);
+    let mut partitions = Vec::with_capacity(image.partition_count());
+    for topic in fenced.topics_by_name() {
+        for (name, old) in topic.topic_id_partitions().zip(&topic.partitions) {
+            let is_replica =
+                |(survivor, _): &mut (&Survivor, _)| old.replicas.contains(&survivor.broker);
+            let copies: Vec<_> = logs.entry(name).or_default().extract_if(.., is_replica).collect();
+            let (best, loss) = assess(image, old, &copies);
+            // A lost replica never reports, so the election must not wait for it.
+            let mut changed = old.clone();
+            if old.replicas.len() > 1 && old.replicas.iter().any(|id| lost_brokers.contains(id)) {
+                changed.elr.retain(|id| !lost_brokers.contains(id));
+                changed.elr.extend(best.map(|(id, _)| id).filter(|id| !old.elr.contains(id)));
+            }
+            records.extend(change(name, old, &changed, false));
+            let topic = topic.name.to_string();
+            partitions.push(RecoveredPartition { topic, partition: name.partition, best, loss });
+        }
+    }
+    let unknown_logs = logs.values().map(Vec::len).sum();
+    RecoveryPlan { image: apply(records), lost_brokers, partitions, unknown_logs }
+}
+
+/// The brokers that do not survive, and the records that make their return harmless.
+fn plan_lost_brokers(
+    image: &MetadataImage,
+    survivors: &[Survivor],
+) -> (Vec<BrokerId>, Vec<MetadataRecord>) {
+    let is_lost = |id: &BrokerId| survivors.iter().all(|survivor| survivor.broker != *id);
+    let lost = image.brokers().map(|broker| broker.id).filter(is_lost).collect();
+    let surviving: BTreeSet<_> = survivors.iter().map(|survivor| survivor.directory).collect();
+    let known =
+        image.brokers().flat_map(|it| it.replaced_directories.iter().chain([&it.directory]));
+    let directories = known.filter(|it| !surviving.contains(it)).copied().collect();
+    let next = image.next_producer_id().saturating_add(SKIPPED_PRODUCER_IDS);
+    let ids = ProducerIdBlockRecord { next, ..ProducerIdBlockRecord::default() };
+    (lost, vec![LostDirectoriesRecord { directories }.into(), ids.into()])
+}
+
+type Copies<'a> = Vec<(&'a Survivor, SurvivingLog)>;
+
+fn logs_by_partition(survivors: &[Survivor]) -> BTreeMap<TopicIdPartition, Copies<'_>> {
+    let mut logs: BTreeMap<_, Copies<'_>> = BTreeMap::new();
+    for survivor in survivors {
+        for log in &survivor.logs {
+            let name = TopicIdPartition { topic_id: log.topic_id, partition: log.partition };
+            logs.entry(name).or_default().push((survivor, *log));
+        }
+    }
+    logs
+}
+
+/// The best copy of a partition whose brokers are all fenced, and what it may lack.
+fn assess(
+    image: &MetadataImage,
+    partition: &PartitionImage,
+    copies: &Copies<'_>,
+) -> (Option<(BrokerId, Offset)>, Loss) {
+    let loss_of = |(survivor, log): &(&Survivor, SurvivingLog)| {
+        let id = survivor.broker;
+        let is_same_disk = image.broker(id).is_some_and(|it| it.directory == survivor.directory);
+        match partition.isr.contains(&id) || partition.elr.contains(&id) {
+            _ if !log.is_intact => Loss::Damaged,
+            true if is_same_disk && survivor.is_intact => Loss::Nothing,
+            _ => Loss::End,
+        }
+    };
+    let best = copies.iter().reduce(|best, next| {
+        let is_equal = !best.1.end.is_after(next.1.end);
+        if next.1.end.is_after(best.1.end) || (is_equal && loss_of(next) < loss_of(best)) {
+            next
+        } else {
+            best
+        }
+    });
+    let Some((survivor, log)) = best else { return (None, Loss::Everything) };
+    // A better log has all acknowledged records of an eligible one, or can copy them.
+    let is_complete = copies.iter().any(|copy| loss_of(copy) == Loss::Nothing);
+    let loss = if is_complete { Loss::Nothing } else { loss_of(&(*survivor, *log)) };
+    (Some((survivor.broker, log.end.offset)), loss)
+}

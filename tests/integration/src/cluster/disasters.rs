@@ -1,0 +1,141 @@
+//! "Recover from the loss of most voters" in docs/operations.md.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::{Value, json};
+use varve_harness::cluster::{Cluster, voters_setting};
+use varve_harness::process::{BrokerProcess, binary};
+
+use super::{create, data, order, produce, produce_all, read_from, restart, start, varve};
+use crate::files::{copy, restore};
+
+const TOPIC: &str = "ledger";
+
+fn recover(command: &str, paths: &[&Path], options: &[&str]) -> (bool, String) {
+    varve(Command::new(binary()).args(["recover", command]).args(paths).args(options))
+}
+
+#[track_caller]
+fn plan(paths: &[&Path]) -> Value {
+    let (_, text) = recover("plan", paths, &["--format", "json"]);
+    serde_json::from_str(&text).unwrap_or_else(|_| panic!("{text}"))
+}
+
+#[track_caller]
+fn check_rejected(paths: &[&Path], why: &str) {
+    let (has_succeeded, text) = recover("apply", paths, &["--yes"]);
+    assert!(!has_succeeded && text.contains(why), "{text}");
+}
+
+/// Kills these brokers before any of them can notice the end of another.
+fn kill_together(cluster: &mut Cluster, brokers: &[i32]) {
+    brokers.iter().map(|id| cluster.process(*id)).for_each(BrokerProcess::pause);
+    brokers.iter().for_each(|id| cluster.broker(*id).kill());
+}
+
+/// Takes the data directory of a stopped broker away, and returns its new path.
+fn lose(cluster: &Cluster, broker: i32) -> PathBuf {
+    let kept = cluster.process(broker).folder().join("lost");
+    copy(&data(cluster, broker), &kept);
+    std::fs::remove_dir_all(data(cluster, broker)).unwrap();
+    kept
+}
+
+#[track_caller]
+fn check_records(cluster: &Cluster, count: usize) {
+    let expected: Vec<_> = (0..count).map(|number| format!("record {number}")).collect();
+    assert_eq!(read_from(cluster, cluster.leader(TOPIC, 0), TOPIC).unwrap(), expected);
+}
+
+#[test]
+fn two_of_three_voters_are_lost() {
+    let mut cluster = start(TOPIC, 3, &[]);
+    produce_all(&cluster, TOPIC, None, 0..10);
+    let directories = [1, 2, 3].map(|id| data(&cluster, id));
+    let [survivor, second, _] = directories.each_ref().map(PathBuf::as_path);
+    check_rejected(&[survivor], "a broker is using it");
+    kill_together(&mut cluster, &[1, 2, 3]);
+    check_rejected(&[survivor, second], "no recovery is needed");
+    check_rejected(&[survivor, survivor], "given twice");
+
+    let planned = plan(&[survivor]);
+    assert_eq!(planned["lost_brokers"], json!([2, 3]));
+    let partition = &planned["partitions"][0];
+    assert_eq!((&partition["end_offset"], &partition["may_lose"]), (&json!(10), &json!("nothing")));
+    let (has_succeeded, text) = recover("apply", &[survivor], &["--yes"]);
+    assert!(has_succeeded, "{text}");
+    cluster.broker(1).restart();
+
+    // Together, the old voters are a majority of the old quorum.
+    for old in [2, 3].map(|id| cluster.process(id).begin_restart()) {
+        let log = old.wait_rejected();
+        assert!(log.contains("start the broker with an empty data directory"), "{log}");
+    }
+    let kept = [2, 3].map(|id| lose(&cluster, id));
+    restart(&mut cluster, &[2, 3]);
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    assert_eq!(produce(&cluster, TOPIC, None, 10), 10);
+    order(&cluster, &["cluster", "quorum", "add-voter", "2", "--allow-even"]);
+    order(&cluster, &["cluster", "quorum", "add-voter", "3"]);
+    order(&cluster, &["cluster", "health"]);
+
+    check_records(&cluster, 11);
+
+    // A broker that has never seen the old directory rejects it too.
+    kill_together(&mut cluster, &[1, 3]);
+    restore(&kept[1], &data(&cluster, 3));
+    let log = cluster.process(3).begin_restart().wait_rejected();
+    assert!(log.contains("can never be used again"), "{log}");
+}
+
+#[test]
+fn a_survivor_that_was_out_of_sync_keeps_what_the_plan_says() {
+    let mut cluster = start(TOPIC, 3, &[]);
+    produce_all(&cluster, TOPIC, None, 0..5);
+    cluster.broker(1).terminate();
+    produce_all(&cluster, TOPIC, Some(1), 5..8);
+    check_rejected(&[&data(&cluster, 1)], "broker 2 is running");
+    kill_together(&mut cluster, &[2, 3]);
+    let _ = [2, 3].map(|id| lose(&cluster, id));
+
+    let planned = plan(&[&data(&cluster, 1)]);
+    assert_eq!(planned["partitions"][0]["may_lose"], "records from offset 5 on");
+    assert!(recover("apply", &[&data(&cluster, 1)], &["--yes"]).0);
+    cluster.broker(1).restart();
+    cluster.wait_for_state(TOPIC, 0, None, "a leader", |state| state.leader == 1);
+    restart(&mut cluster, &[2, 3]);
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    assert_eq!(produce(&cluster, TOPIC, None, 5), 5);
+    check_records(&cluster, 6);
+}
+
+#[test]
+fn all_voters_are_lost() {
+    let mut cluster = Cluster::temporary(3, &[]);
+    assert_eq!([cluster.join(&[]), cluster.join(&[])], [4, 5]);
+    create(&cluster, TOPIC, 5, &[]);
+    produce_all(&cluster, TOPIC, None, 0..5);
+    // Broker 5 gets newer metadata and more records than broker 4.
+    cluster.broker(4).kill();
+    cluster.wait_for_isr(TOPIC, 0, 4);
+    produce_all(&cluster, TOPIC, Some(4), 5..10);
+    kill_together(&mut cluster, &[1, 2, 3, 5]);
+    let _ = [1, 2, 3].map(|id| lose(&cluster, id));
+
+    let scans = [4, 5].map(|id| cluster.folder().join(format!("{id}.scan")));
+    for (id, scan) in (4..).zip(&scans) {
+        assert!(recover("scan", &[&data(&cluster, id), scan], &[]).0);
+    }
+    check_rejected(&[&data(&cluster, 4), &scans[1]], "broker 5 has the newest metadata");
+    let (has_succeeded, text) = recover("apply", &[&scans[0], &data(&cluster, 5)], &["--yes"]);
+    assert!(has_succeeded, "{text}");
+    let voter = text.split('"').nth(1).unwrap();
+    let old = voters_setting((1..=2).zip(cluster.voters()));
+    let voters = old.replace('[', &format!("[\"{voter}\", "));
+    (1..=5).for_each(|id| cluster.broker(id).set("cluster.voters", &voters));
+    restart(&mut cluster, &[1, 2, 3, 4, 5]);
+    cluster.wait_for_isr(TOPIC, 0, 5);
+    assert_eq!(produce(&cluster, TOPIC, None, 10), 10);
+    check_records(&cluster, 11);
+}
