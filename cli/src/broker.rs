@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::oneshot;
 use tracing_subscriber::EnvFilter;
 use varve_config::{ConfigError, EXIT_CONFIG, Loaded, LogOutputConfig, Sources};
+use varve_server::data_dir::DataDirError;
 use varve_server::lifecycle::{self, RunningBroker};
 use varve_server::start_error::StartError;
 
@@ -165,7 +166,7 @@ fn start_failed(error: StartError) -> CliError {
             "another process may use this address; choose another one with --set {key}=…, or with \
              --port for `varve dev`"
         ),
-        StartError::DataDir(_) => {
+        StartError::DataDir(DataDirError::Locked { .. } | DataDirError::Io { .. }) => {
             "check that no other broker uses this data directory, and that it is writable"
                 .to_owned()
         }

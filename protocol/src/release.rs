@@ -58,8 +58,9 @@ impl Default for Release {
 /// A broker's release is too old for its cluster or its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error(
-    "the cluster was upgraded to cluster version {found}, but this release of varve supports only \
-     versions up to {newest}; keep the data directory, and start the newer release"
+    "an upgrade to cluster version {found} was finalized or has reached this broker, but this \
+     release of varve supports only versions up to {newest}; keep the data directory, and start the \
+     newer release"
 )]
 pub struct NewerVersion {
     /// The version of the cluster or the data.

@@ -4,6 +4,7 @@ use clap::Subcommand;
 use serde_json::json;
 use varve_client::{Admin, BrokerDescription};
 
+use super::gather::{RESPONSE_TIMEOUT, describe_brokers};
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
 use crate::output::{OutputArgs, confirm, print_json, print_text};
@@ -41,7 +42,14 @@ pub(super) async fn run(
     command: &UpgradeCommand,
 ) -> Result<(), CliError> {
     let admin = connection.admin().await?;
-    let cluster = admin.describe_all_brokers().await?;
+    let mut cluster = admin.describe_all_brokers().await?;
+    // Without a quorum, nobody fences dead brokers.
+    let asked = describe_brokers(&admin, &cluster, RESPONSE_TIMEOUT).await?;
+    cluster
+        .brokers
+        .iter_mut()
+        .zip(asked)
+        .for_each(|(broker, asked)| broker.is_fenced = asked.is_fenced);
     let current = cluster.cluster_version;
     let current = current.ok_or_else(|| CliError::failed("this is not a varve cluster"))?;
     let newest = cluster.brokers.iter().filter_map(|broker| broker.newest_version).max();
@@ -100,7 +108,12 @@ async fn finalize(
     let question = format!(
         "Raise the cluster version from {current} to {newest}? Older releases cannot start afterwards."
     );
-    confirm(&question, arguments.yes, false)?;
-    admin.finalize_upgrade(newest, false).await?;
+    confirm(&question, arguments.yes, true)?;
+    let help =
+        "some brokers may already have the new version: do not go back, and repeat the command";
+    admin
+        .finalize_upgrade(newest, false)
+        .await
+        .map_err(|error| CliError::from(error).help(help))?;
     print_text(&format!("the cluster version is now {newest}"))
 }

@@ -13,7 +13,7 @@ pub enum UpgradeError {
     Downgrade(ClusterVersion),
     #[error(
         "broker {broker} has release {release}, which supports cluster versions only up to \
-         {newest}; upgrade it first"
+         {newest}; upgrade it first, or remove it if it is gone for good"
     )]
     OldRelease { broker: BrokerId, release: String, newest: ClusterVersion },
     #[error(

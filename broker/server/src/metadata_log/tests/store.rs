@@ -296,7 +296,7 @@ fn a_log_of_a_later_version_is_not_taken_for_a_corrupt_one() {
         log.sync().unwrap();
     }
     let error = Store::open_with(&disk, u64::MAX).err().unwrap().to_string();
-    assert!(error.contains("upgraded to cluster version 5"), "{error}");
+    assert!(error.contains("upgrade to cluster version 5"), "{error}");
 }
 
 #[test]
