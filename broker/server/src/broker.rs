@@ -80,6 +80,11 @@ impl Broker {
             && self.metadata.load().brokers().count() > 1
     }
 
+    pub(crate) fn is_ejected(&self) -> bool {
+        let image = self.metadata.load();
+        image.broker(self.metadata.broker_id()).is_some_and(|own| own.ejected_for.is_some())
+    }
+
     /// Whether data that was just read from partitions led by this broker was the latest. That is
     /// the case while no other broker can be their leader.
     pub(crate) fn is_up_to_date(&self) -> bool {

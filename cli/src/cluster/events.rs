@@ -35,7 +35,11 @@ pub(super) async fn run(
     let EventsArgs { topic, since, num, output } = arguments;
     let admin = connection.admin().await?;
     let mut table = Table::new(["TIME", "KIND", "SUBJECT", "CHANGE", "REASON"]);
-    for event in admin.describe_events(topic.as_deref(), since.unwrap_or(0), *num).await? {
+    let events = admin.describe_events(topic.as_deref(), since.unwrap_or(0), *num).await?;
+    if events.len() == *num as usize {
+        eprintln!("These are the latest {num} events. Use --num to see more.");
+    }
+    for event in events {
         let time = timestamp::format("%Y-%m-%dT%H:%M:%S.%LZ", event.time_ms).ok();
         table.row([
             time.into(),

@@ -191,8 +191,13 @@ pub async fn serve<S: Service>(
     }
     drop(tcp);
     stop.send_replace(true);
-    let joined = tokio::time::timeout(shutdown_max, connections.join_all()).await;
-    if joined.is_err() && !shutdown_max.is_zero() {
+    let has_timed_out = tokio::select! {
+        biased;
+        joined = tokio::time::timeout(shutdown_max, connections.join_all()) => joined.is_err(),
+        Ok(_) = suspended.wait_for(|is_suspended| *is_suspended) => false,
+    };
+    drop(connections);
+    if has_timed_out && !shutdown_max.is_zero() {
         tracing::warn!(
             timeout_ms = shutdown_max.as_millis(),
             "shutdown timed out, closing connections with unfinished requests"

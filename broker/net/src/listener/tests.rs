@@ -374,3 +374,38 @@ fn a_connection_continues_on_the_runtime_that_the_service_chooses() {
         }
     });
 }
+
+/// Regression: clients of a broker with a hung disk waited for the whole time limit of its shutdown.
+#[tokio::test]
+async fn a_suspension_closes_connections_during_a_shutdown() {
+    /// Never responds.
+    struct Hung(Arc<tokio::sync::Notify>);
+
+    impl Service for Hung {
+        type State = ();
+
+        fn open(&self, _: &Peer, _: PeerCertificate) {}
+
+        fn call(&self, _: &Peer, (): &mut (), _: Bytes) -> Handled {
+            self.0.notify_one();
+            Handled::Later(Box::pin(std::future::pending()))
+        }
+    }
+
+    let tcp = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut stream = connect(tcp.local_addr().unwrap());
+    stream.write_all(&frame(0, 100)).unwrap();
+    let (suspend, suspended) = tokio::sync::watch::channel(false);
+    let called = Arc::new(tokio::sync::Notify::new());
+    let service = Hung(Arc::clone(&called));
+    let shutdown = async {
+        called.notified().await;
+        suspend.send_replace(true);
+    };
+    let (memory, metrics) = (memory(1 << 20, 1 << 20), Arc::new(Metrics::new()));
+    let options =
+        ServeOptions { limits: limits(), memory, metrics, shutdown_max: Duration::from_secs(60) };
+    let served =
+        serve(Listener::new(Box::new(tcp)).with_suspension(suspended), service, options, shutdown);
+    tokio::time::timeout(Duration::from_secs(10), served).await.unwrap().unwrap();
+}

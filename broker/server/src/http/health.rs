@@ -80,7 +80,7 @@ impl Health {
             check(
                 "fenced",
                 fenced.is_none(),
-                "the broker is not fenced",
+                "the broker is neither fenced nor ejected",
                 fenced.unwrap_or_default().to_owned(),
             ),
             check(

@@ -52,6 +52,9 @@ impl MonitoredBroker for BrokerMonitor {
         if own.is_some_and(|own| own.is_fenced) {
             return Some("the controller has fenced this broker");
         }
+        if broker.is_ejected() {
+            return Some("the controller has ejected this broker; varve cluster health says why");
+        }
         let silent_ms = broker.lease.silent_ms(clock::monotonic());
         let is_silent =
             broker.forwarder.is_some() && silent_ms.is_none_or(|ms| ms > HEARTBEAT_SILENCE_MS_MAX);

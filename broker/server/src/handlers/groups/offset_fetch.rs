@@ -74,15 +74,18 @@ impl Handler for OffsetFetchRequest {
     }
 
     async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let has_waited = !broker.is_up_to_date();
         context.remotely(broker.until_up_to_date()).await;
         let response = respond(broker, context.api_version, self).await;
         let of_groups = response.groups.iter().map(|group| group.error_code);
         let codes = of_groups.chain(response.groups.is_empty().then_some(response.error_code));
         // A partitioned coordinator does not know the offsets that its successor committed. No error
         // code makes every client look for the new coordinator: librdkafka never sends the request
-        // again (its issue 5586). Closing the connection does.
-        let mut reported = codes.clone().filter(|code| *code == ErrorCode::None.code());
-        if !broker.is_up_to_date() && reported.next().is_some() {
+        // again (its issue 5586). Closing the connection does. That also applies if the group may
+        // have moved just after the client joined it.
+        let has = |code: ErrorCode| codes.clone().any(|found| found == code.code());
+        let has_moved = (has_waited || broker.is_ejected()) && has(ErrorCode::NotCoordinator);
+        if has_moved || (!broker.is_up_to_date() && has(ErrorCode::None)) {
             context.note_error(ErrorCode::NotCoordinator);
             context.close_connection();
         }
