@@ -153,7 +153,7 @@ impl Bug {
         core("eject below the minimum", Sabotage::EjectBelowMinimum, 100)
             .only_if(|run| run.has(Fault::HungDisk) && run.min_insync > 1),
         core("eject a broker that has a lease", Sabotage::EjectWithLease, 200)
-            .only_if(|run| run.has(Fault::HungDisk)),
+            .only_if(|run| run.has(Fault::SickDisk)),
         core("never let an ejected broker return", Sabotage::NeverReadmit, 50)
             .only_if(|run| run.has(Fault::HungDisk)),
         core("finalize an upgrade early", Sabotage::FinalizeEarly, 50).only_if(|run| run.upgrades),

@@ -115,7 +115,7 @@ impl World {
     }
 
     /// A fenced or ejected broker has no lease, so it must not report an end that its successor has
-    /// passed.
+    /// passed, nor any end as the leader of an earlier epoch.
     fn list_end(&mut self, machine: usize, tp: TopicIdPartition) {
         let partition_index = tp.partition.0;
         let partition =
@@ -125,6 +125,7 @@ impl World {
             ListOffsetsRequest { replica_id: -1, topics: vec![topic], ..Default::default() };
         let (id, end) = (self.machines[machine].id, self.invariants.committed.end(tp));
         let had_no_lease = self.invariants.newest.has_lost_lease(tp, id);
+        let epoch = self.invariants.newest.image.partition(&tp).map(|it| it.leader_epoch.0);
         self.request(Route::to(machine), &request, move |world, response| {
             let listed =
                 response.map(|mut response| response.topics.remove(0).partitions.remove(0));
@@ -132,8 +133,8 @@ impl World {
                 return Ok(());
             };
             world.coverage.hit(Branch::EndListed);
-            if had_no_lease && listed.offset < end {
-                let what = format!("{tp} on {id}: ends at {}, after {end}", listed.offset);
+            if had_no_lease && (listed.offset < end || Some(listed.leader_epoch) < epoch) {
+                let what = format!("{tp} on {id}: {listed:?}, after {end} in epoch {epoch:?}");
                 return violated("a fenced or ejected broker reports no outdated end", what);
             }
             CheckResult::Ok(())
