@@ -7,8 +7,9 @@ use std::time::Duration;
 use clap::Subcommand;
 use serde_json::json;
 use varve_metadata::events::list;
+use varve_metadata::topic_config::CLEANUP_PAUSED;
 use varve_protocol::release::ClusterVersion;
-use varve_protocol::vocabulary::{BrokerId, TimestampMs};
+use varve_protocol::vocabulary::TimestampMs;
 use varve_server::data_dir::{self, DataDir};
 use varve_server::recovery::{self, Loss, RecoveredPartition, Recovery, Survivor};
 
@@ -40,7 +41,8 @@ pub(crate) enum RecoverCommand {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Form a new quorum from the survivors, and reject all other data directories for good
+    /// Recover the given data directories, and exclude those of all lost brokers for good; run it
+    /// on each surviving machine
     Apply {
         #[command(flatten)]
         sources: Sources,
@@ -57,13 +59,6 @@ pub(crate) struct Sources {
     paths: Vec<PathBuf>,
 }
 
-/// A recovery, and the survivor that becomes the only voter.
-struct Planned<'a> {
-    recovery: Recovery,
-    voter: BrokerId,
-    directory: &'a Path,
-}
-
 pub(crate) fn run(command: &RecoverCommand) -> Result<(), CliError> {
     match command {
         RecoverCommand::Scan { directory, file } => {
@@ -76,7 +71,7 @@ pub(crate) fn run(command: &RecoverCommand) -> Result<(), CliError> {
             ))
         }
         RecoverCommand::Plan { sources, output } => print_plan(&plan(sources)?, output.is_json()),
-        RecoverCommand::Apply { sources, yes } => apply(plan(sources)?, *yes),
+        RecoverCommand::Apply { sources, yes } => apply(&plan(sources)?, sources, *yes),
     }
 }
 
@@ -103,17 +98,9 @@ fn read(path: &Path) -> Result<Survivor, CliError> {
     })
 }
 
-fn plan(Sources { paths }: &Sources) -> Result<Planned<'_>, CliError> {
-    let survivors: Vec<_> = paths.iter().map(|path| read(path)).collect::<Result<_, _>>()?;
-    let position = recovery::choose_voter(&survivors).map_err(CliError::failed)?;
-    let (directory, voter) = (paths[position].as_path(), survivors[position].broker);
-    if !directory.is_dir() {
-        let help = "run this command on its machine, with its data directory and the other scans";
-        return Err(CliError::failed(format!("broker {voter} has the newest metadata")).help(help));
-    }
-    let (disk, _) = data_dir::inspect(directory).map_err(CliError::usage)?;
-    let recovery = Recovery::plan(&disk, &survivors).map_err(CliError::failed)?;
-    Ok(Planned { recovery, voter, directory })
+fn plan(Sources { paths }: &Sources) -> Result<Recovery, CliError> {
+    let survivors = paths.iter().map(|path| read(path)).collect::<Result<_, _>>()?;
+    Recovery::plan(survivors).map_err(CliError::failed)
 }
 
 fn describe_loss(partition: &RecoveredPartition) -> String {
@@ -121,16 +108,13 @@ fn describe_loss(partition: &RecoveredPartition) -> String {
     match partition.loss {
         Loss::Nothing => "nothing".to_owned(),
         Loss::End => format!("records from offset {end} on"),
-        Loss::Damaged => format!("corrupt records, and those from offset {end} on"),
+        Loss::Damaged => format!("corrupt records; at worst also those from offset {end} on"),
         Loss::Everything => "all records".to_owned(),
     }
 }
 
-fn print_plan(
-    Planned { recovery, voter, .. }: &Planned<'_>,
-    is_json: bool,
-) -> Result<(), CliError> {
-    let plan = &recovery.plan;
+fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
+    let Recovery { plan, voter, is_intact, .. } = recovery;
     let mut table = Table::new(["TOPIC", "PARTITION", "KEPT-BY", "END-OFFSET", "MAY-LOSE"]);
     for partition in &plan.partitions {
         table.row([
@@ -144,32 +128,38 @@ fn print_plan(
     if is_json {
         return print_json(&json!({
             "voter": voter.0,
+            "is_metadata_intact": is_intact,
             "lost_brokers": plan.lost_brokers.iter().map(|id| id.0).collect::<Vec<_>>(),
             "unknown_logs": plan.unknown_logs,
             "partitions": table.json(),
         }));
     }
-    let unknown = match plan.unknown_logs {
-        0 => String::new(),
-        count => {
-            format!("\n{count} logs are not in the metadata. Their brokers will set them aside.")
-        }
-    };
-    print_text(&format!(
+    let mut text = format!(
         "{}\n\nBroker {voter} has the newest metadata, and becomes the only voter.\n\
-         The data directories of the brokers {} are lost, and can never be used again.{unknown}\n\
+         Lost brokers, whose data directories can never be used again: {}\n\
          If the survivors were down or cut off before the disaster, everything since then is lost \
          too:\nrecords after each END-OFFSET, topics and settings.",
         table.text(Style::of_stdout()),
         list(&plan.lost_brokers),
-    ))
+    );
+    if !is_intact {
+        text += "\nWARNING: this metadata is damaged or old. Recent topics and settings may be missing.";
+    }
+    if plan.unknown_logs > 0 {
+        let count = plan.unknown_logs;
+        text += &format!("\nWARNING: {count} logs are not in the metadata, and will be set aside.");
+    }
+    print_text(&text)
 }
 
-fn apply(planned: Planned<'_>, is_confirmed: bool) -> Result<(), CliError> {
-    print_plan(&planned, false)?;
-    let Planned { recovery, voter, directory } = planned;
+fn apply(
+    recovery: &Recovery,
+    Sources { paths }: &Sources,
+    is_confirmed: bool,
+) -> Result<(), CliError> {
+    print_plan(recovery, false)?;
     // The new cluster would end brokers that still work.
-    for (id, address) in recovery.addresses.iter().filter(|(id, _)| **id != voter) {
+    for (id, address) in &recovery.addresses {
         let mut resolved = address.to_socket_addrs().into_iter().flatten();
         if resolved.any(|it| TcpStream::connect_timeout(&it, PROBE_TIMEOUT).is_ok()) {
             let error = CliError::failed(format!(
@@ -180,16 +170,32 @@ fn apply(planned: Planned<'_>, is_confirmed: bool) -> Result<(), CliError> {
             ));
         }
     }
-    let locked = DataDir::lock(directory, 1, ClusterVersion::NEWEST).map_err(CliError::failed)?;
+    let lock = |path| DataDir::lock(path, 1, ClusterVersion::NEWEST).map_err(CliError::failed);
+    let directories: Vec<_> =
+        paths.iter().filter(|path| path.is_dir()).map(lock).collect::<Result<_, _>>()?;
+    if directories.is_empty() {
+        return Err(CliError::usage("only scans are given")
+            .help("replace the scan of this machine's broker by its data directory"));
+    }
     confirm("Recover the cluster? This cannot be undone.", is_confirmed, true)?;
-    let address = recovery.addresses.get(&voter).cloned().unwrap_or_else(|| "HOST:PORT".to_owned());
-    recovery.apply(locked.disk(), TimestampMs(clock::unix_ms())).map_err(failed_at(directory))?;
+    for directory in &directories {
+        recovery
+            .apply(directory.disk(), TimestampMs(clock::unix_ms()))
+            .map_err(failed_at(directory.path()))?;
+    }
+    let voter = recovery.voter;
+    let address = recovery.addresses.get(&voter).map_or("HOST:PORT", String::as_str);
     print_text(&format!(
-        "\nThe cluster is recovered. Next steps:\n\
-         1. On every broker, cluster.voters must include \"{voter}@{address}\". If not, put it in place of \
+        "\nRecovered {} of {} surviving data directories. Next steps:\n\
+         1. Run this command on each other surviving machine, with the scans from before the recovery.\n\
+         2. On every broker, cluster.voters must include \"{voter}@{address}\". If not, put it in place of \
          a lost voter.\n\
-         2. Start broker {voter}, then the other survivors, then the lost brokers with empty data directories.\n\
-         3. Add two voters: varve cluster quorum add-voter ID --allow-even\n\
-         4. Restart all clients."
+         3. Start the survivors, then the lost brokers with empty data directories.\n\
+         4. Add two voters: varve cluster quorum add-voter ID --allow-even\n\
+         5. Retention and compaction are paused. Check the settings of all topics, then run: varve \
+         cluster config reset {CLEANUP_PAUSED}\n\
+         6. Restart all clients. If a partition rejects records, follow varve cluster health.",
+        directories.len(),
+        paths.len(),
     ))
 }

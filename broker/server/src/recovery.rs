@@ -1,7 +1,7 @@
 //! Forms a new quorum from the data directories that survive a disaster. All brokers are stopped.
 //!
-//! Only the directory with the newest metadata is changed. Its broker becomes the only voter, and the
-//! other survivors follow it when they start.
+//! A plan depends only on the scans of all survivors, so each machine can compute it and apply it to
+//! its own directory. The broker with the newest metadata becomes the only voter.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,13 @@ use bytes::Bytes;
 pub use varve_controller::plan::{Loss, RecoveredPartition, RecoveryPlan, Survivor};
 use varve_controller::plan::{SurvivingLog, plan_recovery};
 use varve_metadata::events::list;
+use varve_metadata::{MetadataImage, batch_version, decode_batch};
 use varve_net::peers::internal_address;
 use varve_protocol::codec::{Message, Reader, Writer};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, TimestampMs, TopicIdPartition};
 use varve_replication::LogEnd;
-use varve_replication::quorum::Membership;
+use varve_replication::quorum::{Membership, Persist, QuorumSnapshot};
 use varve_storage::{CheckProgress, CheckedLog, Disk, check};
 
 use crate::metadata_log::store::{InspectedLog, QuorumLog, SNAPSHOT_ENTRY_BYTES_MIN, inspect_log};
@@ -34,13 +35,17 @@ pub enum RecoveryError {
     Io(#[from] std::io::Error),
     #[error("the metadata log is missing or empty; a recovery needs the metadata of a survivor")]
     NoMetadata,
+    #[error(
+        "the scan of broker {0} has invalid metadata; scan its directory again with this release"
+    )]
+    InvalidScan(BrokerId),
     #[error("broker {0} is given twice")]
     Twice(BrokerId),
     #[error("brokers {0} and {1} belong to different clusters")]
     OtherCluster(BrokerId, BrokerId),
     #[error("an earlier recovery has declared the data directory of broker {0} lost; leave it out")]
     AlreadyLost(BrokerId),
-    #[error("no recovery is needed, because a majority of the voters {} survives; start these brokers", list(.0))]
+    #[error("no recovery is needed, or it was applied already: most of the voters ({}) survive; start them", list(.0))]
     NotNeeded(Vec<BrokerId>),
 }
 
@@ -61,14 +66,16 @@ pub fn scan(
         end: LogEnd { epoch: Some(log.epoch).filter(|epoch| epoch.0 >= 0), offset: log.end },
         is_intact: log.is_intact,
     };
-    let (last_term, last_index) = quorum.last_position();
+    let term = quorum.hard_state.map_or(0, |state| state.term);
+    let all = quorum.into_snapshot(owner.voters, image.to_snapshot());
     Ok(Survivor {
         broker: owner.broker,
         directory: owner.directory,
         cluster_id: image.cluster_id().to_owned(),
-        term: quorum.hard_state.map_or(0, |state| state.term).max(last_term),
-        last_term,
-        last_index,
+        term: term.max(all.term),
+        last_term: all.term,
+        last_index: all.index,
+        metadata: all.encode_data(),
         is_intact,
         logs: check(disk, shard_count, on_progress)?.ends.into_iter().map(log).collect(),
     })
@@ -93,81 +100,93 @@ pub fn decode_scan(file: &[u8]) -> Option<Survivor> {
     Survivor::decode(&mut Reader::new(Bytes::copy_from_slice(body)), 0).ok()
 }
 
-/// The position in `survivors` of the one with the newest metadata.
-///
-/// # Errors
-/// [`RecoveryError`] if they are not different brokers of one cluster.
-pub fn choose_voter(survivors: &[Survivor]) -> Result<usize, RecoveryError> {
+/// The survivor with the newest metadata. `survivors` are sorted by broker.
+fn choose_voter(survivors: &[Survivor]) -> Result<&Survivor, RecoveryError> {
     // The lowest ID wins among equals, so that each machine makes the same choice.
-    let rank = |(_, it): &(usize, &Survivor)| (it.last_term, it.last_index, -it.broker.0);
-    let newest =
-        survivors.iter().enumerate().filter(|(_, it)| !it.cluster_id.is_empty()).max_by_key(rank);
-    let (position, voter) = newest.ok_or(RecoveryError::NoMetadata)?;
-    for (index, other) in survivors.iter().enumerate() {
-        if !other.cluster_id.is_empty() && other.cluster_id != voter.cluster_id {
-            return Err(RecoveryError::OtherCluster(voter.broker, other.broker));
-        }
-        if survivors[..index].iter().any(|it| it.broker == other.broker) {
-            return Err(RecoveryError::Twice(other.broker));
-        }
+    let rank = |it: &&Survivor| (it.last_term, it.last_index, it.is_intact, -it.broker.0);
+    let newest = survivors.iter().filter(|it| !it.cluster_id.is_empty()).max_by_key(rank);
+    let voter = newest.ok_or(RecoveryError::NoMetadata)?;
+    if let Some(pair) = survivors.windows(2).find(|pair| pair[0].broker == pair[1].broker) {
+        return Err(RecoveryError::Twice(pair[0].broker));
     }
-    Ok(position)
+    match survivors.iter().find(|it| !it.cluster_id.is_empty() && it.cluster_id != voter.cluster_id)
+    {
+        Some(other) => Err(RecoveryError::OtherCluster(voter.broker, other.broker)),
+        None => Ok(voter),
+    }
 }
 
-/// A recovery that is planned on the data directory of the new voter.
+fn metadata_of(survivor: &Survivor) -> Option<(QuorumSnapshot, MetadataImage)> {
+    let Survivor { last_index, last_term, metadata, .. } = survivor;
+    let snapshot = QuorumSnapshot::decode(*last_index, *last_term, metadata.clone()).ok()?;
+    batch_version(&snapshot.data)?.check(ClusterVersion::NEWEST).ok()?;
+    let mut image = MetadataImage::default();
+    image.apply_all(&decode_batch(&snapshot.data).ok()?).ok()?;
+    Some((snapshot, image))
+}
+
+/// A planned recovery.
 #[derive(Debug)]
 pub struct Recovery {
     pub plan: RecoveryPlan,
+    /// The only voter of the new quorum.
+    pub voter: BrokerId,
+    /// Whether its metadata log is neither damaged nor in doubt.
+    pub is_intact: bool,
     /// The last known addresses at which the brokers listen for each other.
     pub addresses: BTreeMap<BrokerId, String>,
-    log: InspectedLog,
-    membership: Membership,
-    term: u64,
+    persist: Persist,
 }
 
 impl Recovery {
-    /// `disk` belongs to the survivor that [`choose_voter`] has chosen. Changes nothing.
+    /// The order of the survivors does not matter.
     ///
     /// # Errors
     /// [`RecoveryError`].
-    pub fn plan(disk: &impl Disk, survivors: &[Survivor]) -> Result<Self, RecoveryError> {
-        let log = inspect_log(disk)?.ok_or(RecoveryError::NoMetadata)?;
-        if let Some(lost) = survivors.iter().find(|it| log.image.is_lost(it.directory)) {
+    pub fn plan(mut survivors: Vec<Survivor>) -> Result<Self, RecoveryError> {
+        survivors.sort_by_key(|survivor| survivor.broker);
+        let newest = choose_voter(&survivors)?;
+        let voter = newest.broker;
+        let (snapshot, image) = metadata_of(newest).ok_or(RecoveryError::InvalidScan(voter))?;
+        if let Some(lost) = survivors.iter().find(|it| image.is_lost(it.directory)) {
             return Err(RecoveryError::AlreadyLost(lost.broker));
         }
-        let voters = log.quorum.last_voters(&log.owner.voters);
+        let voters = &snapshot.membership.voters;
         let intact = survivors.iter().filter(|it| it.is_intact && voters.contains(&it.broker));
         if intact.count() > voters.len() / 2 {
-            return Err(RecoveryError::NotNeeded(voters));
+            return Err(RecoveryError::NotNeeded(voters.clone()));
         }
-        let others = survivors.iter().map(|it| it.broker).filter(|id| *id != log.owner.broker);
-        let mut learners: Vec<_> = others.collect();
-        learners.sort_unstable();
+        let plan = plan_recovery(&image, &survivors);
+        let learners = survivors.iter().map(|it| it.broker).filter(|id| *id != voter).collect();
+        let membership = Membership { voters: vec![voter], learners };
+        let term = survivors.iter().map(|it| it.term).max().unwrap_or(0);
+        let persist =
+            snapshot.refound(membership, plan.image.to_snapshot(), term, plan.image.hash());
         let addresses =
-            log.image.brokers().filter_map(|it| Some((it.id, internal_address(&it.endpoints)?)));
+            image.brokers().filter_map(|it| Some((it.id, internal_address(&it.endpoints)?)));
         Ok(Self {
-            plan: plan_recovery(&log.image, survivors),
+            plan,
+            voter,
+            is_intact: newest.is_intact,
             addresses: addresses.collect(),
-            membership: Membership { voters: vec![log.owner.broker], learners },
-            term: survivors.iter().map(|it| it.term).max().unwrap_or(0) + 1,
-            log,
+            persist,
         })
     }
 
-    /// Replaces the metadata log on the disk that the recovery was planned on. The caller must have
-    /// locked the data directory. Durable on return.
+    /// Replaces the metadata log of a survivor. The caller must have locked its data directory.
+    /// Durable on return.
     ///
     /// # Errors
     /// [`RecoveryError`].
-    pub fn apply(self, disk: impl Disk, now: TimestampMs) -> Result<(), RecoveryError> {
+    pub fn apply(&self, disk: impl Disk, now: TimestampMs) -> Result<(), RecoveryError> {
+        let owner = inspect_log(&disk)?.ok_or(RecoveryError::NoMetadata)?.owner;
         let options = StoreOptions {
             is_alone: false,
             snapshot_bytes_min: SNAPSHOT_ENTRY_BYTES_MIN,
             newest_version: ClusterVersion::NEWEST,
             clock: Box::new(move || now),
         };
-        let (mut store, _) = MetadataStore::open(disk, self.log.owner, options)?;
-        let data = self.plan.image.to_snapshot();
-        Ok(store.persist(&self.log.quorum.refound(self.membership, self.term, data))?)
+        let (mut store, _) = MetadataStore::open(disk, owner, options)?;
+        Ok(store.persist(&self.persist)?)
     }
 }

@@ -1,8 +1,8 @@
 //! Continues a quorum that has lost the majority of its voters for good.
 //!
-//! One survivor treats its whole log as committed, and becomes the only voter. No other survivor may
-//! have a later last entry. Its log then has all entries that any of them has committed (Raft
-//! §5.4.1), so the others follow it like any new leader.
+//! The log of the survivor with the latest last entry counts as committed. It has all entries that
+//! any survivor has committed (Raft §5.4.1). All survivors then install the same snapshot, which
+//! follows that log and has new members.
 
 use bytes::Bytes;
 use varve_protocol::vocabulary::BrokerId;
@@ -10,37 +10,50 @@ use varve_protocol::vocabulary::BrokerId;
 use super::entry::{HardState, Membership, Payload, QuorumSnapshot};
 use super::vocabulary::{Persist, RecoveredQuorum};
 
-impl RecoveredQuorum {
-    /// The term and the index of the last entry. Zeros if the log is empty.
-    #[must_use]
-    pub fn last_position(&self) -> (u64, u64) {
-        let of_snapshot = self.snapshot.as_ref().map_or((0, 0), |it| (it.term, it.index));
-        self.entries.last().map_or(of_snapshot, |entry| (entry.term, entry.index))
-    }
+/// The number of terms among which a new quorum starts.
+const TERM_CHOICES: u64 = 1 << 20;
 
-    /// The voters after the last entry.
+impl RecoveredQuorum {
+    /// The whole log as a snapshot, with uncommitted entries too. `data` is the state after them.
     #[must_use]
-    pub fn last_voters(&self, first_voters: &[BrokerId]) -> Vec<BrokerId> {
-        let first = || Membership { voters: first_voters.to_vec(), learners: Vec::new() };
-        let mut members = self.snapshot.as_ref().map_or_else(first, |it| it.membership.clone());
-        for entry in &self.entries {
+    pub fn into_snapshot(self, first_voters: Vec<BrokerId>, data: Bytes) -> QuorumSnapshot {
+        let mut all = match self.snapshot {
+            Some(snapshot) => QuorumSnapshot { data, ..snapshot },
+            None => {
+                let membership = Membership { voters: first_voters, learners: Vec::new() };
+                QuorumSnapshot { index: 0, term: 0, membership, terms: <_>::default(), data }
+            }
+        };
+        for entry in self.entries {
+            (all.index, all.term) = (entry.index, entry.term);
+            all.terms.push(entry.index, entry.term);
             if let Payload::Membership(change) = entry.payload {
-                members.apply(change);
+                all.membership.apply(change);
             }
         }
-        members.voters
+        all
     }
+}
 
-    /// Replaces the log by a snapshot with these members and this state. `term` must be higher than
-    /// that of every survivor.
+impl QuorumSnapshot {
+    /// The snapshot after this one, with these members and this state. `term` is the newest one of
+    /// any survivor.
+    ///
+    /// Raft takes equal positions for equal content. The new term therefore depends on
+    /// `fingerprint`, a hash of the state, in case survivors are recovered with different plans.
     #[must_use]
-    pub fn refound(&self, membership: Membership, term: u64, data: Bytes) -> Persist {
-        let index = self.last_position().1 + 1;
-        let mut terms = self.snapshot.as_ref().map(|it| it.terms.clone()).unwrap_or_default();
-        self.entries.iter().for_each(|entry| terms.push(entry.index, entry.term));
+    pub fn refound(
+        &self,
+        membership: Membership,
+        data: Bytes,
+        term: u64,
+        fingerprint: u64,
+    ) -> Persist {
+        let (index, term) = (self.index + 1, term + 1 + fingerprint % TERM_CHOICES);
+        let mut terms = self.terms.clone();
         terms.push(index, term);
         Persist {
-            snapshot: Some(QuorumSnapshot { index, term, membership, terms, data }),
+            snapshot: Some(Self { index, term, membership, terms, data }),
             entries: Vec::new(),
             hard_state: Some(HardState { term, vote: None, commit: index, doubt: None }),
             is_kept: true,

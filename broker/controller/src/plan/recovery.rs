@@ -2,8 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use varve_metadata::record::{LostDirectoriesRecord, MetadataRecord, ProducerIdBlockRecord};
-use varve_metadata::topic_config::StaticConfig;
+use bytes::Bytes;
+use varve_metadata::record::{
+    ConfigRecord, ConfigTarget, LostDirectoriesRecord, MetadataRecord, ProducerIdBlockRecord,
+};
+use varve_metadata::topic_config::{CLEANUP_PAUSED, StaticConfig};
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::codec::{NEVER, message};
 use varve_protocol::vocabulary::{
@@ -31,6 +34,8 @@ message! {
         last_index: u64 = 0, 0..;
         /// Whether its metadata log is neither damaged nor in doubt.
         is_intact: bool = false, 0..;
+        /// That log as one snapshot of the quorum.
+        metadata: Bytes = Bytes::new(), 0..;
         logs: Vec<SurvivingLog> = Vec::new(), 0..;
     }
 
@@ -89,6 +94,9 @@ pub fn plan_recovery(image: &MetadataImage, survivors: &[Survivor]) -> RecoveryP
     let all: Vec<_> = image.brokers().map(|broker| (broker.id, broker.epoch)).collect();
     let fenced = apply(plan_fence(image, &StaticConfig::default(), &all));
     let (lost_brokers, mut records) = plan_lost_brokers(image, survivors);
+    // An old setting could delete the records that the plan promises to keep.
+    let (name, value) = (CLEANUP_PAUSED.to_owned(), Some(true.to_string()));
+    records.push(ConfigRecord { target: ConfigTarget::Cluster, name, value }.into());
 
     let mut logs = logs_by_partition(survivors);
     let mut partitions = Vec::with_capacity(image.partition_count());

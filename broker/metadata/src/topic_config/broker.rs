@@ -105,6 +105,8 @@ pub const LEADER_THROTTLE: &str = "leader.replication.throttled.rate";
 /// second.
 pub const FOLLOWER_THROTTLE: &str = "follower.replication.throttled.rate";
 
+/// Whether retention and compaction are paused in all logs.
+pub const CLEANUP_PAUSED: &str = "log.cleanup.paused";
 /// Whether the controller ejects sick brokers.
 pub const EJECTION_ENABLE: &str = "broker.ejection.enable";
 /// A ping that takes longer is late.
@@ -112,7 +114,7 @@ pub const EJECTION_ROUND_TRIP: &str = "broker.ejection.round.trip.ms";
 /// Shorter syncs are never slow.
 pub const EJECTION_SYNC: &str = "broker.ejection.sync.ms";
 
-static OWN: [ConfigDefinition; 53] = [
+static OWN: [ConfigDefinition; 54] = [
     read_only("advertised.listeners", List, None, "Addresses that clients connect to."),
     cluster_wide(
         "auto.create.topics.enable",
@@ -120,6 +122,14 @@ static OWN: [ConfigDefinition; 53] = [
         Some("true"),
         Validator::Any,
         "Creates an unknown topic when a client requests it.",
+    ),
+    cluster_wide(
+        CLEANUP_PAUSED,
+        Boolean,
+        Some("false"),
+        Validator::Any,
+        "Pauses retention and compaction in all topics. A recovery sets it, because its settings \
+         may be old.",
     ),
     cluster_wide(
         EJECTION_ENABLE,

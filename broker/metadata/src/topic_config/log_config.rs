@@ -4,7 +4,7 @@ use varve_protocol::records::Compression;
 use varve_storage::{CleanupPolicy, LogConfig, TimestampType};
 
 use super::ConfigMap;
-use super::broker::COMPACTION_BACKOFF;
+use super::broker::{CLEANUP_PAUSED, COMPACTION_BACKOFF};
 use super::describe::ConfigLayers;
 use super::topic::INTERNAL_SEGMENT_BYTES;
 use super::topic_values::TopicValues;
@@ -23,17 +23,19 @@ impl ConfigLayers<'_> {
         let has_policy = |name: &str| policies.iter().any(|policy| policy == name);
         let (compression, compression_level) = compression(&values);
         let is_log_append_time = values.text("message.timestamp.type") == "LogAppendTime";
+        let is_paused = self.broker_boolean(CLEANUP_PAUSED);
+        let unless_paused = |name, never| if is_paused { never } else { values.integer(name) };
         LogConfig {
             segment_bytes,
             segment_ms: values.integer("segment.ms"),
             segment_index_bytes: values.unsigned("segment.index.bytes"),
-            retention_ms: values.integer("retention.ms"),
-            retention_bytes: values.integer("retention.bytes"),
+            retention_ms: unless_paused("retention.ms", -1),
+            retention_bytes: unless_paused("retention.bytes", -1),
             cleanup: CleanupPolicy { delete: has_policy("delete"), compact: has_policy("compact") },
             min_cleanable_dirty_ratio: values.double("min.cleanable.dirty.ratio"),
             delete_retention_ms: values.integer("delete.retention.ms"),
-            min_compaction_lag_ms: values.integer("min.compaction.lag.ms"),
-            max_compaction_lag_ms: values.integer("max.compaction.lag.ms"),
+            min_compaction_lag_ms: unless_paused("min.compaction.lag.ms", i64::MAX),
+            max_compaction_lag_ms: unless_paused("max.compaction.lag.ms", i64::MAX),
             max_message_bytes: values.unsigned("max.message.bytes"),
             index_interval_bytes: values.unsigned("index.interval.bytes"),
             message_timestamp_type: if is_log_append_time {

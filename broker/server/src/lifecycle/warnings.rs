@@ -3,6 +3,7 @@
 //! DescribeConfigs returns them as read-only values. The command line and the other brokers request them in this way.
 
 use varve_controller::disk_fault;
+use varve_metadata::topic_config::CLEANUP_PAUSED;
 use varve_runtime::clock;
 
 use crate::broker::Broker;
@@ -46,6 +47,12 @@ impl Broker {
                  correct the settings of the cluster and its topics, then restart it"
                     .to_owned(),
             );
+        }
+        if self.metadata.layers(&self.metadata.image()).broker_boolean(CLEANUP_PAUSED) {
+            warnings.push(format!(
+                "has paused retention and compaction; check the settings of all topics, then run \
+                 `varve cluster config reset {CLEANUP_PAUSED}`"
+            ));
         }
         warnings.extend(self.voter_warning().map(str::to_owned));
         warnings.extend(self.only_replica_warning());

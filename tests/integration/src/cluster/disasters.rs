@@ -2,9 +2,11 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use serde_json::{Value, json};
-use varve_harness::cluster::{Cluster, voters_setting};
+use varve_harness::clock::{sleep, wait_for};
+use varve_harness::cluster::{Cluster, PATIENCE, voters_setting};
 use varve_harness::process::{BrokerProcess, binary};
 
 use super::{create, data, order, produce, produce_all, read_from, restart, start, varve};
@@ -91,7 +93,7 @@ fn two_of_three_voters_are_lost() {
 
 #[test]
 fn a_survivor_that_was_out_of_sync_keeps_what_the_plan_says() {
-    let mut cluster = start(TOPIC, 3, &[]);
+    let mut cluster = start(TOPIC, 3, &[("segment.ms", "1")]);
     produce_all(&cluster, TOPIC, None, 0..5);
     cluster.broker(1).terminate();
     produce_all(&cluster, TOPIC, Some(1), 5..8);
@@ -107,7 +109,13 @@ fn a_survivor_that_was_out_of_sync_keeps_what_the_plan_says() {
     restart(&mut cluster, &[2, 3]);
     cluster.wait_for_isr(TOPIC, 0, 3);
     assert_eq!(produce(&cluster, TOPIC, None, 5), 5);
+
+    // Old settings delete nothing before the operator has checked them.
+    order(&cluster, &["topic", "alter-config", TOPIC, "--set", "retention.ms=1"]);
+    sleep(Duration::from_secs(3));
     check_records(&cluster, 6);
+    order(&cluster, &["cluster", "config", "reset", "log.cleanup.paused"]);
+    wait_for("retention", PATIENCE, || read_from(&cluster, cluster.leader(TOPIC, 0), TOPIC).err());
 }
 
 #[test]
@@ -121,15 +129,24 @@ fn all_voters_are_lost() {
     cluster.wait_for_isr(TOPIC, 0, 4);
     produce_all(&cluster, TOPIC, Some(4), 5..10);
     kill_together(&mut cluster, &[1, 2, 3, 5]);
-    let _ = [1, 2, 3].map(|id| lose(&cluster, id));
 
     let scans = [4, 5].map(|id| cluster.folder().join(format!("{id}.scan")));
     for (id, scan) in (4..).zip(&scans) {
         assert!(recover("scan", &[&data(&cluster, id), scan], &[]).0);
     }
-    check_rejected(&[&data(&cluster, 4), &scans[1]], "broker 5 has the newest metadata");
-    let (has_succeeded, text) = recover("apply", &[&scans[0], &data(&cluster, 5)], &["--yes"]);
+    check_rejected(&[&scans[0], &scans[1]], "only scans are given");
+    assert_eq!(plan(&[&scans[0], &scans[1]])["voter"], 5);
+    assert!(recover("apply", &[&data(&cluster, 4), &scans[1]], &["--yes"]).0);
+    let (has_succeeded, text) = recover("apply", &[&data(&cluster, 5), &scans[0]], &["--yes"]);
     assert!(has_succeeded, "{text}");
+
+    // The old voters come back before the new one. They must not take a survivor with them.
+    let fourth = cluster.process(4).begin_restart();
+    for old in [1, 2, 3].map(|id| cluster.process(id).begin_restart()) {
+        assert!(old.wait_rejected().contains("can never be used again"));
+    }
+    drop(fourth);
+    let _ = [1, 2, 3].map(|id| lose(&cluster, id));
     let voter = text.split('"').nth(1).unwrap();
     let old = voters_setting((1..=2).zip(cluster.voters()));
     let voters = old.replace('[', &format!("[\"{voter}\", "));
