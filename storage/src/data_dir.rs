@@ -401,8 +401,11 @@ mod tests {
             let lines = format!("varve {version}\nshards 1\n");
             for text in [format!("{lines}crc {:08x}\n", crc32c::crc32c(lines.as_bytes())), lines] {
                 std::fs::write(dir.path().join(FORMAT_FILE), text).unwrap();
-                let error = lock(dir.path(), 1).unwrap_err();
-                assert!(error.to_string().contains(&format!(" {version}, ")), "{error}");
+                let error = lock(dir.path(), 1).unwrap_err().to_string();
+                assert!(
+                    error.contains(&format!(" {version}")) && !error.contains("corrupt"),
+                    "{error}"
+                );
             }
         }
     }
