@@ -15,7 +15,7 @@ use varve_protocol::vocabulary::{
 use varve_replication::LogEnd;
 
 use super::broker_state::plan_fence;
-use super::partition_changes::change;
+use super::partition_changes::{PartitionChangePlanner, change};
 
 /// The lost voters may have allocated producer IDs that no survivor knows of, but not so many.
 const SKIPPED_PRODUCER_IDS: i64 = 1 << 32;
@@ -49,7 +49,7 @@ message! {
     }
 }
 
-/// The acknowledged records that a partition may lose. The smallest loss comes first.
+/// The records with `acks=all` that a partition may lose. The smallest loss comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Loss {
     /// None, unless the survivors had lost contact with the cluster before the disaster.
@@ -92,7 +92,10 @@ pub fn plan_recovery(image: &MetadataImage, survivors: &[Survivor]) -> RecoveryP
         next.clone()
     };
     let all: Vec<_> = image.brokers().map(|broker| (broker.id, broker.epoch)).collect();
-    let fenced = apply(plan_fence(image, &StaticConfig::default(), &all));
+    // The metadata has all settings that matter here.
+    let fixed = StaticConfig::default();
+    let fenced = apply(plan_fence(image, &fixed, &all));
+    let planner = PartitionChangePlanner::new(image, &fixed);
     let (lost_brokers, mut records) = plan_lost_brokers(image, survivors);
     // An old setting could delete the records that the plan promises to keep.
     let (name, value) = (CLEANUP_PAUSED.to_owned(), Some(true.to_string()));
@@ -101,6 +104,8 @@ pub fn plan_recovery(image: &MetadataImage, survivors: &[Survivor]) -> RecoveryP
     let mut logs = logs_by_partition(survivors);
     let mut partitions = Vec::with_capacity(image.partition_count());
     for topic in fenced.topics_by_name() {
+        // Records that were only in the page cache may be gone on every replica.
+        let least = if planner.rule(topic).is_cached { Loss::End } else { Loss::Nothing };
         for (name, old) in topic.topic_id_partitions().zip(&topic.partitions) {
             let is_replica =
                 |(survivor, _): &mut (&Survivor, _)| old.replicas.contains(&survivor.broker);
@@ -113,7 +118,7 @@ pub fn plan_recovery(image: &MetadataImage, survivors: &[Survivor]) -> RecoveryP
                 changed.elr.extend(best.map(|(id, _)| id).filter(|id| !old.elr.contains(id)));
             }
             records.extend(change(name, old, &changed, false));
-            let topic = topic.name.to_string();
+            let (topic, loss) = (topic.name.to_string(), loss.max(least));
             partitions.push(RecoveredPartition { topic, partition: name.partition, best, loss });
         }
     }
