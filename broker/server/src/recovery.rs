@@ -13,10 +13,10 @@ use varve_metadata::{MetadataImage, batch_version, decode_batch};
 use varve_net::peers::internal_address;
 use varve_protocol::codec::{Message, Reader, Writer};
 use varve_protocol::release::ClusterVersion;
-use varve_protocol::vocabulary::{BrokerId, TimestampMs, TopicIdPartition};
+use varve_protocol::vocabulary::{BrokerId, TimestampMs};
 use varve_replication::LogEnd;
 use varve_replication::quorum::{Membership, Persist, QuorumSnapshot};
-use varve_storage::{CheckProgress, CheckedLog, Disk, check};
+use varve_storage::{CheckProgress, Disk, check};
 
 use crate::metadata_log::store::{InspectedLog, QuorumLog, SNAPSHOT_ENTRY_BYTES_MIN, inspect_log};
 use crate::metadata_log::{AppendError, MetadataStore, OpenError, StoreOptions};
@@ -45,7 +45,10 @@ pub enum RecoveryError {
     OtherCluster(BrokerId, BrokerId),
     #[error("an earlier recovery has declared the data directory of broker {0} lost; leave it out")]
     AlreadyLost(BrokerId),
-    #[error("no recovery is needed, or it was applied already: most of the voters ({}) survive; start them", list(.0))]
+    #[error(
+        "no recovery is needed: a majority of the voters ({}) is intact; start these brokers",
+        list(.0)
+    )]
     NotNeeded(Vec<BrokerId>),
 }
 
@@ -60,12 +63,13 @@ pub fn scan(
 ) -> Result<Survivor, RecoveryError> {
     let InspectedLog { owner, quorum, image, is_intact } =
         inspect_log(disk)?.ok_or(RecoveryError::NoMetadata)?;
-    let log = |(name, log): (TopicIdPartition, CheckedLog)| SurvivingLog {
+    let ends = check(disk, shard_count, on_progress)?.ends;
+    let logs = ends.into_iter().map(|(name, log)| SurvivingLog {
         topic_id: name.topic_id,
         partition: name.partition,
         end: LogEnd { epoch: Some(log.epoch).filter(|epoch| epoch.0 >= 0), offset: log.end },
         is_intact: log.is_intact,
-    };
+    });
     let term = quorum.hard_state.map_or(0, |state| state.term);
     let all = quorum.into_snapshot(owner.voters, image.to_snapshot());
     Ok(Survivor {
@@ -77,7 +81,7 @@ pub fn scan(
         last_index: all.index,
         metadata: all.encode_data(),
         is_intact,
-        logs: check(disk, shard_count, on_progress)?.ends.into_iter().map(log).collect(),
+        logs: logs.collect(),
     })
 }
 

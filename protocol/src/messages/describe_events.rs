@@ -16,7 +16,7 @@ message! {
     pub struct DescribeEventsResponse, versions 0..=0, flexible 0 {
         throttle_time_ms: i32 = 0, 0..;
         error_code: i16 = 0, 0..;
-        /// Oldest first.
+        /// The events in the order in which they happened.
         events: Vec<DescribedEvent> = Vec::new(), 0..;
     }
 

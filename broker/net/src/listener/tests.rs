@@ -378,7 +378,7 @@ fn a_connection_continues_on_the_runtime_that_the_service_chooses() {
 /// Regression: clients of a broker with a hung disk waited for the whole time limit of its shutdown.
 #[tokio::test]
 async fn a_suspension_closes_connections_during_a_shutdown() {
-    /// Never responds.
+    /// Reports each request, and never responds to it.
     struct Hung(Arc<tokio::sync::Notify>);
 
     impl Service for Hung {

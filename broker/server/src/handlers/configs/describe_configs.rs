@@ -39,7 +39,11 @@ impl Handler for DescribeConfigsRequest {
         for (result, keys) in response.results.iter_mut().zip(wanted) {
             if !keys.is_empty() && result.error_code == 0 {
                 let configs = broker.self_report().into_configs();
-                result.configs.extend(configs.filter(|it| keys.contains(&it.0)).map(read_only));
+                result.configs.extend(
+                    configs
+                        .filter(|it| keys.contains(&it.0))
+                        .map(|(name, value)| read_only(name, value)),
+                );
             }
         }
         context.note_codes(response.results.iter().map(|resource| resource.error_code));
@@ -92,7 +96,7 @@ fn wanted_report_keys(resource: &DescribeConfigsResource) -> Vec<&'static str> {
     [FAULT, WARNINGS].into_iter().filter(|name| is_broker && is_wanted(name)).collect()
 }
 
-fn read_only((name, value): (&str, String)) -> DescribeConfigsResourceResult {
+fn read_only(name: &str, value: String) -> DescribeConfigsResourceResult {
     DescribeConfigsResourceResult {
         name: name.to_owned(),
         value: Some(value),
