@@ -33,7 +33,7 @@ message! {
         in_controlled_shutdown: bool = false, 0..;
         /// Whether it is in maintenance: it stays in sync, but leads only partitions that no other
         /// broker can lead. Maintenance continues after a restart of the broker.
-        is_draining: bool = false, 0..;
+        in_maintenance: bool = false, 0..;
         /// Set while the broker is ejected: it leads only partitions that no other broker can lead,
         /// and is in sync only where the minimum needs it. A restart ends this.
         ejected_for: Option<BrokerFault> = None, 0..;
@@ -54,7 +54,7 @@ impl BrokerImage {
     /// Whether nothing speaks against giving it leaderships and new replicas.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        self.is_active() && !self.is_draining && self.ejected_for.is_none()
+        self.is_active() && !self.in_maintenance && self.ejected_for.is_none()
     }
 
     /// Whether leaders treat its replicas as they treat those of `other`.

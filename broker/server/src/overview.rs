@@ -36,7 +36,7 @@ pub struct BrokerOverview {
     /// Whether the controller has fenced the broker.
     pub is_fenced: bool,
     /// Whether the broker is in maintenance.
-    pub is_draining: bool,
+    pub in_maintenance: bool,
     /// The fault for which the controller has ejected the broker, such as "slow disk".
     pub ejected_for: Option<String>,
     pub report: SelfReport,
@@ -69,7 +69,7 @@ impl BrokerOverview {
     /// The state as a single word.
     #[must_use]
     pub fn state(&self) -> &'static str {
-        match (self.is_fenced, self.is_draining) {
+        match (self.is_fenced, self.in_maintenance) {
             (true, _) => "down",
             _ if self.ejected_for.is_some() => "ejected",
             (false, true) => "maintenance",
@@ -292,7 +292,7 @@ impl ClusterOverview {
             id: broker.id.0,
             rack: broker.rack.clone(),
             is_fenced: broker.is_fenced,
-            is_draining: broker.is_draining,
+            in_maintenance: broker.in_maintenance,
             ejected_for: broker.ejected_for.map(|fault| fault.to_string()),
             report: SelfReport::default(),
         });
@@ -366,7 +366,7 @@ impl ClusterOverview {
             reasons: Vec::new(),
             warnings: self.brokers.iter().flat_map(BrokerOverview::named_warnings).collect(),
             nodes_down: brokers(|broker| broker.is_fenced),
-            in_maintenance: brokers(|broker| !broker.is_fenced && broker.is_draining),
+            in_maintenance: brokers(|broker| !broker.is_fenced && broker.in_maintenance),
             leaderless: names(PartitionState::Leaderless),
             under_replicated: names(PartitionState::UnderReplicated),
             under_min_isr: names(PartitionState::UnderMinIsr),
@@ -496,7 +496,7 @@ mod tests {
             (&[3], &[3], None, 1),
         ]);
         overview.brokers[2].is_fenced = true;
-        overview.brokers[1].is_draining = true;
+        overview.brokers[1].in_maintenance = true;
         let health = overview.health();
         assert_eq!(
             health.reasons,

@@ -312,11 +312,11 @@ async fn status(admin: &Admin, arguments: &StatusArgs) -> Result<(), CliError> {
         let leads = overview.partitions.iter().filter(|one| one.leader == Some(broker.id)).count();
         let is_safe = overview.safe_to_stop(broker.id).is_some_and(|verdict| verdict.is_safe());
         // A broker that is down cannot return its configuration.
-        let is_draining =
-            (!broker.is_fenced).then_some(if broker.is_draining { "yes" } else { "no" });
+        let in_maintenance =
+            (!broker.is_fenced).then_some(if broker.in_maintenance { "yes" } else { "no" });
         table.row([
             broker.id.into(),
-            is_draining.into(),
+            in_maintenance.into(),
             broker.state().into(),
             leads.into(),
             if is_safe { "yes" } else { "no" }.into(),

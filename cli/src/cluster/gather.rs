@@ -55,9 +55,9 @@ pub(super) async fn describe_brokers(
             // An ejected broker with a hung disk is alive, but disconnects its clients.
             let is_fenced = is_fenced || (entries.is_none() && ejected_for.is_none());
             let entries = entries.unwrap_or_default();
-            let is_draining = value(&entries, MAINTENANCE) == Some("true");
+            let in_maintenance = value(&entries, MAINTENANCE) == Some("true");
             let report = SelfReport::from_configs(|name| value(&entries, name));
-            Ok(BrokerOverview { id, rack, is_fenced, is_draining, ejected_for, report })
+            Ok(BrokerOverview { id, rack, is_fenced, in_maintenance, ejected_for, report })
         }
     };
     all(cluster.brokers.iter().map(ask)).await.into_iter().collect()

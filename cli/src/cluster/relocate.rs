@@ -99,7 +99,7 @@ mod tests {
     fn fenced_and_drained_brokers_receive_no_replicas() {
         let mut world = overview(&["a", "b", "c", "d"], &[&[1]]);
         world.brokers[1].is_fenced = true;
-        world.brokers[2].is_draining = true;
+        world.brokers[2].in_maintenance = true;
         check(&world, 1, &[(0, &[4])]);
     }
 

@@ -60,7 +60,7 @@ pub fn plan_unfence(
     };
     let mut records = vec![changed(broker, |record| record.is_fenced = Some(false))];
     let is_reluctant =
-        broker.in_controlled_shutdown || broker.is_draining || broker.ejected_for.is_some();
+        broker.in_controlled_shutdown || broker.in_maintenance || broker.ejected_for.is_some();
     let broker_state = if is_reluctant { BrokerState::Draining } else { BrokerState::Ready };
     let planner = PartitionChangePlanner::new(image, fixed).with(id, broker_state);
     for_each_partition(image, &planner, |name, old, _| {
@@ -112,12 +112,12 @@ pub fn plan_maintenance(
     image: &MetadataImage,
     fixed: &StaticConfig,
     id: BrokerId,
-    is_draining: bool,
+    in_maintenance: bool,
 ) -> Vec<MetadataRecord> {
-    let broker = image.broker(id).filter(|broker| broker.is_draining != is_draining);
+    let broker = image.broker(id).filter(|broker| broker.in_maintenance != in_maintenance);
     let Some(broker) = broker else { return Vec::new() };
-    let mut records = vec![changed(broker, |record| record.is_draining = Some(is_draining))];
-    if !is_draining {
+    let mut records = vec![changed(broker, |record| record.in_maintenance = Some(in_maintenance))];
+    if !in_maintenance {
         // It leads partitions again after the next election of preferred leaders.
         return records;
     }
@@ -205,7 +205,7 @@ fn changed(broker: &BrokerImage, set: impl FnOnce(&mut BrokerChangeRecord)) -> M
         epoch: broker.epoch,
         is_fenced: None,
         in_controlled_shutdown: None,
-        is_draining: None,
+        in_maintenance: None,
     };
     set(&mut record);
     MetadataRecord::BrokerChange(record)

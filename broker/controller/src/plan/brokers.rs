@@ -121,7 +121,7 @@ fn register_record(
             .collect(),
         is_fenced,
         in_controlled_shutdown: false,
-        is_draining: known.is_some_and(|known| known.is_draining),
+        in_maintenance: known.is_some_and(|known| known.in_maintenance),
         ejected_for: None,
         release: registration.release.name.clone(),
         newest_version: registration.release.newest_version,

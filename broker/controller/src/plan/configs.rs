@@ -161,8 +161,8 @@ pub fn plan_config_effects(
     for config in configs {
         changes_rules |= config.name == MIN_INSYNC_REPLICAS;
         if let (MAINTENANCE, ConfigTarget::Broker(id)) = (config.name.as_str(), config.target) {
-            let is_draining = config.value.as_deref() == Some("true");
-            records.extend(plan_maintenance(image, fixed, id, is_draining));
+            let in_maintenance = config.value.as_deref() == Some("true");
+            records.extend(plan_maintenance(image, fixed, id, in_maintenance));
         }
     }
     if changes_rules {

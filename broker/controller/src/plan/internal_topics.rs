@@ -46,7 +46,7 @@ fn choose_more_replicas(
     start: usize,
 ) -> Vec<i32> {
     let rack = |id: &BrokerId| image.broker(*id).and_then(|broker| broker.rack.as_deref());
-    let ready = image.brokers().filter(|broker| broker.is_active() && !broker.is_draining);
+    let ready = image.brokers().filter(|broker| broker.is_active() && !broker.in_maintenance);
     let mut free: Vec<_> =
         ready.map(|broker| broker.id).filter(|id| !replicas.contains(id)).collect();
     let rotation = start.checked_rem(free.len()).unwrap_or(0);

@@ -39,7 +39,7 @@ message! {
         /// Whether it is shutting down.
         in_controlled_shutdown: Option<bool> = None, 0..;
         /// Whether it is in maintenance.
-        is_draining: Option<bool> = None, 0..;
+        in_maintenance: Option<bool> = None, 0..;
     }
 }
 
@@ -48,13 +48,13 @@ impl RecordKind for BrokerChangeRecord {
     const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
 
     fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
-        let Self { id, epoch, is_fenced, in_controlled_shutdown, is_draining } = *self;
+        let Self { id, epoch, is_fenced, in_controlled_shutdown, in_maintenance } = *self;
         let broker = image.broker_mut(id, epoch)?;
         broker.is_fenced = is_fenced.unwrap_or(broker.is_fenced);
         if is_fenced == Some(false) {
             broker.unfenced_epoch = Some(epoch);
         }
-        broker.is_draining = is_draining.unwrap_or(broker.is_draining);
+        broker.in_maintenance = in_maintenance.unwrap_or(broker.in_maintenance);
         broker.in_controlled_shutdown =
             in_controlled_shutdown.unwrap_or(broker.in_controlled_shutdown);
         delta.brokers.insert(id);

@@ -63,7 +63,7 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             replaced_directories: vec![DirectoryId(6)],
             is_fenced: true,
             in_controlled_shutdown: false,
-            is_draining: true,
+            in_maintenance: true,
             ejected_for: None,
             release: "1".to_owned(),
             newest_version: ClusterVersion(5),
@@ -143,7 +143,7 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             epoch: BrokerEpoch(2),
             is_fenced: Some(true),
             in_controlled_shutdown: None,
-            is_draining: Some(false),
+            in_maintenance: Some(false),
         },
         "000a 0000 00000001 0000000000000002 01 01 ff 01 00",
     );
@@ -237,7 +237,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                     replaced_directories: vec![DirectoryId(incarnation)],
                     is_fenced: state[0],
                     in_controlled_shutdown: state[1],
-                    is_draining: state[2],
+                    in_maintenance: state[2],
                     ejected_for: state[2].then_some(BrokerFault::SlowLink),
                     ..BrokerImage::default()
                 })
@@ -249,7 +249,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                 epoch: BrokerEpoch(epoch),
                 is_fenced: state[0],
                 in_controlled_shutdown: state[1],
-                is_draining: state[2],
+                in_maintenance: state[2],
             })
         }),
         (

@@ -68,7 +68,7 @@ pub(super) async fn brokers(State(observed): BrokerState) -> Response {
                 "id": broker.id,
                 "rack": broker.rack,
                 "state": broker.state(),
-                "maintenance": broker.is_draining,
+                "maintenance": broker.in_maintenance,
                 "ejected_for": broker.ejected_for,
                 "controller": overview.controller == Some(broker.id),
                 "voter": overview.voters.contains(&broker.id),

@@ -36,7 +36,7 @@ fn maintenance_moves_leaders_and_keeps_the_isr() {
     // A restart does not end maintenance.
     restart(&mut image, 1);
     unfence(&mut image, 1);
-    assert!(image.broker(BrokerId(1)).unwrap().is_draining);
+    assert!(image.broker(BrokerId(1)).unwrap().in_maintenance);
     check(&image, 1, "1@2 1/");
     assert_eq!(unbalanced(&image, 10), []);
     alter(&mut image, 0, &[1, 2, 3]).unwrap();
