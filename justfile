@@ -33,7 +33,7 @@ reference:
 book:
     mdbook build docs
 
-# Criterion benches: encode, decode, append, read, group commit, the simulator
+# Criterion benches: encode, decode, append, read, group commit, the balancer, the simulator
 bench *filter:
     cargo bench -p varve-benches {{filter}}
 

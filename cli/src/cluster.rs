@@ -5,7 +5,6 @@ mod events;
 mod gather;
 mod health;
 mod partitions;
-mod relocate;
 mod upgrade;
 mod voters;
 
@@ -30,9 +29,9 @@ pub(crate) enum ClusterCommand {
     Events(events::EventsArgs),
     /// Show the metadata quorum and the lag of its members; add and remove voters
     Quorum(health::QuorumArgs),
-    /// Show the brokers with their states and loads; drain and remove brokers
+    /// Show the brokers with their states and loads; drain, decommission and remove brokers
     Brokers(brokers::BrokersArgs),
-    /// List partitions, all or by state; elect leaders, reassign replicas
+    /// List partitions, all or by state; elect leaders, move replicas, show planned moves
     Partitions(Box<partitions::PartitionsArgs>),
     /// Move the leaderships of a broker to other brokers during maintenance
     #[command(subcommand)]

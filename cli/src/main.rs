@@ -18,6 +18,7 @@ mod format;
 mod group;
 mod lag_time;
 mod log_output;
+mod moves;
 mod name_filter;
 mod offsets;
 mod output;

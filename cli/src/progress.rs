@@ -18,11 +18,21 @@ pub(crate) struct Progress {
 impl Progress {
     /// Creates a progress bar. `total` is the number of items, if it is known.
     pub(crate) fn new(what: &'static str, total: Option<u64>) -> Self {
-        let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::hidden());
         let template = match total {
             Some(_) => "{msg} [{bar:40}] {human_pos}/{human_len} {per_sec} {eta} left",
             None => "{spinner} {msg} {human_pos} {per_sec} {elapsed}",
         };
+        Self::with_template(what, total, template)
+    }
+
+    /// Creates a progress bar for [`Self::set_left`].
+    pub(crate) fn of_bytes(what: &'static str) -> Self {
+        let template = "{msg} [{bar:40}] {bytes}/{total_bytes} {bytes_per_sec} {eta} left";
+        Self::with_template(what, Some(0), template)
+    }
+
+    fn with_template(what: &'static str, total: Option<u64>, template: &str) -> Self {
+        let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::hidden());
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style.progress_chars("=> "));
         }
@@ -35,6 +45,19 @@ impl Progress {
     pub(crate) fn add(&self, count: u64) {
         self.show_in_time();
         self.bar.inc(count);
+    }
+
+    /// Sets how much is left. The total grows if that is more than before.
+    pub(crate) fn set_left(&self, left: u64) {
+        self.show_in_time();
+        let total = self.bar.length().unwrap_or(0).max(self.bar.position() + left);
+        self.bar.set_length(total);
+        self.bar.set_position(total - left);
+    }
+
+    /// Prints a line above the bar, also without a terminal.
+    pub(crate) fn note(&self, line: &str) {
+        self.bar.suspend(|| eprintln!("{line}"));
     }
 
     /// Removes the progress bar.

@@ -2,11 +2,13 @@
 
 use clap::Subcommand;
 use varve_client::{
-    AdminError, ConfigChange, ConfigResource, NewPartitions, NewTopic, TopicPartition,
+    AdminError, ConfigChange, ConfigResource, NewPartitions, NewTopic, PlacementChange,
+    TopicPartition,
 };
 
 use super::connection::ConnectionArgs;
 use super::exit::CliError;
+use super::moves::{MoveOptions, follow};
 use super::name_filter::{NameFilter, matching};
 use super::offsets::Position;
 use super::output::{OutputArgs, confirm};
@@ -26,6 +28,8 @@ pub(crate) enum TopicCommand {
     /// Describe topics: summary, configuration, partitions with their offsets
     #[command(visible_alias = "info")]
     Describe(describe::DescribeArgs),
+    /// Change the number of replicas of a topic
+    Alter(AlterArgs),
     /// Set or delete configuration keys of topics
     AlterConfig(AlterConfigArgs),
     /// Add partitions to topics
@@ -80,6 +84,18 @@ pub(crate) struct ListArgs {
     detailed: bool,
     #[command(flatten)]
     output: OutputArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct AlterArgs {
+    /// Topic name
+    #[arg(value_name = "TOPIC")]
+    topic: String,
+    /// Number of replicas of each partition
+    #[arg(short, long, visible_alias = "replicas", value_name = "N")]
+    replication_factor: i16,
+    #[command(flatten)]
+    options: MoveOptions,
 }
 
 #[derive(Debug, clap::Args)]
@@ -162,6 +178,7 @@ pub(crate) async fn run(
         TopicCommand::Create(arguments) => create(connection, arguments).await,
         TopicCommand::List(arguments) => list(connection, arguments).await,
         TopicCommand::Describe(arguments) => describe::describe(connection, arguments).await,
+        TopicCommand::Alter(arguments) => alter(connection, arguments).await,
         TopicCommand::AlterConfig(arguments) => alter_config(connection, arguments).await,
         TopicCommand::AddPartitions(arguments) => add_partitions(connection, arguments).await,
         TopicCommand::Delete(arguments) => delete(connection, arguments).await,
@@ -245,6 +262,17 @@ async fn list(connection: &ConnectionArgs, arguments: &ListArgs) -> Result<(), C
         }
     }
     table.print(&arguments.output)
+}
+
+async fn alter(connection: &ConnectionArgs, arguments: &AlterArgs) -> Result<(), CliError> {
+    let AlterArgs { topic, replication_factor, options } = arguments;
+    let admin = connection.admin().await?;
+    let change =
+        PlacementChange::ReplicationFactor { topic: topic.clone(), factor: *replication_factor };
+    if !options.request(&admin, change).await? {
+        return Ok(());
+    }
+    follow(&admin, |at, _| *at.topic == *topic, async |running, _| Ok(running == 0)).await
 }
 
 async fn alter_config(

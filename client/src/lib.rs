@@ -149,8 +149,9 @@ pub use admin::{
     ConfigEntry, ConfigOperation, ConfigResource, ConfigSource, ConfigSynonym, ConfigType,
     CreatedTopic, ElectionType, GroupDescription, GroupListing, ListedOffset, LogDirDescription,
     LogDirPartition, MemberDescription, NewPartitions, NewTopic, OffsetSpec, PartitionDescription,
-    PerSubject, ProducerDescription, QuorumDescription, QuorumMember, Reassignment,
-    TopicDescription, TopicListing, TransactionDescription, TransactionListing,
+    PerSubject, PlacementChange, PlacementPlan, PlannedMove, ProducerDescription,
+    QuorumDescription, QuorumMember, Reassignment, TopicDescription, TopicListing,
+    TransactionDescription, TransactionListing,
 };
 pub use client::{Client, ClientBuilder};
 pub use config::{

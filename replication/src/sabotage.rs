@@ -102,6 +102,16 @@ pub enum Sabotage {
     KeepDirectoryVersion,
     /// A broker of any release can register and store metadata.
     AcceptAnyRelease,
+    /// A reassignment removes the old replicas before the new ones are in sync.
+    FinishMovesEarly,
+    /// The balancer moves partitions that a user has placed.
+    MovePinned,
+    /// The balancer moves a partition for any difference between two brokers.
+    BalanceForEver,
+    /// Brokers that are drained or gone keep their replicas.
+    NeverEvacuate,
+    /// The controller never changes the voters by itself.
+    KeepVoters,
 }
 
 thread_local! {

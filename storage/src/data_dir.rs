@@ -1,4 +1,4 @@
-//! The data directory. One process locks it. It has a cluster version and a fixed number of shards.
+//! The data directory. One process locks it. It has a cluster version and a number of shards.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -97,7 +97,7 @@ impl DataDir {
             None => (shard_count.max(1), false),
         };
         if !is_intact {
-            match write_format(&disk, ClusterVersion::FIRST, shard_count) {
+            match set_shard_count(&disk, shard_count) {
                 // The shards show their number again at the next start.
                 Err(error) if is_full(&error) && !has_only(&disk, &[]) => {}
                 written => written.map_err(explain)?,
@@ -136,8 +136,8 @@ impl DataDir {
         &self.path
     }
 
-    /// The number of shards. It is fixed at creation, because it determines the journal of each
-    /// log.
+    /// The number of shards. It determines the journal of each log, so only
+    /// [`reshard`](crate::reshard()) can change it.
     #[must_use]
     pub fn shard_count(&self) -> u32 {
         self.shard_count
@@ -226,15 +226,18 @@ fn read_format(
     if found < ClusterVersion::FIRST {
         return Err(DataDirError::Older { path: path.to_owned(), found });
     }
-    if let Some(format) = format.filter(|format| format.has_checksum) {
-        return Ok(Some((format.shard_count, true)));
+    let of_checkpoint = |shard: &ShardId| Checkpoint::load(disk, *shard).ok()?.newest;
+    let stored = format.filter(|format| format.has_checksum).map(|format| format.shard_count);
+    if stored.is_some()
+        && of_checkpoint(&ShardId(0)).is_none_or(|it| Some(it.shard_count) == stored)
+    {
+        return Ok(stored.map(|shard_count| (shard_count, true)));
     }
+    // If files disagree, some are from before a change of the shards. Their numbers are lower.
     let names = disk.list("").map_err(explain)?;
     let shards: Vec<ShardId> = names.iter().filter_map(|it| parse_shard_dir(&it.name)).collect();
-    let of_checkpoint = |shard: &ShardId| Checkpoint::load(disk, *shard).ok()?.newest;
-    let shard_count = shards
-        .iter()
-        .find_map(of_checkpoint)
+    let newest = shards.iter().filter_map(of_checkpoint).max_by_key(|it| it.lineage.number);
+    let shard_count = newest
         .map(|checkpoint| checkpoint.shard_count)
         .or(shards.iter().max().map(|last| last.0.saturating_add(1)));
     // Before its first shard opens, a directory works with any number of shards.
@@ -253,6 +256,11 @@ fn read_format(
 
 fn write_format(disk: &impl Disk, version: ClusterVersion, shard_count: u32) -> io::Result<()> {
     replace_file(disk, FORMAT_FILE, &[Format::encode(version, shard_count).as_bytes()])
+}
+
+/// Writes the format file with the version that it has. Durable on return.
+pub(crate) fn set_shard_count(disk: &impl Disk, shard_count: u32) -> io::Result<()> {
+    write_format(disk, directory_version(disk)?.unwrap_or(ClusterVersion::FIRST), shard_count)
 }
 
 /// The cluster version in the format file. `None` if the file is missing or damaged.

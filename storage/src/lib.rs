@@ -44,6 +44,7 @@ mod log;
 mod producers;
 mod reader;
 mod recovery;
+mod reshard;
 pub mod sabotage;
 mod segment;
 mod set_aside;
@@ -75,6 +76,7 @@ pub use log::{AppendBatchesError, AppendError, Appended, AppendedBatches, Log, T
 pub use producers::{AbortedTransaction, BATCHES_RETAINED, ProducerSummary, TransactionCheck};
 pub use reader::{FileSlice, LogReader, ReadError, ReadSlices, TimestampOffset};
 pub use recovery::{CorruptLog, OpenError, RecoveryReport};
+pub use reshard::reshard;
 pub use segment::{Corruption, CorruptionKind};
 pub use set_aside::{
     SetAside, SetAsideItem, SetAsideReason, expire_set_aside, list_set_aside, renew_dir,

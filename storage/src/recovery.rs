@@ -67,8 +67,8 @@ pub(crate) fn recover_shard<D: Disk>(
 ) -> Result<RecoveredShard<D>, OpenError> {
     let in_shard = |source| OpenError::of_disk(disk, shard_dir(id), source);
     make_dirs(disk, id, now).map_err(in_shard)?;
-    let copies = Checkpoint::load(disk, id).map_err(in_shard)?;
-    check_copies(&copies, options)?;
+    let mut copies = Checkpoint::load(disk, id).map_err(in_shard)?;
+    check_copies(&mut copies, id, options)?;
     let sequence = copies.newest.as_ref().map(|checkpoint| checkpoint.sequence);
     let content = JournalContent::read(disk, id, sequence).map_err(in_shard)?;
     let found_doubt = find_doubt(&copies, &content, options, report);
@@ -117,19 +117,23 @@ pub(crate) fn recover_shard<D: Disk>(
     })
 }
 
-/// Rejects a directory that this process must not use.
-fn check_copies(copies: &CheckpointCopies, options: &ShardOptions) -> Result<(), OpenError> {
+/// Rejects a directory that this process must not use. A checkpoint for another number of shards is
+/// an old file, and counts as damage.
+fn check_copies(
+    copies: &mut CheckpointCopies,
+    id: ShardId,
+    options: &ShardOptions,
+) -> Result<(), OpenError> {
     for (path, fault) in &copies.faults {
         if let CheckpointError::Newer(version) = *fault {
             return Err(OpenError::NewerFormat { path: path.clone(), version });
         }
     }
-    match copies.newest.as_ref().map(|checkpoint| checkpoint.shard_count) {
-        Some(found) if found != options.shard_count => {
-            Err(OpenError::ShardCount { found, expected: options.shard_count })
-        }
-        _ => Ok(()),
+    if let Some(old) = copies.newest.take_if(|it| it.shard_count != options.shard_count) {
+        copies.faults.push((shard_dir(id), CheckpointError::OtherShardCount(old.shard_count)));
+        copies.are_equal = false;
     }
+    Ok(())
 }
 
 /// The doubt that the shard's own files put on all of its logs. A new shard is in doubt too,

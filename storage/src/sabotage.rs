@@ -37,6 +37,8 @@ pub enum Sabotage {
     RepairWithoutCopies,
     /// Records that should be set aside are deleted.
     SkipSetAside,
+    /// A change of the number of shards drops the records that only the journals have.
+    ReshardWithoutJournals,
     /// A log that knows all its producers accepts any first sequence of a new one.
     AnyFirstSequence,
 }

@@ -80,6 +80,9 @@ pub enum ChangeError {
     /// The members of the quorum change one at a time.
     #[error("another change of the voters is in progress; try again")]
     MembershipPending,
+    /// Nothing has changed.
+    #[error("the cluster has changed while the request was planned; try again")]
+    Outdated,
 }
 
 impl From<ProposeError> for ChangeError {
@@ -102,7 +105,8 @@ impl ChangeError {
             Self::Busy => ErrorCode::ThrottlingQuotaExceeded,
             Self::Uncertain | Self::MembershipPending => ErrorCode::RequestTimedOut,
             Self::ShuttingDown => ErrorCode::CoordinatorNotAvailable,
-            Self::NotController => ErrorCode::NotController,
+            // Clients try both again.
+            Self::NotController | Self::Outdated => ErrorCode::NotController,
             Self::TooLong(_) => ErrorCode::InvalidRequest,
             Self::TooManyItems(_) => ErrorCode::PolicyViolation,
             Self::ProducerIdsExhausted => ErrorCode::UnknownServerError,

@@ -6,6 +6,7 @@
 //!   get replicas.
 //! - `liveness`: which brokers are alive. `diagnosis`: which of them are sick. `ejections`: when
 //!   those lose their partitions.
+//! - [`balancer`]: where replicas, leaders and votes should be. `loads`: its measurements.
 //! - `reports`: the logs that replicas have reported for elections.
 //! - `voters`: changes of the metadata quorum.
 //!
@@ -13,11 +14,13 @@
 //! metadata quorum.
 #![forbid(unsafe_code)]
 
+pub mod balancer;
 mod change;
 mod changes;
 mod diagnosis;
 mod ejections;
 mod liveness;
+mod loads;
 mod placement;
 pub mod plan;
 mod planning;
@@ -30,11 +33,13 @@ pub use change::{Change, ChangeError, FailedLogs, check_item_count};
 pub use changes::{
     AllocateProducerIds, AlterConfigs, AlterPartitions, CreatePartitions, CreateTopics,
     CreatedTopic, DeleteTopics, ElectLeaders, EnsureClusterId, Fencing, FinalizeUpgrade,
-    GrowInternalTopics, LivenessChange, Reassign, RegisterBroker, RegisterMember, RemoveBroker,
+    LivenessChange, Reassign, RegisterBroker, RegisterMember, ReleasePartitions, RemoveBroker,
+    SetStopPermit, StartMoves,
 };
 pub use diagnosis::disk_fault;
 pub use ejections::{Ejections, LEASE_WITHHELD_MS, QUIET_MS_MAX};
 pub use liveness::{Heartbeat, HeartbeatOutcome, Liveness};
+pub use loads::Loads;
 pub use plan::{
     AlteredPartition, BrokerRegistration, ConfigChange, ConfigEdits, ConfigError, ConfigResource,
     Election, ElectionError, IsrChange, MetadataLimits, NewPartitions, NewTopic, PlanSettings,
@@ -43,4 +48,4 @@ pub use plan::{
 };
 pub use planning::{IdSource, Planning};
 pub use reports::{LogReports, ReportedLog};
-pub use voters::{VoterChange, VoterError};
+pub use voters::{VoterChange, VoterChanged, VoterError};

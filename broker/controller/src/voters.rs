@@ -3,7 +3,8 @@
 //! One broker at a time, through the quorum's own log (Raft's single-server change, §4.1 of the
 //! thesis): two sets of voters that follow each other always share a majority.
 
-use varve_metadata::MetadataImage;
+use varve_metadata::record::VoterRecord;
+use varve_metadata::{BrokerIntent, MetadataImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerId, DirectoryId};
 use varve_replication::quorum::{MembershipChange, QuorumStatus};
@@ -26,6 +27,28 @@ pub struct VoterChange {
     pub votes: bool,
     /// The number of voters may become even.
     pub allow_even: bool,
+    /// The controller replaces a voter, so there may be one more than the maximum.
+    pub is_automatic: bool,
+}
+
+/// Adds a [`VoterChange`] that was made to the list of events.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VoterChanged {
+    pub record: VoterRecord,
+    /// `None` if a client has requested it.
+    pub reason: Option<String>,
+}
+
+impl Change for VoterChanged {
+    type Outcome = ();
+
+    fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
+        if let Some(reason) = self.reason {
+            planning.reason = reason;
+        }
+        planning.apply(vec![self.record.into()]);
+        Ok(())
+    }
 }
 
 /// Why the voters stay as they are.
@@ -39,8 +62,8 @@ pub enum VoterError {
     /// Its data directory is another one.
     #[error("broker {0} does not have the given directory id")]
     OtherDirectory(BrokerId),
-    #[error("broker {0} is already a voter")]
-    Votes(BrokerId),
+    #[error("broker {0} is decommissioned; to keep it, run varve cluster brokers recommission {0}")]
+    Decommissioned(BrokerId),
     /// It does not vote.
     #[error("broker {0} is not a voter")]
     VotesNot(BrokerId),
@@ -87,11 +110,11 @@ impl VoterError {
         match self {
             Self::Unknown(_) => ErrorCode::BrokerIdNotRegistered,
             Self::OtherDirectory(_) => ErrorCode::InvalidVoterKey,
-            Self::Votes(_) => ErrorCode::DuplicateVoter,
             Self::VotesNot(_) => ErrorCode::VoterNotFound,
             Self::IsController(_) => ErrorCode::NotController,
             Self::Behind { .. } => ErrorCode::RequestTimedOut,
             Self::Fenced(_)
+            | Self::Decommissioned(_)
             | Self::Full
             | Self::Last(_)
             | Self::Even(_)
@@ -101,22 +124,27 @@ impl VoterError {
 }
 
 impl Change for VoterChange {
-    type Outcome = Result<(), VoterError>;
+    /// Whether the voters have changed.
+    type Outcome = Result<bool, VoterError>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
         let status = planning.quorum.status();
         let planned = plan_voter(&self, planning.image, &status, planning.broker);
-        Ok(planned.map(|change| planning.membership = Some(change)))
+        Ok(planned.map(|change| {
+            planning.membership = change;
+            planning.membership.is_some()
+        }))
     }
 }
 
-/// The change of the members that a request leads to on the controller `own`.
+/// The change of the members that a request leads to on the controller `own`. `None` if the
+/// broker that should vote does so already.
 fn plan_voter(
     request: &VoterChange,
     image: &MetadataImage,
     status: &QuorumStatus,
     own: BrokerId,
-) -> Result<MembershipChange, VoterError> {
+) -> Result<Option<MembershipChange>, VoterError> {
     let id = request.broker;
     let mut voters = status.membership.voters.clone();
     let registered = image.broker(id);
@@ -127,7 +155,10 @@ fn plan_voter(
     let change = if request.votes {
         let broker = registered.ok_or(VoterError::Unknown(id))?;
         if voters.contains(&id) {
-            return Err(VoterError::Votes(id));
+            return Ok(None);
+        }
+        if broker.intent == BrokerIntent::Decommission {
+            return Err(VoterError::Decommissioned(id));
         }
         if broker.is_fenced {
             return Err(VoterError::Fenced(id));
@@ -137,7 +168,7 @@ fn plan_voter(
         if matched.is_none() || entries > LAG_ENTRIES_MAX {
             return Err(VoterError::Behind { broker: id, entries });
         }
-        if voters.len() >= VOTERS_MAX {
+        if voters.len() >= VOTERS_MAX + usize::from(request.is_automatic) {
             return Err(VoterError::Full);
         }
         voters.push(id);
@@ -166,7 +197,7 @@ fn plan_voter(
     if !request.votes && id == own {
         return Err(VoterError::IsController(own));
     }
-    Ok(change)
+    Ok(Some(change))
 }
 
 #[cfg(test)]
@@ -230,6 +261,7 @@ mod tests {
             directory: DirectoryId(0),
             votes: number.starts_with('+'),
             allow_even,
+            is_automatic: false,
         };
         let planned = match plan_voter(&request, &image(alive, dead), &status, BrokerId(1)) {
             Ok(change) => format!("{change:?}"),
@@ -249,7 +281,7 @@ mod tests {
         check(&[1, 2, 3], four, "-3", "there would be 2 voters");
         check(&[1], four, "-1", "the only voter");
         check(&[1, 2, 3, 4], four, "-1", "has transferred its leadership");
-        check(&[1, 2, 3], four, "+3", "is already a voter");
+        check(&[1, 2, 3], four, "+3", "None");
         check(&[1, 2, 3], four, "-4", "is not a voter");
         check(&[1, 2, 3], four, "+5 even", "is not registered");
         let six = Brokers { alive: &[1, 2, 3, 4, 5, 6], dead: &[] };
@@ -282,9 +314,15 @@ mod tests {
             is_catching_up: false,
         };
         let broker = BrokerId(2);
-        let request = |directory| VoterChange { broker, directory, votes: true, allow_even: true };
+        let request = |directory| VoterChange {
+            broker,
+            directory,
+            votes: true,
+            allow_even: true,
+            is_automatic: false,
+        };
         let plan = |directory| plan_voter(&request(directory), &image, &status, BrokerId(1));
-        assert_eq!(plan(DirectoryId(102)), Ok(MembershipChange::AddVoter(broker)));
+        assert_eq!(plan(DirectoryId(102)), Ok(Some(MembershipChange::AddVoter(broker))));
         assert_eq!(plan(DirectoryId(7)), Err(VoterError::OtherDirectory(broker)));
     }
 }

@@ -2,9 +2,10 @@
 
 use varve_protocol::codec::{NEVER, message};
 use varve_protocol::release::ClusterVersion;
-use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId};
+use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, IncarnationId, TimestampMs};
 
 use crate::broker_fault::BrokerFault;
+use crate::broker_intent::BrokerIntent;
 
 message! {
     /// A registered broker, and the record of its registration.
@@ -41,6 +42,17 @@ message! {
         release: String = String::new(), 0..;
         /// The highest cluster version that its release supports.
         newest_version: ClusterVersion = ClusterVersion::FIRST, 0..;
+        /// It continues after a restart of the broker.
+        intent: BrokerIntent = BrokerIntent::Serve, 0..;
+        /// A restart ends it.
+        stop_permit: Option<StopPermit> = None, 0..;
+    }
+
+    /// Allows an operator to stop a broker. Later permits treat that broker as down.
+    #[derive(Copy, Eq)]
+    pub struct StopPermit, versions 0..=0, flexible NEVER {
+        /// By the controller's clock. It tells a renewed permit from the earlier one.
+        granted_at: TimestampMs = TimestampMs(0), 0..;
     }
 }
 
@@ -51,7 +63,7 @@ impl BrokerImage {
         !self.is_fenced && !self.in_controlled_shutdown
     }
 
-    /// Whether nothing speaks against giving it leaderships and new replicas.
+    /// Whether nothing speaks against giving it leaderships.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.is_active() && !self.in_maintenance && self.ejected_for.is_none()

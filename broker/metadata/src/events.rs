@@ -134,6 +134,11 @@ impl EntryEvents {
             MetadataRecord::BrokerChange(change) => of_broker(change.id, broker_change(change)?),
             MetadataRecord::Ejection(it) if it.fault.is_some() => of_broker(it.id, "ejected"),
             MetadataRecord::Ejection(it) => of_broker(it.id, "no longer ejected"),
+            MetadataRecord::BrokerIntent(it) => of_broker(it.id, it.intent.state()),
+            MetadataRecord::StopPermit(it) if it.permit.is_some() => of_broker(it.id, "may stop"),
+            MetadataRecord::StopPermit(it) => of_broker(it.id, "permit to stop ended"),
+            MetadataRecord::Voter(it) if it.is_voter => of_broker(it.id, "added to the voters"),
+            MetadataRecord::Voter(it) => of_broker(it.id, "removed from the voters"),
             MetadataRecord::RemoveBroker(removal) => of_broker(removal.id, "removed"),
             MetadataRecord::Topic(topic) => {
                 self.created = Some(topic.id);
@@ -196,7 +201,8 @@ fn broker_change(change: &BrokerChangeRecord) -> Option<&'static str> {
 }
 
 fn partition_kind(old: &PartitionImage, change: &PartitionChangeRecord) -> Option<EventKind> {
-    if change.replicas.is_some() || change.adding.is_some() || change.removing.is_some() {
+    let lists = [&change.replicas, &change.adding, &change.removing];
+    if lists.iter().any(|list| list.is_some()) || change.is_pinned.is_some() {
         Some(EventKind::Move)
     } else if change.leader.is_some_and(|leader| leader != old.leader) {
         Some(EventKind::Election)
@@ -217,7 +223,8 @@ fn partition_change(old: &PartitionImage, change: &PartitionChangeRecord) -> Str
     let changed = fields
         .into_iter()
         .filter_map(|(name, old, new)| Some(format!("{name} {} -> {}", list(old), list(new?))));
-    changed.collect::<Vec<_>>().join("; ")
+    let pin = change.is_pinned.map(|is_pinned| if is_pinned { "pinned" } else { "released" });
+    changed.chain(pin.map(str::to_owned)).collect::<Vec<_>>().join("; ")
 }
 
 /// Values come from clients, so control characters are escaped.

@@ -1,4 +1,5 @@
-//! Which brokers the Metadata response lists.
+//! How long brokers have been fenced. This decides which ones the Metadata response lists, and
+//! which ones are replaced.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +17,7 @@ use super::image::MetadataImage;
 const LISTED_MS: i64 = 3_000;
 
 /// Since when brokers are fenced, as this broker's metadata showed it.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct FencedSince {
     /// One entry for each fenced broker.
     since: BTreeMap<BrokerId, MonotonicMs>,
@@ -33,10 +34,15 @@ impl FencedSince {
         self.since = fenced;
     }
 
+    /// `None` if the broker is not fenced.
+    #[must_use]
+    pub fn fenced_ms(&self, id: BrokerId, now: MonotonicMs) -> Option<i64> {
+        self.since.get(&id).map(|since| now - *since)
+    }
+
     #[must_use]
     pub fn is_listed(&self, broker: &BrokerImage, now: MonotonicMs) -> bool {
-        let since = self.since.get(&broker.id);
-        !broker.is_fenced || since.is_some_and(|since| now - *since < LISTED_MS)
+        !broker.is_fenced || self.fenced_ms(broker.id, now).is_some_and(|ms| ms < LISTED_MS)
     }
 }
 

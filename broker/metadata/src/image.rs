@@ -171,7 +171,7 @@ impl MetadataImage {
         self.brokers.len()
     }
 
-    /// Whether a recovery has declared this data directory lost.
+    /// Whether a recovery or a decommission has excluded this data directory.
     #[must_use]
     pub fn is_lost(&self, directory: DirectoryId) -> bool {
         self.lost_directories.contains(&directory)

@@ -12,6 +12,7 @@
 
 mod broker_fault;
 mod broker_image;
+mod broker_intent;
 mod codec;
 mod delta;
 mod diff;
@@ -30,7 +31,8 @@ mod topic_name;
 mod tests;
 
 pub use broker_fault::BrokerFault;
-pub use broker_image::{BrokerImage, Endpoint};
+pub use broker_image::{BrokerImage, Endpoint, StopPermit};
+pub use broker_intent::BrokerIntent;
 pub use codec::{DecodeError, batch_version, decode_batch, encode_batch};
 pub use delta::Delta;
 pub use diff::diff;

@@ -116,6 +116,7 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
             adding,
             removing,
             recovery,
+            is_pinned,
         } = partition.clone();
         let record = PartitionRecord {
             topic_id: name.topic_id,
@@ -129,6 +130,7 @@ fn push_topic_records(topic: &TopicImage, records: &mut Vec<MetadataRecord>) {
             adding,
             removing,
             recovery,
+            is_pinned,
         };
         records.push(record.into());
     }

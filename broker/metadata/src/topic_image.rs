@@ -77,6 +77,8 @@ pub struct PartitionImage {
     pub removing: Vec<BrokerId>,
     /// The last election of a leader that may lack committed records.
     pub recovery: Option<Recovery>,
+    /// Whether a user has chosen the replicas. The balancer leaves such a partition alone.
+    pub is_pinned: bool,
 }
 
 impl PartitionImage {
@@ -84,6 +86,11 @@ impl PartitionImage {
     #[must_use]
     pub fn replication_factor(&self) -> usize {
         self.replicas.iter().filter(|id| !self.adding.contains(id)).count()
+    }
+
+    /// The replicas that remain after the current reassignment.
+    pub fn target_replicas(&self) -> impl Iterator<Item = BrokerId> + '_ {
+        self.replicas.iter().copied().filter(|id| !self.removing.contains(id))
     }
 
     /// Whether a reassignment is under way.

@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use varve_config::BrokerConfig;
 use varve_partition::consumer_fetch::session::SessionCache;
+use varve_partition::replica_fetch::ReplicationThrottle;
 use varve_partition::shard::Partitions;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::broker_heartbeat::HealthReport;
@@ -51,6 +52,10 @@ pub struct Broker {
     pub(crate) verified_partitions: Arc<VerifiedPartitions>,
     /// Forwards requests to the controller. `None` in a cluster of one broker.
     pub(crate) forwarder: Option<Arc<Forwarder>>,
+    /// Limits what this broker sends to replicas that are not in sync.
+    pub(crate) throttle: Arc<ReplicationThrottle>,
+    /// Held while replicas or a permit are planned, which reads all partitions.
+    pub(crate) planning: tokio::sync::Mutex<()>,
     /// Not used in a cluster of one broker.
     pub(crate) lease: Lease,
     /// Guards the samples; held briefly, and never while the disk is used.
@@ -68,6 +73,8 @@ impl Broker {
         HealthReport {
             has_failed: self.disk.latch().is_closed(),
             is_full: self.disk.space_guard().refuses(AppendOrigin::Leader),
+            free_bytes: self.metrics.storage.disk_free_bytes.value(),
+            total_bytes: self.metrics.storage.disk_total_bytes.value(),
             unfinished_sync_ms: i64::try_from(unfinished.as_millis()).unwrap_or(i64::MAX),
             ..self.health_samples.lock().summary()
         }

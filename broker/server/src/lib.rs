@@ -14,6 +14,7 @@
 //! ```
 #![forbid(unsafe_code)]
 
+mod balancing;
 pub mod broker;
 pub mod coordinator;
 mod forward;

@@ -5,8 +5,9 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use varve_metadata::MetadataImage;
+pub use varve_controller::balancer::STOP_PERMIT_MS;
 use varve_metadata::topic_config::StaticConfig;
+use varve_metadata::{BrokerIntent, MetadataImage};
 
 /// The read-only configuration key of a broker that has its warnings, one in each line. It is
 /// missing if there are none.
@@ -39,6 +40,9 @@ pub struct BrokerOverview {
     pub in_maintenance: bool,
     /// The fault for which the controller has ejected the broker, such as "slow disk".
     pub ejected_for: Option<String>,
+    pub intent: BrokerIntent,
+    /// Whether an operator may stop the broker at any moment.
+    pub has_stop_permit: bool,
     pub report: SelfReport,
 }
 
@@ -72,7 +76,10 @@ impl BrokerOverview {
         match (self.is_fenced, self.in_maintenance) {
             (true, _) => "down",
             _ if self.ejected_for.is_some() => "ejected",
+            _ if self.intent == BrokerIntent::Decommission => "decommissioning",
+            _ if self.has_stop_permit => "may-stop",
             (false, true) => "maintenance",
+            _ if self.intent == BrokerIntent::Drain => "drained",
             (false, false) => "alive",
         }
     }
@@ -92,7 +99,10 @@ impl BrokerOverview {
 
     /// Whether partitions and the quorum can rely on it.
     fn is_working(&self) -> bool {
-        !self.is_fenced && self.ejected_for.is_none() && self.report.fault.is_none()
+        !self.is_fenced
+            && !self.has_stop_permit
+            && self.ejected_for.is_none()
+            && self.report.fault.is_none()
     }
 }
 
@@ -113,6 +123,8 @@ pub struct PartitionOverview {
     pub adding: Vec<i32>,
     /// The replicas that a reassignment removes.
     pub removing: Vec<i32>,
+    /// Whether a user has chosen the replicas, so that the balancer leaves them alone.
+    pub is_pinned: bool,
     /// The `min.insync.replicas` of the topic.
     pub min_insync_replicas: usize,
     /// The `min.insync.domains` of the topic.
@@ -138,17 +150,20 @@ pub enum PartitionState {
     Reassigning,
     /// The leader is not the preferred replica.
     NotPreferred,
+    /// A user has chosen the replicas.
+    Pinned,
 }
 
 impl PartitionState {
     /// All states, with their names in metrics.
-    pub const ALL: [(Self, &'static str); 6] = [
+    pub const ALL: [(Self, &'static str); 7] = [
         (Self::Leaderless, "leaderless"),
         (Self::UnderReplicated, "under_replicated"),
         (Self::UnderMinIsr, "under_min_isr"),
         (Self::AtMinIsr, "at_min_isr"),
         (Self::Reassigning, "reassigning"),
         (Self::NotPreferred, "not_preferred"),
+        (Self::Pinned, "pinned"),
     ];
 }
 
@@ -172,6 +187,7 @@ impl PartitionOverview {
             }
             PartitionState::AtMinIsr => has_spare && self.isr.len() == self.least(),
             PartitionState::Reassigning => !self.adding.is_empty() || !self.removing.is_empty(),
+            PartitionState::Pinned => self.is_pinned,
             PartitionState::NotPreferred => {
                 self.leader.is_some() && self.leader.as_ref() != self.replicas.first()
             }
@@ -294,6 +310,8 @@ impl ClusterOverview {
             is_fenced: broker.is_fenced,
             in_maintenance: broker.in_maintenance,
             ejected_for: broker.ejected_for.map(|fault| fault.to_string()),
+            intent: broker.intent,
+            has_stop_permit: broker.stop_permit.is_some(),
             report: SelfReport::default(),
         });
         let brokers = brokers.collect();
@@ -313,6 +331,7 @@ impl ClusterOverview {
                     eligible: numbers(&partition.elr),
                     adding: numbers(&partition.adding),
                     removing: numbers(&partition.removing),
+                    is_pinned: partition.is_pinned,
                     min_insync_replicas: least.replicas(partition.replication_factor()),
                     min_insync_domains: least.domains(),
                     lacks_domains: false,
@@ -398,12 +417,18 @@ impl ClusterOverview {
 
     /// Checks whether a broker can be stopped. That is safe if each of its partitions keeps enough
     /// in-sync replicas, in enough racks, for `acks=all`, and if the metadata quorum keeps its
-    /// majority. Returns `None` if the broker is not registered.
+    /// majority. Brokers with a permit to stop count as down, and must all be in its rack. Returns
+    /// `None` if the broker is not registered.
     #[must_use]
     pub fn safe_to_stop(&self, id: i32) -> Option<SafeToStopResult> {
-        self.broker(id)?;
+        let rack = &self.broker(id)?.rack;
         let mut verdict =
             SafeToStopResult { broker: id, reasons: Vec::new(), partitions: Vec::new() };
+        if let Some(other) = self.brokers.iter().find(|it| it.has_stop_permit && it.rack != *rack) {
+            verdict
+                .reasons
+                .push(format!("broker {} in another rack has a permit to stop", other.id));
+        }
         let others = self.brokers.iter().filter(|broker| broker.id != id && broker.is_working());
         let others: BTreeSet<i32> = others.map(|broker| broker.id).collect();
         for partition in self.partitions.iter().filter(|one| one.replicas.contains(&id)) {
@@ -564,6 +589,20 @@ mod tests {
         overview.brokers[1].rack = Some("r3".to_owned());
         assert_eq!(overview.safe_to_stop(1).unwrap().partitions, ["t/0"]);
         assert!(overview.safe_to_stop(2).unwrap().is_safe());
+    }
+
+    #[test]
+    fn permits_go_to_one_rack_and_count_as_stopped_brokers() {
+        let mut overview = overview(&[(&[1, 2, 3], &[1, 2, 3], Some(1), 1)]);
+        overview.voters = vec![3];
+        overview.brokers[0].has_stop_permit = true;
+        assert!(overview.safe_to_stop(1).unwrap().is_safe());
+        let reasons = overview.safe_to_stop(2).unwrap().reasons;
+        assert_eq!(reasons, ["broker 1 in another rack has a permit to stop"]);
+        overview.brokers[1].rack = Some("r1".to_owned());
+        assert!(overview.safe_to_stop(2).unwrap().is_safe());
+        overview.partitions[0].min_insync_replicas = 2;
+        assert_eq!(overview.safe_to_stop(2).unwrap().partitions, ["t/0"]);
     }
 
     #[test]

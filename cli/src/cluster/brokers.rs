@@ -4,19 +4,18 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use serde_json::json;
-use varve_client::{Admin, ConfigChange, ConfigResource, TopicPartition};
+use varve_client::{Admin, ConfigChange, ConfigResource, PlacementChange};
 use varve_metadata::topic_config::MAINTENANCE;
 use varve_server::overview::PartitionOverview;
 
 use super::gather::{Gathered, gather};
 use super::health::unknown_broker;
-use super::relocate::relocations;
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
+use crate::moves::{MoveOptions, follow};
 use crate::output::{OutputArgs, confirm, print_json, print_text};
-use crate::progress::Progress;
 use crate::style::Style;
-use crate::table::{Cell, Table};
+use crate::table::Table;
 
 /// How often a command checks whether the cluster has reached the expected state.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -32,8 +31,12 @@ pub(crate) struct BrokersArgs {
 
 #[derive(Debug, Subcommand)]
 enum BrokersCommand {
-    /// Move all replicas of a broker to other brokers
+    /// Move all replicas of a broker to other brokers, and give it no new ones
     Drain(DrainArgs),
+    /// Drain a broker, replace its vote, stop it, and remove it from the cluster for good
+    Decommission(DecommissionArgs),
+    /// Take a drain or an unfinished decommission back
+    Recommission(BrokerArgs),
     /// Remove a stopped broker without replicas from the cluster, and from the voters of the
     /// metadata quorum
     Remove(RemoveArgs),
@@ -44,15 +47,20 @@ struct DrainArgs {
     /// Broker id
     #[arg(value_name = "BROKER")]
     broker: i32,
-    /// Print the reassignments without starting them
+    /// Accept that partitions end up in fewer racks
     #[arg(long)]
-    dry_run: bool,
-    /// Do not wait for the reassignments to finish; varve cluster partitions move-status shows
-    /// their progress
-    #[arg(long)]
-    no_wait: bool,
+    allow_fewer_racks: bool,
     #[command(flatten)]
-    output: OutputArgs,
+    options: MoveOptions,
+}
+
+#[derive(Debug, clap::Args)]
+struct DecommissionArgs {
+    #[command(flatten)]
+    drain: DrainArgs,
+    /// Do not ask for confirmation on a terminal
+    #[arg(short, long)]
+    yes: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -76,7 +84,7 @@ pub(crate) enum MaintenanceCommand {
     Enter(EnterArgs),
     /// End the maintenance of a broker; it leads its partitions again within half a minute
     #[command(visible_alias = "disable")]
-    Leave(MaintenanceArgs),
+    Leave(BrokerArgs),
     /// Show brokers in maintenance, and the partitions that they still lead
     Status(StatusArgs),
 }
@@ -92,7 +100,7 @@ pub(crate) struct EnterArgs {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct MaintenanceArgs {
+pub(crate) struct BrokerArgs {
     /// Broker id
     #[arg(value_name = "BROKER")]
     broker: i32,
@@ -114,6 +122,12 @@ pub(super) async fn run(
     match &arguments.command {
         None => list(connection, &arguments.output).await,
         Some(BrokersCommand::Drain(arguments)) => drain(connection, arguments).await,
+        Some(BrokersCommand::Decommission(arguments)) => decommission(connection, arguments).await,
+        Some(BrokersCommand::Recommission(BrokerArgs { broker })) => {
+            let change = PlacementChange::Recommission { broker: *broker };
+            connection.admin().await?.alter_placement(change, false).await?;
+            print_text(&format!("broker {broker} gets replicas again"))
+        }
         Some(BrokersCommand::Remove(arguments)) => remove(connection, arguments).await,
     }
 }
@@ -157,69 +171,54 @@ async fn list(connection: &ConnectionArgs, output: &OutputArgs) -> Result<(), Cl
 }
 
 async fn drain(connection: &ConnectionArgs, arguments: &DrainArgs) -> Result<(), CliError> {
+    let DrainArgs { broker, allow_fewer_racks, ref options } = *arguments;
     let admin = connection.admin().await?;
-    let id = arguments.broker;
-    let overview = gather(&admin).await?.overview;
-    if !overview.brokers.iter().any(|broker| broker.id == id) {
-        return Err(unknown_broker(id));
-    }
-    let moves = relocations(&overview, id).map_err(CliError::failed)?;
-    let mut table = Table::new(["TOPIC", "PARTITION", "FROM", "TO"]);
-    for (partition, to) in &moves {
-        table.row([
-            partition.topic.clone().into(),
-            partition.partition.into(),
-            Cell::list(&partition.replicas),
-            Cell::list(to),
-        ]);
-    }
-    if arguments.dry_run {
-        return table.print(&arguments.output);
-    }
-    if !arguments.output.is_json() && table.is_empty() {
-        return print_text(&format!("broker {id} has no replicas"));
-    }
-    let reassignments: Vec<_> = moves
-        .iter()
-        .map(|(from, to)| {
-            (TopicPartition::new(from.topic.as_str(), from.partition), Some(to.clone()))
-        })
-        .collect();
-    let results = admin.alter_reassignments(&reassignments).await?;
-    table.print(&arguments.output)?;
-    let rejected: Vec<String> = results
-        .iter()
-        .filter_map(|(at, result)| Some(format!("{at}: {}", result.as_ref().err()?)))
-        .collect();
-    if !rejected.is_empty() {
-        return Err(CliError::failed(rejected.join("\n")));
-    }
-    if arguments.no_wait {
+    if !options.request(&admin, PlacementChange::Drain { broker, allow_fewer_racks }).await? {
         return Ok(());
     }
-    until_moved(&admin, &reassignments).await
+    let is_done = async |running, planned| {
+        if running + planned > 0 {
+            return Ok(false);
+        }
+        let overview = gather(&admin).await?.overview;
+        let is_empty = overview.partitions.iter().all(|one| !one.replicas.contains(&broker));
+        Ok(!is_still_drained(&admin, broker).await? || is_empty)
+    };
+    follow(&admin, |_, replicas| replicas.contains(&broker), is_done).await?;
+    print_result(&options.output, &format!("broker {broker} has no replicas"))
 }
 
-/// Waits until these reassignments have completed.
-pub(super) async fn until_moved(
-    admin: &Admin,
-    reassignments: &[(TopicPartition, Option<Vec<i32>>)],
+async fn decommission(
+    connection: &ConnectionArgs,
+    arguments: &DecommissionArgs,
 ) -> Result<(), CliError> {
-    let progress = Progress::new("moved", Some(reassignments.len() as u64));
-    let mut done = 0;
-    loop {
-        let moves = admin.list_reassignments().await?;
-        let is_moving =
-            |(at, _): &&(TopicPartition, _)| moves.iter().any(|one| one.partition == *at);
-        let now_done = reassignments.len() - reassignments.iter().filter(is_moving).count();
-        progress.add(now_done.saturating_sub(done) as u64);
-        done = done.max(now_done);
-        if done == reassignments.len() {
-            progress.finish();
-            return Ok(());
-        }
-        tokio::time::sleep(CHECK_INTERVAL).await;
+    let DrainArgs { broker, allow_fewer_racks, ref options } = arguments.drain;
+    let admin = connection.admin().await?;
+    let question =
+        format!("Decommission broker {broker}? Its data directory cannot be used again.");
+    confirm(&question, arguments.yes || options.dry_run, false)?;
+    if !options.request(&admin, PlacementChange::Decommission { broker, allow_fewer_racks }).await?
+    {
+        return Ok(());
     }
+    let is_done = async |_, _| Ok(!is_still_drained(&admin, broker).await?);
+    follow(&admin, |_, replicas| replicas.contains(&broker), is_done).await?;
+    print_result(&options.output, &format!("broker {broker} is removed from the cluster"))
+}
+
+/// False once the broker is removed. Fails if another command has taken the drain back.
+async fn is_still_drained(admin: &Admin, id: i32) -> Result<bool, CliError> {
+    match admin.describe_all_brokers().await?.brokers.iter().find(|broker| broker.id == id) {
+        Some(broker) if !broker.is_drained => {
+            Err(CliError::failed(format!("broker {id} was recommissioned in the meantime")))
+        }
+        found => Ok(found.is_some()),
+    }
+}
+
+/// With JSON, the plan is the only output.
+fn print_result(output: &OutputArgs, text: &str) -> Result<(), CliError> {
+    if output.is_json() { Ok(()) } else { print_text(text) }
 }
 
 async fn remove(connection: &ConnectionArgs, arguments: &RemoveArgs) -> Result<(), CliError> {

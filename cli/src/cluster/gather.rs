@@ -6,6 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use varve_client::{Admin, ClusterDescription, ConfigEntry, ConfigResource, Reassignment};
+use varve_metadata::BrokerIntent;
 use varve_metadata::topic_config::MAINTENANCE;
 use varve_server::overview::{BrokerOverview, ClusterOverview, PartitionOverview, SelfReport};
 
@@ -47,7 +48,12 @@ pub(super) async fn describe_brokers(
 ) -> Result<Vec<BrokerOverview>, CliError> {
     let ask = |broker: &varve_client::BrokerDescription| {
         let (id, rack, is_fenced) = (broker.id, broker.rack.clone(), broker.is_fenced);
-        let ejected_for = broker.ejected_for.clone();
+        let (ejected_for, has_stop_permit) = (broker.ejected_for.clone(), broker.has_stop_permit);
+        let intent = match (broker.is_drained, broker.is_decommissioned) {
+            (_, true) => BrokerIntent::Decommission,
+            (true, _) => BrokerIntent::Drain,
+            _ => BrokerIntent::Serve,
+        };
         async move {
             let resource = ConfigResource::Broker(id);
             let asked = tokio::time::timeout(timeout, admin.describe_config(&resource));
@@ -57,7 +63,16 @@ pub(super) async fn describe_brokers(
             let entries = entries.unwrap_or_default();
             let in_maintenance = value(&entries, MAINTENANCE) == Some("true");
             let report = SelfReport::from_configs(|name| value(&entries, name));
-            Ok(BrokerOverview { id, rack, is_fenced, in_maintenance, ejected_for, report })
+            Ok(BrokerOverview {
+                id,
+                rack,
+                is_fenced,
+                in_maintenance,
+                ejected_for,
+                intent,
+                has_stop_permit,
+                report,
+            })
         }
     };
     all(cluster.brokers.iter().map(ask)).await.into_iter().collect()
@@ -108,6 +123,7 @@ async fn partitions(admin: &Admin) -> Result<Vec<PartitionOverview>, CliError> {
                 eligible: partition.eligible,
                 adding: under_way.map(|one| one.adding.clone()).unwrap_or_default(),
                 removing: under_way.map(|one| one.removing.clone()).unwrap_or_default(),
+                is_pinned: partition.is_pinned,
                 min_insync_replicas: replicas.get(&name).copied().unwrap_or(1),
                 min_insync_domains: domains.get(&name).copied().unwrap_or(1),
                 lacks_domains: false,

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use serde_json::json;
 use varve_client::{Admin, QuorumMember};
-use varve_server::overview::ClusterHealth;
+use varve_server::overview::{ClusterHealth, STOP_PERMIT_MS};
 
 use super::gather::{RESPONSE_TIMEOUT, describe_brokers, gather};
 use super::voters::{self, VoterCommand};
 use crate::connection::ConnectionArgs;
 use crate::exit::{CliError, EXIT_UNHEALTHY};
 use crate::output::{OutputArgs, print_json, print_text};
+use crate::span::span;
 use crate::style::Style;
 use crate::table::{Table, list_of};
 
@@ -38,6 +39,13 @@ pub(crate) struct SafeToStopArgs {
     /// Broker id
     #[arg(value_name = "BROKER")]
     broker: i32,
+    /// If it is safe, take a permit. Until the broker restarts, but for ten minutes at most, other
+    /// brokers are checked as if this one were down, and those in other racks get no permit
+    #[arg(long)]
+    permit: bool,
+    /// Return the permit without stopping the broker
+    #[arg(long, conflicts_with = "permit")]
+    release: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -121,11 +129,21 @@ pub(super) async fn safe_to_stop(
 ) -> Result<(), CliError> {
     let admin = connection.admin().await?;
     let id = arguments.broker;
-    let Some(verdict) = gather(&admin).await?.overview.safe_to_stop(id) else {
+    if arguments.release {
+        admin.alter_stop_permit(id, false).await?;
+        return print_text(&format!("broker {id} has no permit to stop"));
+    }
+    let Some(mut verdict) = gather(&admin).await?.overview.safe_to_stop(id) else {
         return Err(unknown_broker(id));
     };
+    if arguments.permit && verdict.is_safe() {
+        // Only the controller knows about permits that others have requested at the same time.
+        verdict.reasons = admin.alter_stop_permit(id, true).await?;
+    }
     if arguments.output.is_json() {
         print_json(&verdict.json())?;
+    } else if verdict.is_safe() && arguments.permit {
+        print_text(&format!("broker {id} has a permit to stop, for {}", span(STOP_PERMIT_MS)))?;
     } else if verdict.is_safe() {
         print_text(&format!(
             "broker {id} can be stopped: all its partitions keep enough in-sync replicas"

@@ -1,15 +1,16 @@
 //! `varve cluster partitions`: lists partitions by state, elects leaders and moves replicas.
 
 use clap::Subcommand;
-use varve_client::{Admin, AdminError, ElectionType, TopicPartition};
+use varve_client::{Admin, AdminError, ElectionType, PlacementChange, TopicPartition};
 use varve_server::overview::{PartitionOverview, PartitionState};
 
-use super::brokers::until_moved;
 use super::gather::gather;
+use super::health::unknown_broker;
 use crate::connection::ConnectionArgs;
 use crate::exit::CliError;
+use crate::moves::{MoveOptions, follow, log_sizes, print_plan, print_status};
 use crate::name_filter::NameFilter;
-use crate::output::{OutputArgs, confirm};
+use crate::output::{OutputArgs, confirm, print_text};
 use crate::table::{Cell, Table, list_of};
 
 #[derive(Debug, clap::Args)]
@@ -26,16 +27,20 @@ enum PartitionsCommand {
     /// List partitions (same as without a subcommand)
     #[command(visible_alias = "ls")]
     List(ListArgs),
-    /// Reassign partitions to other replicas
+    /// Move partitions to other replicas, and pin them there
     Move(MoveArgs),
-    /// Cancel reassignments in progress
+    /// Cancel running moves, and pin their partitions where they were
     Cancel(CancelArgs),
-    /// Show reassignments in progress
+    /// Let the balancer move pinned partitions again
+    Release(ReleaseArgs),
+    /// Show running moves, with the bytes and the time left
     MoveStatus(StatusArgs),
+    /// Show the moves that the controller plans, and what holds them up
+    Plan(PlanArgs),
     /// Elect the preferred leaders, or, with --unclean, any live replica for partitions without a
     /// leader
     Elect(ElectArgs),
-    /// Elect a given broker as leader, and make it the preferred leader
+    /// Elect a given broker as leader, make it the preferred leader, and pin the partition
     TransferLeadership(TransferArgs),
 }
 
@@ -65,6 +70,9 @@ struct ListArgs {
     /// Partitions that their preferred leader does not lead
     #[arg(long)]
     not_preferred: bool,
+    /// Partitions that a user has placed, which the balancer leaves alone
+    #[arg(long)]
+    pinned: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -77,9 +85,22 @@ struct MoveArgs {
     /// Partition and its new replicas, the preferred leader first, such as -p 0:1,2,3
     #[arg(short, long = "partition", required = true, value_name = "PARTITION:BROKERS")]
     partitions: Vec<String>,
-    /// Do not wait for the reassignment to finish; move-status shows its progress
-    #[arg(long)]
-    no_wait: bool,
+    #[command(flatten)]
+    options: MoveOptions,
+}
+
+#[derive(Debug, clap::Args)]
+struct ReleaseArgs {
+    /// Topic name
+    #[arg(value_name = "TOPIC")]
+    topic: String,
+    /// Only these partitions
+    #[arg(short, long, value_delimiter = ',', value_name = "LIST")]
+    partitions: Vec<i32>,
+}
+
+#[derive(Debug, clap::Args)]
+struct PlanArgs {
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -98,6 +119,9 @@ struct CancelArgs {
 
 #[derive(Debug, clap::Args)]
 struct StatusArgs {
+    /// Wait until no move is running or planned, with a progress bar on a terminal
+    #[arg(short, long)]
+    watch: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -143,6 +167,15 @@ pub(super) async fn run(
         Some(PartitionsCommand::Move(arguments)) => move_replicas(&admin, arguments).await,
         Some(PartitionsCommand::Cancel(arguments)) => cancel(&admin, arguments).await,
         Some(PartitionsCommand::MoveStatus(arguments)) => status(&admin, arguments).await,
+        Some(PartitionsCommand::Plan(PlanArgs { output })) => {
+            print_plan(&admin.describe_placement().await?, output)
+        }
+        Some(PartitionsCommand::Release(ReleaseArgs { topic, partitions })) => {
+            let change =
+                PlacementChange::Release { topic: topic.clone(), partitions: partitions.clone() };
+            admin.alter_placement(change, false).await?;
+            print_text(&format!("the balancer may move these partitions of {topic} again"))
+        }
         Some(PartitionsCommand::Elect(arguments)) => elect(&admin, arguments).await,
         Some(PartitionsCommand::TransferLeadership(arguments)) => transfer(&admin, arguments).await,
     }
@@ -159,6 +192,7 @@ impl ListArgs {
             (self.at_min_isr, PartitionState::AtMinIsr),
             (self.reassigning, PartitionState::Reassigning),
             (self.not_preferred, PartitionState::NotPreferred),
+            (self.pinned, PartitionState::Pinned),
         ];
         let mut states = asked.iter().filter(|(is_asked, _)| *is_asked).peekable();
         states.peek().is_none() || states.any(|(_, state)| partition.is(*state))
@@ -203,9 +237,47 @@ async fn move_replicas(admin: &Admin, arguments: &MoveArgs) -> Result<(), CliErr
         let at = TopicPartition::new(arguments.topic.as_str(), partition);
         reassignments.push((at, Some(brokers)));
     }
-    let results = admin.alter_reassignments(&reassignments).await?;
-    print_results(results, "MOVING", &arguments.output)?;
-    if arguments.no_wait { Ok(()) } else { until_moved(admin, &reassignments).await }
+    let MoveOptions { dry_run, no_wait, output } = &arguments.options;
+    if *dry_run {
+        return print_moves(admin, &reassignments, output).await;
+    }
+    print_results(admin.alter_reassignments(&reassignments).await?, "MOVING", output)?;
+    if *no_wait {
+        return Ok(());
+    }
+    let is_wanted = |at: &TopicPartition, _: &[i32]| reassignments.iter().any(|(it, _)| it == at);
+    follow(admin, is_wanted, async |running, _| Ok(running == 0)).await
+}
+
+/// Prints what reassignments would copy.
+async fn print_moves(
+    admin: &Admin,
+    reassignments: &[(TopicPartition, Option<Vec<i32>>)],
+    output: &OutputArgs,
+) -> Result<(), CliError> {
+    let (overview, sizes) = (gather(admin).await?.overview, log_sizes(admin).await?);
+    let mut table = Table::new(["TOPIC", "PARTITION", "FROM", "TO", "BYTES"]);
+    for (at, to) in reassignments {
+        let to = to.as_deref().unwrap_or_default();
+        let mut partitions = overview.partitions.iter();
+        let found = partitions.find(|it| it.topic == *at.topic && it.partition == at.partition);
+        let found =
+            found.ok_or_else(|| CliError::failed(format!("partition {at} does not exist")))?;
+        if let Some(id) = to.iter().find(|id| overview.brokers.iter().all(|it| it.id != **id)) {
+            return Err(unknown_broker(*id));
+        }
+        let size = found.leader.and_then(|id| sizes.get(&(at.clone(), id)));
+        let added = to.iter().filter(|id| !found.replicas.contains(id));
+        let bytes = size.map(|size| added.map(|_| size).sum::<i64>());
+        table.row([
+            found.topic.clone().into(),
+            at.partition.into(),
+            Cell::list(&found.replicas),
+            Cell::list(to),
+            bytes.into(),
+        ]);
+    }
+    table.print(output)
 }
 
 async fn cancel(admin: &Admin, arguments: &CancelArgs) -> Result<(), CliError> {
@@ -228,20 +300,10 @@ async fn cancel(admin: &Admin, arguments: &CancelArgs) -> Result<(), CliError> {
 }
 
 async fn status(admin: &Admin, arguments: &StatusArgs) -> Result<(), CliError> {
-    let overview = gather(admin).await?.overview;
-    let mut table = Table::new(["TOPIC", "PARTITION", "REPLICAS", "ADDING", "REMOVING", "IN-SYNC"]);
-    for one in overview.in_state(PartitionState::Reassigning) {
-        let caught_up = one.adding.iter().filter(|id| one.isr.contains(id)).count();
-        table.row([
-            one.topic.clone().into(),
-            one.partition.into(),
-            Cell::list(&one.replicas),
-            Cell::list(&one.adding),
-            Cell::list(&one.removing),
-            format!("{caught_up} of {}", one.adding.len()).into(),
-        ]);
+    if arguments.watch {
+        follow(admin, |_, _| true, async |running, planned| Ok(running + planned == 0)).await?;
     }
-    table.print(&arguments.output)
+    print_status(admin, &arguments.output).await
 }
 
 async fn elect(admin: &Admin, arguments: &ElectArgs) -> Result<(), CliError> {

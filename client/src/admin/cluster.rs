@@ -43,6 +43,13 @@ pub struct BrokerDescription {
     pub release: Option<String>,
     /// The highest cluster version that this release supports.
     pub newest_version: Option<i16>,
+    /// Whether a varve cluster moves its replicas away. Only [`Admin::describe_all_brokers`] returns
+    /// this and the next two fields.
+    pub is_drained: bool,
+    /// Whether it will then be removed from the cluster.
+    pub is_decommissioned: bool,
+    /// Whether an operator may stop it at any moment.
+    pub has_stop_permit: bool,
 }
 
 /// One log directory of a broker.
@@ -105,6 +112,9 @@ impl Admin {
                         ejected_for: None,
                         release: None,
                         newest_version: None,
+                        is_drained: false,
+                        is_decommissioned: false,
+                        has_stop_permit: false,
                     })
                     .collect();
                 brokers.sort_by_key(|broker| broker.id);

@@ -164,6 +164,7 @@ mod tests {
             replicas: replicas.to_vec(),
             isr: Vec::new(),
             eligible: Vec::new(),
+            is_pinned: false,
             offline_replicas: Vec::new(),
             error: None,
         };

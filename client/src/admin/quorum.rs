@@ -106,6 +106,9 @@ impl Admin {
                 ejected_for: Some(broker.ejected_for).filter(|fault| !fault.is_empty()),
                 release: Some(broker.release).filter(|release| !release.is_empty()),
                 newest_version: Some(broker.newest_version).filter(|version| *version > 0),
+                is_drained: broker.intent > 0,
+                is_decommissioned: broker.intent == 2,
+                has_stop_permit: broker.has_stop_permit,
             });
             let mut brokers: Vec<_> = brokers.collect();
             brokers.sort_by_key(|broker| broker.id);

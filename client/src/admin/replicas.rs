@@ -235,6 +235,7 @@ impl PartitionDescription {
             replicas: partition.replica_nodes,
             isr: partition.isr_nodes,
             eligible: partition.eligible_leader_replicas.unwrap_or_default(),
+            is_pinned: partition.is_pinned,
             offline_replicas: partition.offline_replicas,
             error: Some(ErrorCode::from_code(partition.error_code))
                 .filter(|code| *code != ErrorCode::None),

@@ -35,6 +35,9 @@ pub struct PartitionDescription {
     /// Replicas that are out of sync but may become leader (KIP-966). Only
     /// [`Admin::describe_topic_partitions`](crate::Admin::describe_topic_partitions) returns them.
     pub eligible: Vec<i32>,
+    /// Whether a user has chosen the replicas, so that a varve cluster does not balance them. Only
+    /// [`Admin::describe_topic_partitions`](crate::Admin::describe_topic_partitions) returns it.
+    pub is_pinned: bool,
     /// Those that are offline.
     pub offline_replicas: Vec<i32>,
     /// Its error, if any.
@@ -53,6 +56,7 @@ impl TopicDescription {
                 replicas: partition.replica_nodes,
                 isr: partition.isr_nodes,
                 eligible: Vec::new(),
+                is_pinned: false,
                 offline_replicas: partition.offline_replicas,
                 error: Some(ErrorCode::from_code(partition.error_code))
                     .filter(|code| *code != ErrorCode::None),

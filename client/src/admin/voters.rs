@@ -9,10 +9,11 @@ use varve_protocol::messages::{AddRaftVoterRequest, RemoveRaftVoterRequest};
 
 impl Admin {
     /// Adds a broker to the voters of the metadata quorum. The change is durable on return.
-    /// `allow_even` permits an even number of voters, as a step to the next odd one.
+    /// `allow_even` permits an even number of voters, as a step to the next odd one. A varve
+    /// cluster accepts a broker that is a voter already.
     ///
     /// # Errors
-    /// The broker is not registered, is a voter already, is fenced or lags behind; the
+    /// The broker is not registered, is fenced or lags behind; the
     /// number of voters would be even; or too few voters are alive.
     pub async fn add_voter(&self, broker: i32, allow_even: bool) -> Result<(), AdminError> {
         const WHAT: &str = "adding a voter";

@@ -3,7 +3,7 @@
 //! Only brokers send this request.
 
 use crate::codec::message;
-use crate::vocabulary::{BrokerEpoch, BrokerId, DirectoryId};
+use crate::vocabulary::{BrokerEpoch, BrokerId, DirectoryId, TopicId};
 
 message! {
     /// Reports that a broker is alive, and whether it wants to be fenced or to shut down.
@@ -19,6 +19,18 @@ message! {
         10001 => wall_ms: i64 = -1, 0..;
         // varve's own.
         10002 => health: HealthReport = HealthReport::default(), 0..;
+        // varve's own: the next of the partitions that the sender leads.
+        10003 => logs: Vec<LogSize> = Vec::new(), 0..;
+    }
+
+    /// The size of a leader's log.
+    #[derive(Copy, Eq)]
+    pub struct LogSize, versions 0..=1, flexible 0 {
+        topic_id: TopicId = TopicId::ZERO, 0..;
+        partition: i32 = 0, 0..;
+        bytes: u64 = 0, 0..;
+        log_start: i64 = 0, 0..;
+        log_end: i64 = 0, 0..;
     }
 
     /// What a broker has measured about its disk and its links to other brokers.
@@ -28,6 +40,10 @@ message! {
         has_failed: bool = false, 0..;
         /// The broker rejects records for lack of space.
         is_full: bool = false, 0..;
+        /// The free space of its file system.
+        free_bytes: u64 = 0, 0..;
+        /// The size of that file system; 0 if it is not known.
+        total_bytes: u64 = 0, 0..;
         /// The age of the oldest unfinished sync; 0 if none is running.
         unfinished_sync_ms: i64 = 0, 0..;
         /// The typical duration of recent syncs.

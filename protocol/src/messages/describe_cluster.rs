@@ -40,5 +40,8 @@ message! {
         // varve's own: the broker's release, and the highest cluster version that it supports.
         10002 => release: String = String::new(), 2..;
         10003 => newest_version: i16 = 0, 2..;
+        // varve's own: 1 if the broker is drained, 2 if it is decommissioned.
+        10004 => intent: i8 = 0, 2..;
+        10005 => has_stop_permit: bool = false, 2..;
     }
 }

@@ -52,5 +52,8 @@ message! {
         eligible_leader_replicas: Option<Vec<i32>> = None, 0..;
         last_known_elr: Option<Vec<i32>> = None, 0..;
         offline_replicas: Vec<i32> = Vec::new(), 0..;
+    } tagged {
+        // varve's own: whether a user has chosen the replicas.
+        10000 => is_pinned: bool = false, 0..;
     }
 }

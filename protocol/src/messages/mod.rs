@@ -78,6 +78,8 @@ macro_rules! with_apis {
         AddRaftVoter = 80, 0..=0, add_raft_voter::{AddRaftVoterRequest, AddRaftVoterResponse};
         RemoveRaftVoter = 81, 0..=0, remove_raft_voter::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
         DescribeEvents = 31000, 0..=0, describe_events::{DescribeEventsRequest, DescribeEventsResponse};
+        AlterPlacement = 31001, 0..=0, alter_placement::{AlterPlacementRequest, AlterPlacementResponse};
+        AlterStopPermit = 31002, 0..=0, alter_stop_permit::{AlterStopPermitRequest, AlterStopPermitResponse};
     }
     brokers {
         AlterPartition = 56, 3..=3, alter_partition::{AlterPartitionRequest, AlterPartitionResponse};

@@ -96,6 +96,18 @@ macro_rules! oracle {
     (clients, DescribeEventsResponse) => {
         no_oracle
     };
+    (clients, AlterPlacementRequest) => {
+        no_oracle
+    };
+    (clients, AlterPlacementResponse) => {
+        no_oracle
+    };
+    (clients, AlterStopPermitRequest) => {
+        no_oracle
+    };
+    (clients, AlterStopPermitResponse) => {
+        no_oracle
+    };
     ($section:ident, $message:ident) => {
         recode_by_oracle::<oracle::$message>
     };

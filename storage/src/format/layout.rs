@@ -9,6 +9,8 @@ use crate::format::fields::{GENERATION_MAX, topic_bytes, topic_from};
 pub(crate) const PARTITIONS_DIR: &str = "p";
 /// Contains the format version of the data directory.
 pub(crate) const FORMAT_FILE: &str = "varve.format";
+/// Contains the checkpoints of all shards while their number changes.
+pub(crate) const RESHARD_FILE: &str = "reshard";
 /// Locked while a process uses the data directory.
 pub(crate) const LOCK_FILE: &str = "lock";
 /// The suffix of a deleted partition's directory, until its files are removed.

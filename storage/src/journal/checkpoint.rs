@@ -28,7 +28,7 @@ const VERSION: u32 = 5;
 /// The value in the file if a log has no high watermark.
 const NO_HIGH_WATERMARK: i64 = -1;
 /// The maximum size of a checkpoint file.
-const FILE_BYTES_MAX: u64 = 1 << 30;
+pub(crate) const FILE_BYTES_MAX: u64 = 1 << 30;
 
 /// The location of a log's producer states.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -165,6 +165,8 @@ pub(crate) enum CheckpointError {
     Missing,
     #[error("the file belongs to shard {0}")]
     OtherShard(ShardId),
+    #[error("the file is from a time with {0} shards")]
+    OtherShardCount(u32),
     /// The file is intact.
     #[error("a newer version of varve wrote the file, in version {0}")]
     Newer(u32),

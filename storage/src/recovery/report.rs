@@ -19,14 +19,6 @@ pub enum OpenError {
         /// The version of its format.
         version: u32,
     },
-    /// The data directory was written with another number of shards.
-    #[error("the data directory has {found} log shards, but this process expected {expected}")]
-    ShardCount {
-        /// The number in the checkpoint.
-        found: u32,
-        /// The number in the options.
-        expected: u32,
-    },
     /// An error of the disk.
     #[error("failed to open {what}: {source}")]
     Io { what: String, source: io::Error },

@@ -54,6 +54,10 @@ branches! {
     ClockJump => "wall clock jumped",
     /// A disk was slow for a while.
     SlowDisk => "disk slow",
+    BrokerDrained => "placement: broker drained",
+    FactorChanged => "placement: replication factor changed",
+    DeadReplicaReplaced => "placement: replica of a dead broker replaced",
+    Balanced => "placement: balanced and still",
     RolledBack => "upgrade: rolled back",
     Finalized => "upgrade: finalized",
     OldReleaseRejected => "upgrade: old release rejected",

@@ -59,7 +59,8 @@ impl Machine {
     pub(super) fn new(id: BrokerId, seed: u64, profile: &Profile) -> Self {
         let mut config = BrokerConfig::default();
         config.node.id = id.0;
-        config.rack = Some(format!("rack-{id}"));
+        config.rack =
+            Some(format!("rack-{}", if profile.shares_racks { (id.0 + 1) / 2 } else { id.0 }));
         config.shards = profile.shards;
         config.auto_create_topics = false;
         config.cluster.replica_lag_max_ms = DurationMs(profile.lag_ms_max);
@@ -144,6 +145,7 @@ impl Machine {
         config.journal_bytes = ByteSize::kib(pick(&[64, 128, 128, 512]));
         config.journal_append_bytes_max = ByteSize::kib(pick(&[0, 2, 2, 4]));
         config.compaction_bytes_max = ByteSize::kib(pick(&[16, 128 << 10]));
+        self.config.shards = u16::try_from(pick(&[1, 1, 2, 3])).expect("it is small");
         self.storage.checkpoint_bytes_max = pick(&[8, 32, 128]) << 10;
         self.storage.open_files_max = usize::try_from(pick(&[4, 16])).expect("it is small");
     }

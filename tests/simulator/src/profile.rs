@@ -93,6 +93,10 @@ pub struct Profile {
     pub delays_retries: bool,
     /// Whether brokers are upgraded to a next release.
     pub upgrades: bool,
+    /// Whether the controller balances and replaces brokers within seconds, and brokers are drained.
+    pub balances: bool,
+    /// Whether every two brokers share a rack.
+    pub shares_racks: bool,
     /// The timestamps of the records.
     pub timestamps: Timestamps,
     /// The interval of the corruption check of all logs on a broker, in runs with damaged disks.
@@ -269,6 +273,8 @@ impl Profile {
             transactions: false,
             delays_retries: false,
             upgrades: false,
+            balances: false,
+            shares_racks: false,
             rolls_often: pick(&[0, 1]) == 1,
             repeats_damage: pick(&[0, 1]) == 1,
             election_wait_ms: pick(&[300, 2_000, 10_000, u64::MAX]).try_into().unwrap_or(-1),
@@ -298,6 +304,8 @@ impl Profile {
         profile.transactions = copy.one_in(3);
         profile.delays_retries = copy.one_in(8);
         profile.upgrades = copy.one_in(5);
+        profile.balances = copy.one_in(if profile.brokers > 3 { 2 } else { 8 });
+        profile.shares_racks = profile.balances && copy.one_in(2);
         profile
     }
 
@@ -306,6 +314,13 @@ impl Profile {
     #[must_use]
     pub fn loses_records(&self) -> bool {
         self.deletes || self.retains
+    }
+
+    /// Whether the controller changes voters within seconds. The excuses for lost metadata count the
+    /// first voters.
+    #[must_use]
+    pub fn replaces_voters(&self) -> bool {
+        self.balances && !self.has_damage()
     }
 
     /// Whether disks are damaged.

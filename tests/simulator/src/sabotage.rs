@@ -160,6 +160,20 @@ impl Bug {
         core("keep the version of the directory", Sabotage::KeepDirectoryVersion, 100)
             .only_if(|run| run.upgrades),
         core("accept any release", Sabotage::AcceptAnyRelease, 200).only_if(|run| run.upgrades),
+        core("finish moves early", Sabotage::FinishMovesEarly, 50)
+            .only_if(|run| run.balances && run.brokers > 3),
+        core("move pinned partitions", Sabotage::MovePinned, 50).only_if(|run| run.balances),
+        core("balance for ever", Sabotage::BalanceForEver, 50).only_if(|run| run.balances),
+        core("never move replicas off a drained broker", Sabotage::NeverEvacuate, 50)
+            .only_if(|run| run.balances && run.brokers > 3),
+        core("keep voters in one rack", Sabotage::KeepVoters, 50)
+            .only_if(|run| run.replaces_voters() && run.shares_racks && run.brokers >= 5),
+        storage(
+            "change the shards without their journals",
+            StorageSabotage::ReshardWithoutJournals,
+            200,
+        )
+        .only_if(|run| run.resizes && !run.has_damage()),
         core("describe default settings", Sabotage::DescribeDefaults, 50),
         core("ignore acks", Sabotage::IgnoreAcks, 50),
         in_transactions("ignore the isolation level", Sabotage::IgnoreIsolationLevel, 50),

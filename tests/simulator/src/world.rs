@@ -38,6 +38,7 @@ use crate::world::workloads::clients::{ClientEvent, Clients};
 use crate::world::workloads::fuzzer::Fuzzer;
 use crate::world::workloads::inspection::Inspection;
 use crate::world::workloads::members::Members;
+use crate::world::workloads::placement::Placement;
 use crate::world::workloads::readers::Readers;
 use crate::world::workloads::transactions::Transactions;
 
@@ -121,6 +122,7 @@ pub(super) struct World {
     pub(super) convergence: Convergence,
     pub(super) full_disks: FullDisks,
     upgrades: Upgrades,
+    placement: Placement,
     pub(super) invariants: Invariants,
     pub(super) coverage: Coverage,
     pub(super) trace: Trace,
@@ -219,6 +221,7 @@ impl World {
             convergence: Convergence::default(),
             full_disks: FullDisks::default(),
             upgrades: Upgrades::default(),
+            placement: Placement::default(),
             invariants: Invariants::default(),
             coverage: Coverage::default(),
             trace: Trace::new(keeps_lines),

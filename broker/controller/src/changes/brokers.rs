@@ -1,5 +1,6 @@
 //! Requests that concern brokers.
 
+use varve_metadata::BrokerIntent;
 use varve_metadata::record::{EjectionRecord, MetadataRecord};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_replication::sabotage::{self, Sabotage};
@@ -81,6 +82,9 @@ impl Change for RemoveBroker {
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
         let voters = planning.quorum.membership().voters;
+        if planning.image.broker(self.0).is_some_and(|it| it.intent == BrokerIntent::Decommission) {
+            planning.reason = format!("broker {} is decommissioned", self.0);
+        }
         let planned = plan_remove_broker(planning.image, &voters, self.0);
         Ok(planned.map(|planned| planning.apply(planned)))
     }

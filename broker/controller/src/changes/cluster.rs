@@ -5,9 +5,7 @@ use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, ClusterId};
 
 use crate::change::{Change, ChangeError};
-use crate::plan::{
-    ProducerIdBlock, UpgradeError, plan_internal_replicas, plan_producer_ids, plan_upgrade,
-};
+use crate::plan::{ProducerIdBlock, UpgradeError, plan_producer_ids, plan_upgrade};
 use crate::planning::Planning;
 
 /// Gives a new cluster its id and its version.
@@ -47,22 +45,6 @@ impl Change for FinalizeUpgrade {
                 planning.apply(planned);
             }
         }))
-    }
-}
-
-/// Adds the replicas that the internal topics lack.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct GrowInternalTopics;
-
-impl Change for GrowInternalTopics {
-    type Outcome = ();
-
-    fn plan(self, planning: &mut Planning<'_>) -> Result<(), ChangeError> {
-        let voter_count = planning.settings.voter_count;
-        let planned = plan_internal_replicas(planning.image, planning.fixed(), voter_count);
-        planning.reason = format!("the cluster has {voter_count} voters");
-        planning.apply(planned);
-        Ok(())
     }
 }
 

@@ -7,10 +7,12 @@ mod brokers;
 mod cluster;
 mod configs;
 mod partitions;
+mod placement;
 mod topics;
 
 pub use brokers::{Fencing, LivenessChange, RegisterBroker, RegisterMember, RemoveBroker};
-pub use cluster::{AllocateProducerIds, EnsureClusterId, FinalizeUpgrade, GrowInternalTopics};
+pub use cluster::{AllocateProducerIds, EnsureClusterId, FinalizeUpgrade};
 pub use configs::AlterConfigs;
 pub use partitions::{AlterPartitions, ElectLeaders, Reassign};
+pub use placement::{ReleasePartitions, SetStopPermit, StartMoves};
 pub use topics::{CreatePartitions, CreateTopics, CreatedTopic, DeleteTopics};

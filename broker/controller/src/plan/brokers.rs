@@ -1,10 +1,11 @@
 //! Registration and removal of brokers (KIP-631, KIP-903).
 
-use varve_metadata::BrokerImage;
 use varve_metadata::record::{
-    ConfigRecord, ConfigTarget, MetadataRecord, PartitionChangeRecord, RemoveBrokerRecord,
+    ConfigRecord, ConfigTarget, LostDirectoriesRecord, MetadataRecord, PartitionChangeRecord,
+    RemoveBrokerRecord,
 };
 use varve_metadata::topic_config::StaticConfig;
+use varve_metadata::{BrokerImage, BrokerIntent};
 use varve_metadata::{Endpoint, MetadataImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::release::{NewerVersion, Release};
@@ -54,7 +55,7 @@ pub fn plan_register_broker(
 
 /// Plans the registration of one broker of several. The broker is fenced until it sends heartbeats.
 /// Its disk may have changed since its former process, so it is in sync only where it has the only
-/// replica (KIP-903). Maintenance outlives a process.
+/// replica (KIP-903). Maintenance and a drain outlive a process.
 #[must_use]
 pub fn plan_register_member(
     image: &MetadataImage,
@@ -125,6 +126,8 @@ fn register_record(
         ejected_for: None,
         release: registration.release.name.clone(),
         newest_version: registration.release.newest_version,
+        intent: known.map(|known| known.intent).unwrap_or_default(),
+        stop_permit: None,
     })
 }
 
@@ -142,6 +145,10 @@ pub enum RegistrationError {
          the new broker an empty data directory"
     )]
     CopiedDirectory(BrokerId, BrokerId),
+    #[error(
+        "broker {0} was decommissioned; to add it again, start it with an empty data directory"
+    )]
+    LostDirectory(BrokerId),
     #[error(transparent)]
     OldRelease(#[from] NewerVersion),
 }
@@ -152,6 +159,7 @@ impl RegistrationError {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::IdInUse(_) | Self::CopiedDirectory(..) => ErrorCode::DuplicateBrokerRegistration,
+            Self::LostDirectory(_) => ErrorCode::LogDirNotFound,
             Self::OldRelease(_) => ErrorCode::UnsupportedVersion,
         }
     }
@@ -168,6 +176,9 @@ pub fn check_registration(
     let id = registration.id;
     if !sabotage::is_on(Sabotage::AcceptAnyRelease) {
         image.cluster_version().check(registration.release.newest_version)?;
+    }
+    if image.is_lost(registration.directory) {
+        return Err(RegistrationError::LostDirectory(id));
     }
     for broker in image.brokers().filter(|broker| !broker.is_fenced) {
         // With the same directory, the broker has restarted before its previous process was fenced.
@@ -187,7 +198,8 @@ pub fn check_registration(
     Ok(())
 }
 
-/// Plans the removal of a broker that does not return.
+/// Plans the removal of a broker that does not return. A decommissioned one cannot use its data
+/// directory again.
 ///
 /// # Errors
 /// [`RemovalError`] while it is alive, holds replicas that others could take over first, or is
@@ -210,6 +222,10 @@ pub fn plan_remove_broker(
             let unset =
                 configs.map(|(name, _)| ConfigRecord { target, name: name.clone(), value: None });
             let mut records: Vec<_> = unset.map(MetadataRecord::Config).collect();
+            if broker.intent == BrokerIntent::Decommission {
+                let directories = [&broker.replaced_directories[..], &[broker.directory]].concat();
+                records.push(LostDirectoriesRecord { directories }.into());
+            }
             records.push(RemoveBrokerRecord { id }.into());
             Ok(records)
         }
@@ -226,13 +242,13 @@ pub enum RemovalError {
     Alive(BrokerId),
     /// The broker still has replicas.
     #[error(
-        "{replicas} partitions have a replica on broker {broker}; move them to other brokers first"
+        "{replicas} partitions have a replica on broker {broker}; varve cluster brokers \
+         decommission {broker} moves them, and then removes the broker"
     )]
     HoldsReplicas { broker: BrokerId, replicas: usize },
     #[error(
-        "broker {0} is a voter of the metadata quorum; remove it from the voters first: varve \
-         cluster quorum remove-voter {0}. To keep the number of voters, add another one before \
-         that: varve cluster quorum add-voter ID --allow-even"
+        "broker {0} is a voter of the metadata quorum; varve cluster brokers decommission {0} \
+         replaces it there, and then removes it"
     )]
     Votes(BrokerId),
 }

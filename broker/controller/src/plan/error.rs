@@ -4,6 +4,14 @@ use varve_metadata::InvalidTopicName;
 use varve_metadata::topic_config::AlterError;
 use varve_protocol::error_code::ErrorCode;
 
+/// A manual assignment would give a drained broker a new replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "The manual partition assignment includes broker {0}, which is drained. To use it again, run: \
+     varve cluster brokers recommission {0}"
+)]
+pub struct DrainedBroker(pub i32);
+
 /// Why a topic is not created, extended or deleted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TopicError {
@@ -89,6 +97,8 @@ pub enum TopicError {
         "The manual partition assignment includes broker {0}, but no such broker is registered."
     )]
     AssignmentUnknownBroker(i32),
+    #[error(transparent)]
+    AssignmentDrainedBroker(#[from] DrainedBroker),
     /// Manual replicas with a broker twice.
     #[error("The manual partition assignment includes the broker {0} more than once.")]
     AssignmentBrokerTwice(i32),
@@ -190,6 +200,7 @@ impl TopicError {
             | Self::AssignmentTwice(_)
             | Self::AssignmentEmpty
             | Self::AssignmentUnknownBroker(_)
+            | Self::AssignmentDrainedBroker(_)
             | Self::AssignmentBrokerTwice(_)
             | Self::AssignmentUneven { .. }
             | Self::AssignmentCount { .. } => ErrorCode::InvalidReplicaAssignment,

@@ -11,7 +11,6 @@ mod configs;
 mod elections;
 mod error;
 mod in_sync;
-mod internal_topics;
 mod partition_changes;
 mod partitions;
 mod producer_ids;
@@ -36,12 +35,11 @@ pub use elections::{
     Election, ElectionError, plan_election, plan_preferred_leaders, plan_reported_election,
     plan_skipped_epochs, unbalanced,
 };
-pub use error::TopicError;
+pub use error::{DrainedBroker, TopicError};
 pub use in_sync::{AlteredPartition, IsrChange, plan_alter_partition};
-pub use internal_topics::plan_internal_replicas;
 pub use partitions::{NewPartitions, plan_create_partitions};
 pub use producer_ids::{PRODUCER_ID_BLOCK_SIZE, ProducerIdBlock, plan_producer_ids};
-pub use reassign::{Reassignment, ReassignmentError, plan_reassignment};
+pub use reassign::{Reassignment, ReassignmentError, plan_move, plan_reassignment};
 pub use recovery::{Loss, RecoveredPartition, RecoveryPlan, SurvivingLog, Survivor, plan_recovery};
 pub use topics::{
     NewTopic, PlannedTopic, ReplicaAssignment, TopicSelector, plan_create_topic, plan_delete_topic,
@@ -90,6 +88,7 @@ fn partition_record(
     topic_id: TopicId,
     index: usize,
     replicas: Vec<BrokerId>,
+    is_pinned: bool,
 ) -> PartitionRecord {
     let partition = PartitionIndex(i32::try_from(index).expect("a topic's partitions are bounded"));
     let is_active = |id: &&BrokerId| image.broker(**id).is_some_and(|broker| broker.is_active());
@@ -112,6 +111,7 @@ fn partition_record(
         adding: Vec::new(),
         removing: Vec::new(),
         recovery: None,
+        is_pinned,
         replicas,
     }
 }

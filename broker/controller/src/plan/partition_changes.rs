@@ -184,6 +184,7 @@ pub(super) fn change(
         adding: differs(&old.adding, &next.adding),
         removing: differs(&old.removing, &next.removing),
         recovery: next.recovery.filter(|_| old.recovery != next.recovery),
+        is_pinned: Some(next.is_pinned).filter(|it| *it != old.is_pinned),
         ..PartitionChangeRecord::new(name.topic_id, name.partition)
     };
     (!record.is_empty()).then_some(MetadataRecord::PartitionChange(record))

@@ -4,7 +4,7 @@ use varve_metadata::MetadataImage;
 use varve_metadata::record::MetadataRecord;
 use varve_replication::choose_replicas;
 
-use super::super::placement::{candidates, registered};
+use super::super::placement::candidates;
 use super::error::TopicError;
 use super::topics::{check_assignment, check_limits};
 use super::{PlanSettings, partition_record};
@@ -45,10 +45,8 @@ pub fn plan_create_partitions(
     let added = wanted - current;
     check_limits(image, settings, current, added)?;
     // The new partitions have as many replicas as the old ones, which may be about to get others.
-    let replication_factor = topic
-        .partitions
-        .first()
-        .map_or(1, |first| first.replicas.iter().filter(|id| !first.removing.contains(id)).count());
+    let replication_factor =
+        topic.partitions.first().map_or(1, |first| first.target_replicas().count());
     let candidates = candidates(image, replication_factor);
     let replicas = match &request.assignments {
         Some(assignments) if assignments.len() != added => {
@@ -57,7 +55,7 @@ pub fn plan_create_partitions(
         }
         Some(assignments) => assignments
             .iter()
-            .map(|brokers| check_assignment(brokers, &registered(image), Some(replication_factor)))
+            .map(|brokers| check_assignment(brokers, image, Some(replication_factor)))
             .collect::<Result<Vec<_>, _>>()?,
         None if replication_factor > candidates.len() => {
             let broker_count = candidates.len();
@@ -65,8 +63,15 @@ pub fn plan_create_partitions(
         }
         None => choose_replicas(&candidates, added, replication_factor, current),
     };
+    let is_pinned = request.assignments.is_some();
     let record = |(index, replicas)| {
-        MetadataRecord::Partition(partition_record(image, topic.id, current + index, replicas))
+        MetadataRecord::Partition(partition_record(
+            image,
+            topic.id,
+            current + index,
+            replicas,
+            is_pinned,
+        ))
     };
     Ok(replicas.into_iter().enumerate().map(record).collect())
 }

@@ -8,11 +8,14 @@
 
 use varve_metadata::record::MetadataRecord;
 use varve_metadata::topic_config::{MinInSync, StaticConfig};
-use varve_metadata::{MetadataImage, PartitionImage};
+use varve_metadata::{BrokerIntent, MetadataImage, PartitionImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicIdPartition};
 
-use super::partition_changes::{PartitionChangePlanner, change, finish_reassignment};
+use super::error::DrainedBroker;
+use super::partition_changes::{
+    BrokerState, PartitionChangePlanner, TopicRule, change, finish_reassignment,
+};
 use super::remaining_copies::may_cancel;
 
 /// A request to reassign one partition.
@@ -42,6 +45,8 @@ pub enum ReassignmentError {
         "The manual partition assignment includes broker {0}, but no such broker is registered."
     )]
     UnknownBroker(i32),
+    #[error(transparent)]
+    Drained(#[from] DrainedBroker),
     /// The list contains a broker twice.
     #[error("The manual partition assignment includes the broker {0} more than once.")]
     BrokerTwice(i32),
@@ -86,9 +91,11 @@ impl ReassignmentError {
             Self::UnknownTopic(_) | Self::UnknownPartition { .. } => {
                 ErrorCode::UnknownTopicOrPartition
             }
-            Self::Empty | Self::UnknownBroker(_) | Self::BrokerTwice(_) | Self::TooFewInSync => {
-                ErrorCode::InvalidReplicaAssignment
-            }
+            Self::Empty
+            | Self::Drained(_)
+            | Self::UnknownBroker(_)
+            | Self::BrokerTwice(_)
+            | Self::TooFewInSync => ErrorCode::InvalidReplicaAssignment,
             Self::FactorChange { .. } | Self::BelowMinimum { .. } => {
                 ErrorCode::InvalidReplicationFactor
             }
@@ -97,7 +104,8 @@ impl ReassignmentError {
     }
 }
 
-/// Plans the start or the cancellation of a reassignment.
+/// Plans the start or the cancellation of a reassignment that a user requests. Both pin the
+/// partition, so that the balancer does not undo them.
 ///
 /// # Errors
 /// [`ReassignmentError`].
@@ -125,40 +133,84 @@ pub fn plan_reassignment(
             if !may_change_factor && current != wanted {
                 return Err(ReassignmentError::FactorChange { current, wanted });
             }
-            begin(image, &mut next, target)?;
+            let target = check_target(image, old, target)?;
+            begin(&mut next, &target);
             let min = rule.min_in_sync.replicas(wanted);
             if wanted < min.min(current) {
                 return Err(ReassignmentError::BelowMinimum { wanted, min });
             }
         }
     }
-    finish_reassignment(&mut next, &planner, rule);
-    if next.leader.is_none_or(|leader| !next.replicas.contains(&leader)) {
-        next.leader = None;
-        planner.elect(&mut next);
-    }
-    planner.clear_eligible_if_isr_commits(&mut next, rule);
+    next.is_pinned = true;
+    settle(&mut next, &planner, rule);
     let name = TopicIdPartition { topic_id: topic.id, partition };
     Ok(change(name, old, &next, false).into_iter().collect())
 }
 
-fn begin(
+/// Plans the start of moves to registered brokers that the controller has chosen. A mere change of
+/// the order also changes the leader. Skips partitions that do not exist.
+pub fn plan_move<'a>(
     image: &MetadataImage,
-    next: &mut PartitionImage,
+    fixed: &StaticConfig,
+    targets: impl Iterator<Item = (TopicIdPartition, &'a [BrokerId])>,
+) -> Vec<MetadataRecord> {
+    let planner = PartitionChangePlanner::new(image, fixed);
+    let plan = |(name, target): (TopicIdPartition, &[BrokerId])| {
+        let (topic, old) = image.topic_by_id(name.topic_id).zip(image.partition(&name))?;
+        let (rule, mut next) = (planner.rule(topic), old.clone());
+        // A copy that has not arrived must not count as a replica while it is removed.
+        let is_dropped = |id: &BrokerId| {
+            old.adding.contains(id)
+                && !target.contains(id)
+                && !old.isr.contains(id)
+                && !old.elr.contains(id)
+        };
+        next.replicas.retain(|id| !is_dropped(id));
+        begin(&mut next, target);
+        let preferred = *target.first()?;
+        let may_lead =
+            old.isr.contains(&preferred) && planner.broker_state(preferred) == BrokerState::Ready;
+        if !next.is_reassigning() && next.leader.is_some() && may_lead {
+            next.leader = Some(preferred);
+        }
+        settle(&mut next, &planner, rule);
+        change(name, old, &next, false)
+    };
+    targets.filter_map(plan).collect()
+}
+
+/// Finishes a reassignment that needs no copy, and replaces a leader that is no replica any more.
+fn settle(next: &mut PartitionImage, planner: &PartitionChangePlanner<'_>, rule: TopicRule) {
+    finish_reassignment(next, planner, rule);
+    if next.leader.is_none_or(|leader| !next.replicas.contains(&leader)) {
+        next.leader = None;
+        planner.elect(next);
+    }
+    planner.clear_eligible_if_isr_commits(next, rule);
+}
+
+fn check_target(
+    image: &MetadataImage,
+    old: &PartitionImage,
     target: &[i32],
-) -> Result<(), ReassignmentError> {
+) -> Result<Vec<BrokerId>, ReassignmentError> {
     if target.is_empty() {
         return Err(ReassignmentError::Empty);
     }
     for (index, broker) in target.iter().enumerate() {
-        if image.broker(BrokerId(*broker)).is_none() {
-            return Err(ReassignmentError::UnknownBroker(*broker));
+        let known =
+            image.broker(BrokerId(*broker)).ok_or(ReassignmentError::UnknownBroker(*broker))?;
+        if known.intent != BrokerIntent::Serve && !old.replicas.contains(&known.id) {
+            return Err(DrainedBroker(*broker).into());
         }
         if target[..index].contains(broker) {
             return Err(ReassignmentError::BrokerTwice(*broker));
         }
     }
-    let target: Vec<BrokerId> = target.iter().copied().map(BrokerId).collect();
+    Ok(target.iter().copied().map(BrokerId).collect())
+}
+
+fn begin(next: &mut PartitionImage, target: &[BrokerId]) {
     // This replaces a running reassignment. Replicas that it was adding stay in `adding` if they
     // are in the new target. Otherwise they are removed.
     let is_new = |id: &BrokerId| !next.replicas.contains(id) || next.adding.contains(id);
@@ -169,7 +221,6 @@ fn begin(
     next.replicas = all;
     next.adding = adding;
     next.removing = removing;
-    Ok(())
 }
 
 fn cancel(

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use varve_metadata::topic_config::MinInSync;
 use varve_metadata::{MetadataImage, PartitionImage};
 use varve_protocol::vocabulary::BrokerId;
+use varve_replication::sabotage::{self, Sabotage};
 
 /// Whether the reassignment of a partition can end. The added replicas must be in sync. As in
 /// Kafka, a lower replication factor needs all target replicas in sync.
@@ -16,6 +17,9 @@ pub(super) fn may_finish(
     let PartitionImage { replicas, isr, adding, removing, .. } = partition;
     let target = without(replicas, removing);
     let awaited = if adding.len() < removing.len() { &target } else { adding };
+    if sabotage::is_on(Sabotage::FinishMovesEarly) {
+        return target.iter().any(|id| isr.contains(id));
+    }
     awaited.iter().all(|id| isr.contains(id))
         && (removing.is_empty() || has_enough_copies(image, &target, isr, min))
 }

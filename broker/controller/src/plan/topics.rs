@@ -8,13 +8,13 @@ use varve_metadata::record::{
 };
 use varve_metadata::topic_config::{AlterError, ConfigEdit, ConfigMap, alter_topic_configs};
 use varve_metadata::{
-    CLUSTER_METADATA, MetadataImage, TopicImage, check_topic_name, is_internal_topic,
+    BrokerIntent, CLUSTER_METADATA, MetadataImage, TopicImage, check_topic_name, is_internal_topic,
 };
 use varve_protocol::vocabulary::{BrokerId, TopicId};
-use varve_replication::{Candidate, choose_replicas};
+use varve_replication::choose_replicas;
 
-use super::super::placement::{candidates, registered};
-use super::error::TopicError;
+use super::super::placement::candidates;
+use super::error::{DrainedBroker, TopicError};
 use super::{PlanSettings, partition_record};
 
 pub(super) const CLEANUP_POLICY: &str = "cleanup.policy";
@@ -88,7 +88,7 @@ pub fn plan_create_topic(
     let replicas = if request.assignments.is_empty() {
         automatic_replicas(image, settings, request)?
     } else {
-        manual_replicas(request, &registered(image))?
+        manual_replicas(request, image)?
     };
     check_limits(image, settings, 0, replicas.len())?;
     let partition_count = i32::try_from(replicas.len()).expect("the limits are far below 2^31");
@@ -100,9 +100,10 @@ pub fn plan_create_topic(
         name: request.name.clone(),
         is_internal,
     }));
+    let is_pinned = !request.assignments.is_empty();
     let partitions = replicas.into_iter().enumerate();
     records.extend(partitions.map(|(index, replicas)| {
-        MetadataRecord::Partition(partition_record(image, id, index, replicas))
+        MetadataRecord::Partition(partition_record(image, id, index, replicas, is_pinned))
     }));
     records.extend(configs.iter().map(|(name, value)| {
         MetadataRecord::Config(ConfigRecord {
@@ -158,15 +159,17 @@ pub(super) fn check_limits(
 /// Checks one partition's manual replicas.
 pub(super) fn check_assignment(
     brokers: &[i32],
-    candidates: &[Candidate],
+    image: &MetadataImage,
     expected: Option<usize>,
 ) -> Result<Vec<BrokerId>, TopicError> {
     if brokers.is_empty() {
         return Err(TopicError::AssignmentEmpty);
     }
     for (index, broker) in brokers.iter().enumerate() {
-        if !candidates.iter().any(|candidate| candidate.id == BrokerId(*broker)) {
-            return Err(TopicError::AssignmentUnknownBroker(*broker));
+        let known = image.broker(BrokerId(*broker));
+        if known.ok_or(TopicError::AssignmentUnknownBroker(*broker))?.intent != BrokerIntent::Serve
+        {
+            return Err(DrainedBroker(*broker).into());
         }
         if brokers[..index].contains(broker) {
             return Err(TopicError::AssignmentBrokerTwice(*broker));
@@ -248,7 +251,7 @@ fn automatic_replicas(
 
 fn manual_replicas(
     request: &NewTopic,
-    candidates: &[Candidate],
+    image: &MetadataImage,
 ) -> Result<Vec<Vec<BrokerId>>, TopicError> {
     if request.replication_factor.is_some() {
         return Err(TopicError::AssignmentAndReplicationFactor);
@@ -259,7 +262,7 @@ fn manual_replicas(
     let mut replicas = BTreeMap::new();
     let mut expected = None;
     for assignment in &request.assignments {
-        let brokers = check_assignment(&assignment.brokers, candidates, expected)?;
+        let brokers = check_assignment(&assignment.brokers, image, expected)?;
         expected = Some(brokers.len());
         if replicas.insert(assignment.partition, brokers).is_some() {
             return Err(TopicError::AssignmentTwice(assignment.partition));

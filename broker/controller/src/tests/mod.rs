@@ -1,5 +1,6 @@
 //! Tests of the decisions by tables, and of the resulting image by properties.
 
+mod balancer;
 mod control;
 mod image;
 mod plan;

@@ -8,7 +8,8 @@ use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 
 use super::kind::RecordKind;
 use crate::broker_fault::BrokerFault;
-use crate::broker_image::BrokerImage;
+use crate::broker_image::{BrokerImage, StopPermit};
+use crate::broker_intent::BrokerIntent;
 use crate::delta::Delta;
 use crate::image::{ApplyError, MetadataImage};
 
@@ -82,6 +83,68 @@ impl RecordKind for EjectionRecord {
         image.broker_mut(self.id, self.epoch)?.ejected_for = self.fault;
         delta.brokers.insert(self.id);
         delta.brokers_changed_for_leaders.insert(self.id);
+        Ok(())
+    }
+}
+
+message! {
+    /// An operator has drained or decommissioned a broker, or has taken that back.
+    #[derive(Copy, Eq)]
+    pub struct BrokerIntentRecord, versions 0..=0, flexible NEVER {
+        id: BrokerId = BrokerId(-1), 0..;
+        intent: BrokerIntent = BrokerIntent::Serve, 0..;
+    }
+}
+
+impl RecordKind for BrokerIntentRecord {
+    const KIND: i16 = 17;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
+
+    fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
+        let broker = image.brokers.get_mut(&self.id).ok_or(ApplyError::UnknownBroker(self.id))?;
+        Arc::make_mut(broker).intent = self.intent;
+        delta.brokers.insert(self.id);
+        Ok(())
+    }
+}
+
+message! {
+    /// A broker was given a permit to stop, or has lost it.
+    #[derive(Copy, Eq)]
+    pub struct StopPermitRecord, versions 0..=0, flexible NEVER {
+        id: BrokerId = BrokerId(-1), 0..;
+        /// The epoch of its current registration.
+        epoch: BrokerEpoch = BrokerEpoch(0), 0..;
+        permit: Option<StopPermit> = None, 0..;
+    }
+}
+
+impl RecordKind for StopPermitRecord {
+    const KIND: i16 = 18;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
+
+    fn apply(&self, image: &mut MetadataImage, delta: &mut Delta) -> Result<(), ApplyError> {
+        image.broker_mut(self.id, self.epoch)?.stop_permit = self.permit;
+        delta.brokers.insert(self.id);
+        Ok(())
+    }
+}
+
+message! {
+    /// The quorum has gained or lost a voter. The quorum stores its members itself, so this record
+    /// changes nothing. It exists for the list of events.
+    #[derive(Copy, Eq)]
+    pub struct VoterRecord, versions 0..=0, flexible NEVER {
+        id: BrokerId = BrokerId(-1), 0..;
+        is_voter: bool = false, 0..;
+    }
+}
+
+impl RecordKind for VoterRecord {
+    const KIND: i16 = 19;
+    const SINCE: &[ClusterVersion] = &[ClusterVersion::FIRST];
+
+    fn apply(&self, _: &mut MetadataImage, _: &mut Delta) -> Result<(), ApplyError> {
         Ok(())
     }
 }

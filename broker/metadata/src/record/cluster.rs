@@ -118,7 +118,8 @@ impl RecordKind for CauseRecord {
 }
 
 message! {
-    /// A recovery has declared these data directories lost. No broker may ever use them again.
+    /// A recovery or a decommission has excluded these data directories. No broker may ever use
+    /// them again.
     #[derive(Eq)]
     pub struct LostDirectoriesRecord, versions 0..=0, flexible NEVER {
         directories: Vec<DirectoryId> = Vec::new(), 0..;

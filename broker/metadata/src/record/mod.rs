@@ -11,7 +11,10 @@ mod kind;
 mod partitions;
 mod topics;
 
-pub use brokers::{BrokerChangeRecord, EjectionRecord, RemoveBrokerRecord};
+pub use brokers::{
+    BrokerChangeRecord, BrokerIntentRecord, EjectionRecord, RemoveBrokerRecord, StopPermitRecord,
+    VoterRecord,
+};
 pub use cluster::{
     CauseRecord, ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord,
     LostDirectoriesRecord, ProducerIdBlockRecord,
@@ -100,9 +103,15 @@ records! {
         BrokerChange(BrokerChangeRecord),
         /// A broker was ejected, or has returned.
         Ejection(EjectionRecord),
+        /// A broker is drained or decommissioned, or no longer.
+        BrokerIntent(BrokerIntentRecord),
+        /// A broker was given a permit to stop, or has lost it.
+        StopPermit(StopPermitRecord),
+        /// The quorum has gained or lost a voter; not in snapshots.
+        Voter(VoterRecord),
         /// A broker was removed from the cluster.
         RemoveBroker(RemoveBrokerRecord),
-        /// A recovery has declared data directories lost.
+        /// A recovery or a decommission has excluded data directories.
         LostDirectories(LostDirectoriesRecord),
         /// A topic without partitions; its partitions follow in the same batch.
         Topic(TopicRecord),

@@ -35,6 +35,8 @@ message! {
         removing: Vec<BrokerId> = Vec::new(), 0..;
         /// The last election of a leader that may lack committed records; only in snapshots.
         recovery: Option<Recovery> = None, 0..;
+        /// Whether a user has chosen the replicas.
+        is_pinned: bool = false, 0..;
     }
 }
 
@@ -59,6 +61,7 @@ impl RecordKind for PartitionRecord {
             adding: self.adding.clone(),
             removing: self.removing.clone(),
             recovery: self.recovery,
+            is_pinned: self.is_pinned,
         });
         image.partition_count += 1;
         delta.partitions_created.insert(name);
@@ -85,6 +88,8 @@ message! {
         removing: Option<Vec<BrokerId>> = None, 0..;
         /// The last election of a leader that may lack committed records.
         recovery: Option<Recovery> = None, 0..;
+        /// Whether a user has chosen the replicas.
+        is_pinned: Option<bool> = None, 0..;
     }
 }
 
@@ -129,6 +134,7 @@ impl RecordKind for PartitionChangeRecord {
             }
         }
         partition.recovery = self.recovery.or(partition.recovery);
+        partition.is_pinned = self.is_pinned.unwrap_or(partition.is_pinned);
         partition.partition_epoch = partition.partition_epoch.saturating_add(1);
         if !delta.partitions_created.contains(&name) {
             delta.partitions_changed.insert(name);

@@ -10,12 +10,13 @@ use varve_protocol::vocabulary::{
 use varve_replication::{LogEnd, Recovery};
 
 use crate::record::{
-    BrokerChangeRecord, CauseRecord, ClusterIdRecord, ClusterSettingsRecord, ClusterVersionRecord,
-    ConfigRecord, ConfigTarget, EjectionRecord, LostDirectoriesRecord, MetadataRecord,
-    PartitionChangeRecord, PartitionRecord, ProducerIdBlockRecord, RemoveBrokerRecord,
-    RemoveTopicRecord, TopicRecord, TopicsCreatedRecord,
+    BrokerChangeRecord, BrokerIntentRecord, CauseRecord, ClusterIdRecord, ClusterSettingsRecord,
+    ClusterVersionRecord, ConfigRecord, ConfigTarget, EjectionRecord, LostDirectoriesRecord,
+    MetadataRecord, PartitionChangeRecord, PartitionRecord, ProducerIdBlockRecord,
+    RemoveBrokerRecord, RemoveTopicRecord, StopPermitRecord, TopicRecord, TopicsCreatedRecord,
+    VoterRecord,
 };
-use crate::{BrokerFault, BrokerImage};
+use crate::{BrokerFault, BrokerImage, BrokerIntent, StopPermit};
 use crate::{DecodeError, Endpoint, batch_version, decode_batch};
 
 fn encode_batch(records: &[MetadataRecord]) -> Result<bytes::Bytes, EncodeError> {
@@ -67,11 +68,13 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             ejected_for: None,
             release: "1".to_owned(),
             newest_version: ClusterVersion(5),
+            intent: BrokerIntent::Drain,
+            stop_permit: Some(StopPermit { granted_at: TimestampMs(9) }),
         },
         &format!(
             "0002 0000 00000001 {incarnation} 0000000000000003 0000000000000002 0001 72 \
              00000001 0001 6b 0001 68 0004 {directory} 00000001 {directory} 01 00 01 ff \
-             0001 31 0005"
+             0001 31 0005 01 01 0000000000000009"
         ),
     );
     check(
@@ -91,11 +94,12 @@ fn the_bytes_of_each_record_stay_what_they_are() {
             adding: ids(&[3]),
             removing: ids(&[4]),
             recovery: Some(Recovery { epoch: LeaderEpoch(6), log_end: None }),
+            is_pinned: true,
         },
         &format!(
             "0004 0000 {topic} 00000002 00000002 00000001 00000002 \
              00000001 00000001 ff 00000007 00000008 \
-             00000001 00000002 00000001 00000003 00000001 00000004 01 00000006 ff"
+             00000001 00000002 00000001 00000003 00000001 00000004 01 00000006 ff 01"
         ),
     );
     check(
@@ -112,11 +116,12 @@ fn the_bytes_of_each_record_stay_what_they_are() {
                 epoch: LeaderEpoch(6),
                 log_end: Some(LogEnd { epoch: Some(LeaderEpoch(5)), offset: Offset(9) }),
             }),
+            is_pinned: Some(false),
         },
         &format!(
             "0005 0000 {topic} 00000002 01 01 00000001 00000001 00000001 \
              00000001 00000002 00000001 00000002 00000001 00000003 00000001 00000004 \
-             01 00000006 01 01 00000005 0000000000000009"
+             01 00000006 01 01 00000005 0000000000000009 01 00"
         ),
     );
     check(RemoveTopicRecord { id: topic_id }, &format!("0006 0000 {topic}"));
@@ -164,6 +169,15 @@ fn the_bytes_of_each_record_stay_what_they_are() {
         LostDirectoriesRecord { directories: vec![DirectoryId(6)] },
         &format!("0010 0000 00000001 {directory}"),
     );
+    check(
+        BrokerIntentRecord { id: BrokerId(1), intent: BrokerIntent::Decommission },
+        "0011 0000 00000001 02",
+    );
+    check(
+        StopPermitRecord { id: BrokerId(1), epoch: BrokerEpoch(2), permit: None },
+        "0012 0000 00000001 0000000000000002 ff",
+    );
+    check(VoterRecord { id: BrokerId(1), is_voter: true }, "0013 0000 00000001 01");
     check(RemoveBrokerRecord { id: BrokerId(1) }, "000b 0000 00000001");
     check(
         ClusterSettingsRecord { values: [("n".to_owned(), "v".to_owned())].into() },
@@ -276,6 +290,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                     adding,
                     removing,
                     recovery,
+                    is_pinned: change % 2 == 0,
                 })
             }),
         (
@@ -303,6 +318,7 @@ pub(super) fn records() -> impl Strategy<Value = MetadataRecord> {
                         adding,
                         removing,
                         recovery,
+                        is_pinned: recovery.map(|it| it.log_end.is_some()),
                     })
                 }
             ),

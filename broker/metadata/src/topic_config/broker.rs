@@ -114,7 +114,65 @@ pub const EJECTION_ROUND_TRIP: &str = "broker.ejection.round.trip.ms";
 /// Shorter syncs are never slow.
 pub const EJECTION_SYNC: &str = "broker.ejection.sync.ms";
 
-static OWN: [ConfigDefinition; 54] = [
+/// Whether the controller balances replicas and leaders.
+pub const BALANCER_ENABLE: &str = "balancer.enable";
+/// How long the brokers must be stable before the controller balances them.
+pub const BALANCER_DELAY: &str = "balancer.delay.ms";
+/// Whether moves slow down when acknowledgements get slower.
+pub const MOVE_THROTTLE_ENABLE: &str = "move.throttle.enable";
+/// A broker that is down for this long is replaced.
+pub const REPLACEMENT_DELAY: &str = "broker.replacement.delay.ms";
+/// Whether the controller chooses the voters.
+pub const VOTERS_AUTO: &str = "quorum.auto.voters.enable";
+/// The number of voters that the controller keeps.
+pub const VOTER_COUNT: &str = "quorum.voter.count";
+
+static OWN: [ConfigDefinition; 60] = [
+    cluster_wide(
+        BALANCER_DELAY,
+        Long,
+        Some("30000"),
+        Validator::AtLeast(0),
+        "How long no broker may have started, stopped or failed before the controller balances \
+         replicas, leaders or voters, in milliseconds.",
+    ),
+    cluster_wide(
+        BALANCER_ENABLE,
+        Boolean,
+        Some("true"),
+        Validator::Any,
+        "Spreads replicas and leaders evenly over racks and brokers, by bytes, traffic and number.",
+    ),
+    cluster_wide(
+        MOVE_THROTTLE_ENABLE,
+        Boolean,
+        Some("true"),
+        Validator::Any,
+        "Slows down the copying of moved replicas while it delays acknowledgements.",
+    ),
+    cluster_wide(
+        REPLACEMENT_DELAY,
+        Long,
+        Some("900000"),
+        Validator::AtLeast(-1),
+        "Other brokers take over the replicas and the vote of a broker that has been down for this \
+         many milliseconds; -1 for never.",
+    ),
+    cluster_wide(
+        VOTERS_AUTO,
+        Boolean,
+        Some("true"),
+        Validator::Any,
+        "Keeps quorum.voter.count voters in different racks, as brokers come and go.",
+    ),
+    cluster_wide(
+        VOTER_COUNT,
+        Text,
+        None,
+        Validator::OneOf(&["1", "3", "5"]),
+        "The number of voters: 1, 3 or 5. If unset, a cluster with five voters keeps five, and \
+         any other gets three.",
+    ),
     read_only("advertised.listeners", List, None, "Addresses that clients connect to."),
     cluster_wide(
         "auto.create.topics.enable",

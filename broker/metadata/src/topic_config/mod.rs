@@ -28,8 +28,10 @@ pub use alter::{
     AlterError, AlterOperation, ConfigEdit, alter_broker_configs, alter_topic_configs,
 };
 pub use broker::{
-    BROKER_CONFIGS, CLEANUP_PAUSED, EJECTION_ENABLE, EJECTION_ROUND_TRIP, EJECTION_SYNC,
-    FOLLOWER_THROTTLE, LEADER_THROTTLE, MAINTENANCE, broker_config, is_cluster_setting,
+    BALANCER_DELAY, BALANCER_ENABLE, BROKER_CONFIGS, CLEANUP_PAUSED, EJECTION_ENABLE,
+    EJECTION_ROUND_TRIP, EJECTION_SYNC, FOLLOWER_THROTTLE, LEADER_THROTTLE, MAINTENANCE,
+    MOVE_THROTTLE_ENABLE, REPLACEMENT_DELAY, VOTER_COUNT, VOTERS_AUTO, broker_config,
+    is_cluster_setting,
 };
 pub use cluster_settings::IgnoredSetting;
 pub use definition::{ConfigDefinition, ConfigKind, ConfigScope, Support, Validator};

@@ -50,8 +50,8 @@ pub enum HelloError {
     CopiedDirectory(BrokerId, BrokerId),
     /// The cluster has continued without it.
     #[error(
-        "the cluster was recovered without the data directory of broker {0}, so that directory can \
-         never be used again; start the broker with an empty data directory"
+        "broker {0} was decommissioned, or the cluster was recovered without it, so its data directory \
+         can never be used again; to add the broker again, start it with an empty data directory"
     )]
     LostDirectory(BrokerId),
     /// It has been registered again since.

@@ -23,6 +23,7 @@ mod fetcher_inbox;
 mod fetcher_manager;
 pub mod isr_proposer;
 mod outbox;
+mod pace;
 pub mod plan;
 pub mod requests;
 pub mod serve;

@@ -34,7 +34,7 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 16 << 20;
 const PARTITION_BYTES_MIN: usize = 1 << 20;
 
 /// The pause before throttled partitions are checked again.
-const THROTTLE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const THROTTLE_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The leader's side of one follower's connection.
 #[derive(Debug, Default)]
@@ -111,9 +111,9 @@ impl LeaderSession {
         &self,
         partitions: &Partitions,
         request: ReplicaFetchRequest,
-        limits: Option<FetchLimits>,
+        limits: FetchLimits,
     ) -> ReplicaFetchResponse {
-        let limits = limits.map(Arc::new);
+        let limits = Arc::new(limits);
         let wait_ms = request.max_wait_ms.clamp(0, WAIT_MS_MAX);
         let wait = Duration::from_millis(u64::try_from(wait_ms).unwrap_or(0));
         let bytes_max = usize::try_from(request.max_bytes).unwrap_or(0).min(RESPONSE_BYTES_MAX);
@@ -148,7 +148,7 @@ impl LeaderSession {
         &self,
         marked: &mut Vec<u32>,
         bytes_max: usize,
-        limits: &Option<Arc<FetchLimits>>,
+        limits: &Arc<FetchLimits>,
         responses: &mut Vec<ReplicaFetchedPartition>,
     ) -> bool {
         let targets = self.state.lock().take_targets(marked);
@@ -158,9 +158,9 @@ impl LeaderSession {
         let limits = limits.clone();
         let reads_old_records = !targets.iter().all(is_hot);
         let (targets, outcomes) = if reads_old_records {
-            spawn::blocking(move || read_all(targets, bytes_max, limits.as_deref())).await
+            spawn::blocking(move || read_all(targets, bytes_max, &limits)).await
         } else {
-            read_all(targets, bytes_max, limits.as_deref())
+            read_all(targets, bytes_max, &limits)
         };
         let is_throttled = outcomes.iter().any(|outcome| matches!(outcome, ReadOutcome::Throttled));
         let mut state = self.state.lock();
@@ -284,7 +284,7 @@ fn is_hot(target: &Target) -> bool {
 fn read_all(
     targets: Vec<Target>,
     bytes_max: usize,
-    limits: Option<&FetchLimits>,
+    limits: &FetchLimits,
 ) -> (Vec<Target>, Vec<ReadOutcome>) {
     let turn = PARTITION_BYTES_MIN.max(bytes_max / targets.len().max(1));
     let mut bytes = 0;
@@ -310,11 +310,11 @@ fn read_throttled(
     target: &Target,
     bytes_max: usize,
     is_first: bool,
-    limits: Option<&FetchLimits>,
+    limits: &FetchLimits,
 ) -> ReadOutcome {
     let tp = target.handle.partition();
-    let throttle = limits.and_then(|limits| Some((limits, limits.room(&tp, clock::monotonic())?)));
-    let Some((limits, room)) = throttle else { return read_target(target, bytes_max, is_first) };
+    let room = limits.room(&tp, || target.handle.reader().size_bytes(), clock::monotonic);
+    let Some(room) = room else { return read_target(target, bytes_max, is_first) };
     let has_records = target.position.fetch_offset < target.handle.reader().log_end();
     if room == 0 && has_records && target.has_positions {
         return ReadOutcome::Throttled;

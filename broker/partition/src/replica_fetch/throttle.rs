@@ -7,15 +7,22 @@
 //! limits when it reads records. Each leader applies the follower's rate
 //! (`follower.replication.throttled.rate`) separately, so a follower of three leaders may fetch
 //! three times as much.
+//!
+//! A replica that a reassignment adds is also limited by the leader's [`Pace`], without any setting.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use varve_metadata::MetadataImage;
-use varve_metadata::topic_config::{FOLLOWER_THROTTLE, LEADER_THROTTLE};
+use varve_metadata::topic_config::{FOLLOWER_THROTTLE, LEADER_THROTTLE, MOVE_THROTTLE_ENABLE};
 use varve_protocol::vocabulary::{BrokerId, MonotonicMs, TopicIdPartition};
 
+use super::pace::{AckTimes, Pace};
+
+/// A move sends at most the bytes of this many milliseconds at once. Larger bursts delay clients.
+const MOVE_BURST_MS: i64 = 20;
 const LEADER_REPLICAS: &str = "leader.replication.throttled.replicas";
 const FOLLOWER_REPLICAS: &str = "follower.replication.throttled.replicas";
 
@@ -24,6 +31,55 @@ const FOLLOWER_REPLICAS: &str = "follower.replication.throttled.replicas";
 pub struct ReplicationThrottle {
     /// Guards the token buckets. Held for a lookup or a change.
     buckets: Mutex<Buckets>,
+    ack_times: AckTimes,
+}
+
+impl ReplicationThrottle {
+    /// This broker has responded to a Produce request in this time.
+    pub fn on_acknowledged(&self, time: Duration) {
+        self.ack_times.observe(time);
+    }
+
+    /// Adapts the rate of moves. Call it at least once a second.
+    pub fn on_tick(&self, now: MonotonicMs) {
+        let moves = &mut self.buckets.lock().moves;
+        if now - moves.paced_at >= 1_000 {
+            moves.pace.on_second(self.ack_times.take_us(), std::mem::take(&mut moves.sent_bytes));
+            moves.sizes.retain(|_, (_, seen_at)| *seen_at >= moves.paced_at);
+            moves.paced_at = now;
+        }
+    }
+}
+
+/// What all replicas share that are being moved from this leader.
+#[derive(Debug, Default)]
+struct Moves {
+    bucket: Bucket,
+    pace: Pace,
+    paced_at: MonotonicMs,
+    /// Since `paced_at`.
+    sent_bytes: i64,
+    /// The size of the leader's log at the last fetch of each replica, and the time of that fetch.
+    sizes: BTreeMap<(TopicIdPartition, BrokerId), (u64, MonotonicMs)>,
+}
+
+impl Moves {
+    /// New records are free, so that a replica catches up however fast its log grows.
+    fn room(&mut self, replica: (TopicIdPartition, BrokerId), size: u64, now: MonotonicMs) -> i64 {
+        let before = self.sizes.insert(replica, (size, now)).map_or(size, |(size, _)| size);
+        let grown = i64::try_from(size.saturating_sub(before)).unwrap_or(i64::MAX);
+        self.bucket.fill(self.pace.rate, MOVE_BURST_MS, now);
+        self.bucket.bytes = self.bucket.bytes.saturating_add(grown);
+        self.bucket.bytes
+    }
+}
+
+/// The limits that apply to one replica.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Rates {
+    leader: Option<i64>,
+    follower: Option<i64>,
+    is_paced: bool,
 }
 
 #[derive(Debug, Default)]
@@ -31,9 +87,10 @@ struct Buckets {
     leader: Bucket,
     /// Bounded by the registered brokers.
     followers: BTreeMap<BrokerId, Bucket>,
+    moves: Moves,
 }
 
-/// The bytes that may be sent now. At most the bytes of one second; negative after a large batch.
+/// The bytes that may be sent now. Negative after a large batch.
 #[derive(Debug, Default, Clone, Copy)]
 struct Bucket {
     bytes: i64,
@@ -41,13 +98,15 @@ struct Bucket {
 }
 
 impl Bucket {
-    fn fill(&mut self, rate: i64, now: MonotonicMs) -> i64 {
+    /// It fills up to the bytes of `burst_ms`.
+    fn fill(&mut self, rate: i64, burst_ms: i64, now: MonotonicMs) -> i64 {
         let passed_ms = (now - self.filled_at).clamp(0, 60_000);
         let gained = rate.saturating_mul(passed_ms) / 1_000;
         // If less than one byte was gained, the elapsed time counts for the next call.
         if gained > 0 || passed_ms == 60_000 {
             self.filled_at = now;
-            self.bytes = self.bytes.saturating_add(gained).min(rate);
+            let full = rate.saturating_mul(burst_ms) / 1_000;
+            self.bytes = self.bytes.saturating_add(gained).min(full);
         }
         self.bytes
     }
@@ -64,13 +123,13 @@ pub struct FetchLimits {
 }
 
 impl FetchLimits {
-    /// The limits of `follower`'s fetches from `leader`. `None` if no rate is set.
+    /// The limits of `follower`'s fetches from `leader`.
     pub fn of(
         throttle: &Arc<ReplicationThrottle>,
         image: Arc<MetadataImage>,
         leader: BrokerId,
         follower: BrokerId,
-    ) -> Option<Self> {
+    ) -> Self {
         let rate = |broker: BrokerId, name: &str| {
             let own = image.broker_configs(broker).and_then(|configs| configs.get(name));
             let text = own.or_else(|| image.cluster_configs().get(name))?;
@@ -78,53 +137,60 @@ impl FetchLimits {
         };
         let leader_rate = rate(leader, LEADER_THROTTLE);
         let follower_rate = rate(follower, FOLLOWER_THROTTLE);
-        if leader_rate.is_none() && follower_rate.is_none() {
-            return None;
-        }
         let throttle = Arc::clone(throttle);
-        Some(Self { throttle, image, leader, follower, leader_rate, follower_rate })
+        Self { throttle, image, leader, follower, leader_rate, follower_rate }
     }
 
     /// The number of bytes of a partition that may be sent now. `None` if it is not throttled.
-    pub(crate) fn room(&self, tp: &TopicIdPartition, now: MonotonicMs) -> Option<usize> {
-        let (by_leader, by_follower) = self.rates(tp);
-        let mut buckets = self.throttle.buckets.lock();
-        let of_leader = by_leader.map(|rate| buckets.leader.fill(rate, now));
-        let of_follower = by_follower
-            .map(|rate| buckets.followers.entry(self.follower).or_default().fill(rate, now));
-        let least = of_leader.into_iter().chain(of_follower).min()?;
+    pub(crate) fn room(
+        &self,
+        tp: &TopicIdPartition,
+        log_bytes: impl FnOnce() -> u64,
+        now: impl FnOnce() -> MonotonicMs,
+    ) -> Option<usize> {
+        let rates = Some(self.rates(tp)).filter(|rates| *rates != Rates::default())?;
+        let (mut buckets, now) = (self.throttle.buckets.lock(), now());
+        let of_leader = rates.leader.map(|rate| buckets.leader.fill(rate, 1_000, now));
+        let of_follower = rates
+            .follower
+            .map(|rate| buckets.followers.entry(self.follower).or_default().fill(rate, 1_000, now));
+        let of_moves =
+            rates.is_paced.then(|| buckets.moves.room((*tp, self.follower), log_bytes(), now));
+        let least = [of_leader, of_follower, of_moves].into_iter().flatten().min()?;
         Some(usize::try_from(least).unwrap_or(0))
     }
 
     /// Subtracts the sent bytes of a partition from its quotas.
     pub(crate) fn spend(&self, tp: &TopicIdPartition, bytes: usize) {
-        let (by_leader, by_follower) = self.rates(tp);
+        let rates = self.rates(tp);
         let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
-        let mut buckets = self.throttle.buckets.lock();
-        if by_leader.is_some() {
-            buckets.leader.bytes = buckets.leader.bytes.saturating_sub(bytes);
-        }
-        if by_follower.is_some() {
-            let bucket = buckets.followers.entry(self.follower).or_default();
-            bucket.bytes = bucket.bytes.saturating_sub(bytes);
-        }
+        let Buckets { leader, followers, moves } = &mut *self.throttle.buckets.lock();
+        moves.sent_bytes += if rates.is_paced { bytes } else { 0 };
+        let spent = [
+            rates.leader.map(|_| leader),
+            rates.follower.map(|_| followers.entry(self.follower).or_default()),
+            rates.is_paced.then_some(&mut moves.bucket),
+        ];
+        spent.into_iter().flatten().for_each(|it| it.bytes = it.bytes.saturating_sub(bytes));
     }
 
-    /// The leader's rate and the follower's rate that apply to a partition.
-    fn rates(&self, tp: &TopicIdPartition) -> (Option<i64>, Option<i64>) {
-        let Some(topic) = self.image.topic_by_id(tp.topic_id) else { return (None, None) };
-        let partition = topic.partition(tp.partition);
-        if partition.is_none_or(|partition| partition.isr.contains(&self.follower)) {
-            return (None, None);
-        }
+    fn rates(&self, tp: &TopicIdPartition) -> Rates {
+        let topic = self.image.topic_by_id(tp.topic_id);
+        let partition = topic.and_then(|topic| topic.partition(tp.partition));
+        let behind = partition.filter(|partition| !partition.isr.contains(&self.follower));
+        let Some((topic, partition)) = topic.zip(behind) else { return Rates::default() };
+        // A partition that has lost all copies but one needs the new one at once.
+        let is_paced = partition.adding.contains(&self.follower)
+            && (partition.isr.len() > 1 || partition.replication_factor() == 1)
+            && self.image.cluster_configs().get(MOVE_THROTTLE_ENABLE).is_none_or(|it| it == "true");
         let names = |list: &str, broker: BrokerId| {
             let item = format!("{}:{}", tp.partition.0, broker.0);
             let text = topic.configs.get(list).map_or("", String::as_str);
             text.split(',').any(|named| named == "*" || named == item)
         };
-        let by_leader = self.leader_rate.filter(|_| names(LEADER_REPLICAS, self.leader));
-        let by_follower = self.follower_rate.filter(|_| names(FOLLOWER_REPLICAS, self.follower));
-        (by_leader, by_follower)
+        let leader = self.leader_rate.filter(|_| names(LEADER_REPLICAS, self.leader));
+        let follower = self.follower_rate.filter(|_| names(FOLLOWER_REPLICAS, self.follower));
+        Rates { leader, follower, is_paced }
     }
 }
 
@@ -162,26 +228,42 @@ mod tests {
         image
     }
 
-    fn limits(image: &MetadataImage) -> Option<FetchLimits> {
+    fn limits(image: &MetadataImage) -> FetchLimits {
         let throttle = Arc::new(ReplicationThrottle::default());
         FetchLimits::of(&throttle, Arc::new(image.clone()), BrokerId(1), BrokerId(2))
+    }
+
+    fn room(limits: &FetchLimits, now_ms: i64) -> Option<usize> {
+        limits.room(&TIP, || 0, || MonotonicMs(now_ms))
+    }
+
+    #[test]
+    fn a_moved_replica_is_paced_but_gets_new_records_for_free() {
+        let adding = Some(vec![BrokerId(2)]);
+        let begin = PartitionChangeRecord {
+            adding,
+            ..PartitionChangeRecord::new(TIP.topic_id, TIP.partition)
+        };
+        let paced = limits(&image(&[begin.clone().into()]));
+        let burst = room(&paced, 100_000).unwrap();
+        paced.spend(&TIP, burst);
+        assert_eq!(room(&paced, 100_000), Some(0));
+        assert_eq!(paced.room(&TIP, || 7_000, || MonotonicMs(100_000)), Some(7_000));
+        let off = config(ConfigTarget::Cluster, MOVE_THROTTLE_ENABLE, "false");
+        assert_eq!(room(&limits(&image(&[begin.into(), off])), 100_000), None);
     }
 
     #[test]
     fn without_a_rate_or_a_name_nothing_is_throttled() {
         let topic = ConfigTarget::Topic(TIP.topic_id);
-        assert!(limits(&image(&[config(topic, LEADER_REPLICAS, "*")])).is_none());
+        assert_eq!(room(&limits(&image(&[config(topic, LEADER_REPLICAS, "*")])), 100_000), None);
         let rated = image(&[config(ConfigTarget::Broker(BrokerId(1)), LEADER_THROTTLE, "1000")]);
-        assert_eq!(limits(&rated).unwrap().room(&TIP, MonotonicMs(100_000)), None);
+        assert_eq!(room(&limits(&rated), 100_000), None);
         // The list that has no rate, and a list with another partition and another broker.
         for (list, named) in [(FOLLOWER_REPLICAS, "*"), (LEADER_REPLICAS, "1:1,0:2")] {
             let mut named_too = rated.clone();
             named_too.apply_all(&[config(topic, list, named)]).unwrap();
-            assert_eq!(
-                limits(&named_too).unwrap().room(&TIP, MonotonicMs(100_000)),
-                None,
-                "{named}"
-            );
+            assert_eq!(room(&limits(&named_too), 100_000), None, "{named}");
         }
     }
 
@@ -193,13 +275,13 @@ mod tests {
             (FOLLOWER_THROTTLE, FOLLOWER_REPLICAS, "0:2"),
         ] {
             let configs = [config(ConfigTarget::Cluster, rate, "1000"), config(topic, list, item)];
-            let limits = limits(&image(&configs)).unwrap();
-            assert_eq!(limits.room(&TIP, MonotonicMs(100_000)), Some(1_000));
+            let limits = limits(&image(&configs));
+            assert_eq!(room(&limits, 100_000), Some(1_000));
             limits.spend(&TIP, 1_600);
-            assert_eq!(limits.room(&TIP, MonotonicMs(100_000)), Some(0));
-            assert_eq!(limits.room(&TIP, MonotonicMs(100_500)), Some(0));
-            assert_eq!(limits.room(&TIP, MonotonicMs(101_000)), Some(400));
-            assert_eq!(limits.room(&TIP, MonotonicMs(190_000)), Some(1_000));
+            assert_eq!(room(&limits, 100_000), Some(0));
+            assert_eq!(room(&limits, 100_500), Some(0));
+            assert_eq!(room(&limits, 101_000), Some(400));
+            assert_eq!(room(&limits, 190_000), Some(1_000));
         }
     }
 
@@ -210,10 +292,10 @@ mod tests {
             config(ConfigTarget::Cluster, LEADER_THROTTLE, "10"),
             config(topic, LEADER_REPLICAS, "*"),
         ]);
-        assert_eq!(limits(&image).unwrap().room(&TIP, MonotonicMs(100_000)), Some(10));
+        assert_eq!(room(&limits(&image), 100_000), Some(10));
         let mut record = PartitionChangeRecord::new(TIP.topic_id, TIP.partition);
         record.isr = Some(vec![BrokerId(1), BrokerId(2)]);
         image.apply_all(&[MetadataRecord::PartitionChange(record)]).unwrap();
-        assert_eq!(limits(&image).unwrap().room(&TIP, MonotonicMs(100_000)), None);
+        assert_eq!(room(&limits(&image), 100_000), None);
     }
 }

@@ -10,7 +10,7 @@ use varve_runtime::metrics::{CrcSource, Metrics};
 use varve_runtime::spawn::Thread;
 use varve_runtime::{ThreadKind, clock, spawn};
 use varve_storage::config::{ShardId, ShardOptions};
-use varve_storage::{AnyDisk, CorruptLog, LogShard, OpenError, RecoveryReport};
+use varve_storage::{AnyDisk, CorruptLog, LogShard, OpenError, RecoveryReport, reshard};
 
 use super::core::{CoreSettings, ShardCore};
 use super::flush_history::FlushHistory;
@@ -43,6 +43,8 @@ pub struct ShardSettings {
     pub disk: AnyDisk,
     /// Decides whether records may expire by the wall clock.
     pub clock: Arc<ClusterClock>,
+    /// The number of shards in the directory.
+    pub stored_shard_count: u32,
     /// `shard_count` sets the number of shards.
     pub options: ShardOptions,
     /// The maximum record bytes from clients that wait for one shard.
@@ -62,7 +64,8 @@ pub struct Shards {
 
 impl Shards {
     /// Recovers all shards in parallel, and starts their threads.
-    pub async fn start(settings: ShardSettings) -> Result<(Self, Partitions), ShardError> {
+    pub async fn start(mut settings: ShardSettings) -> Result<(Self, Partitions), ShardError> {
+        settings.options.shard_count = change_shard_count(&settings).await?;
         let logs = open_all(&settings).await?;
         let (queues, receivers): (Vec<_>, Vec<_>) =
             logs.iter().map(|_| mpsc::channel(QUEUE_MAX)).unzip();
@@ -127,15 +130,34 @@ impl Shards {
     }
 }
 
-fn log_recovery(report: &RecoveryReport, logs: &LogShard<AnyDisk>) {
+/// Returns the number of shards that the directory has afterwards.
+async fn change_shard_count(settings: &ShardSettings) -> Result<u32, OpenError> {
+    let (disk, options) = (settings.disk.clone(), settings.options.clone());
+    let (from, wanted) = (settings.stored_shard_count, options.shard_count);
+    let to = spawn::blocking(move || reshard(&disk, from, &options, clock::wall(), log_recovery))
+        .await?;
+    if to != wanted {
+        tracing::warn!(
+            shards = to,
+            wanted,
+            "failed to change the number of shards, because the disk is too full; the next start \
+             tries again"
+        );
+    } else if to != from {
+        tracing::info!(from, to, "changed the number of shards");
+    }
+    Ok(to)
+}
+
+fn log_recovery(shard: ShardId, report: &RecoveryReport) {
     let RecoveryReport { logs: count, scanned_bytes, replayed_bytes, torn_tails, .. } = report;
     tracing::info!(
-        shard = %logs.id(), logs = count, scanned_bytes, replayed_bytes, torn_tails,
+        %shard, logs = count, scanned_bytes, replayed_bytes, torn_tails,
         logs_in_doubt = report.logs_in_doubt, "logs recovered"
     );
     for damage in &report.damage {
         tracing::error!(
-            shard = %logs.id(), damage,
+            %shard, damage,
             "recovered from damaged data; missing records are copied from other replicas. Replace \
              the disk if this happens again"
         );
@@ -167,7 +189,7 @@ async fn open_all(settings: &ShardSettings) -> Result<Vec<LogShard<AnyDisk>>, Sh
     for opened in opening {
         let (logs, report) = opened.await?;
         settings.observer.iter().for_each(|observer| observer.on_recovered(&report));
-        log_recovery(&report, &logs);
+        log_recovery(logs.id(), &report);
         settings.metrics.storage.crc_failed(CrcSource::Disk, report.corrupt.len() as u64);
         shards.push(logs);
     }

@@ -10,6 +10,7 @@
 //! - `set_aside`: watches the data that is set aside. `warnings`: what an operator should see.
 
 mod catch_up;
+mod decommission;
 mod disk_probe;
 mod observer;
 mod page_cache;

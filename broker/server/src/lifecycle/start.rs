@@ -29,6 +29,7 @@ use varve_runtime::{Resources, ThreadKind, clock, random, with_environment};
 use varve_storage::config::{CompactionMemory, ShardOptions};
 use varve_storage::{DataDir, Disk, RESERVE_BYTES, SpaceLimits};
 
+use super::decommission::until_decommissioned;
 use super::disk_probe::probe_disk;
 use super::observer::BrokerMonitor;
 use super::page_cache;
@@ -97,6 +98,8 @@ pub(super) struct Bound {
     resources: Resources,
     descriptors: DescriptorPlan,
     data_dir: DataDir,
+    /// The number of shards that the configuration asks for.
+    shard_count: u32,
     kafka: KafkaPorts,
     monitor: Arc<BrokerMonitor>,
 }
@@ -165,12 +168,22 @@ impl Bound {
         let descriptors = DescriptorPlan::make(
             resources.open_files_max,
             config.limits.connections_max,
-            data_dir.shard_count(),
+            shard_count.max(data_dir.shard_count()),
         );
         let kafka = KafkaPorts::bind(&config)?;
         let (metrics, health) = (Arc::new(Metrics::new()), Arc::default());
         let monitor = Arc::new(BrokerMonitor { metrics, health, broker: OnceLock::new() });
-        Ok(Self { config, setup, began_at, resources, descriptors, data_dir, kafka, monitor })
+        Ok(Self {
+            config,
+            setup,
+            began_at,
+            resources,
+            descriptors,
+            data_dir,
+            shard_count,
+            kafka,
+            monitor,
+        })
     }
 
     /// The data for the HTTP port.
@@ -309,6 +322,12 @@ impl Joined {
             metrics,
             memory,
             forwarder,
+            throttle: cluster
+                .membership
+                .as_ref()
+                .map(|it| Arc::clone(&it.throttle))
+                .unwrap_or_default(),
+            planning: tokio::sync::Mutex::default(),
             lease: Lease::default(),
             health_samples: Mutex::default(),
             is_suspended: watch::Sender::new(false),
@@ -325,7 +344,7 @@ impl Joined {
         let cluster_id = ClusterId::parse(image.cluster_id());
         let (broker_epoch, broker_epoch_min) = log_epochs(&image, self.metadata.broker_id());
         let options = ShardOptions {
-            shard_count: data_dir.shard_count(),
+            shard_count: self.bound.shard_count,
             cluster_id: cluster_id.map_or([0; 16], |id| id.0.to_be_bytes()),
             broker_epoch,
             broker_epoch_min,
@@ -338,7 +357,7 @@ impl Joined {
             page_cache_bytes_max: page_cache::bytes_per_shard(
                 config.memory.page_cache_bytes_max.0,
                 resources.memory_bytes_max,
-                data_dir.shard_count(),
+                self.bound.shard_count,
             ),
             open_files_max: descriptors.shard_files_max.min(setup.storage.open_files_max),
             slice_files_max: descriptors.response_files_max,
@@ -348,6 +367,7 @@ impl Joined {
             broker: BrokerId(config.node.id),
             disk: data_dir.disk(),
             clock: Arc::clone(self.metadata.clock()),
+            stored_shard_count: data_dir.shard_count(),
             options,
             queue_bytes_max: config.memory.shard_queue_bytes_max.0,
             lag_ms_max: i64::try_from(config.cluster.replica_lag_max_ms.0).unwrap_or(i64::MAX),
@@ -417,8 +437,8 @@ impl Launched {
         self.kafka_addr
     }
 
-    /// Serves until `shutdown` resolves. Then sends all pending responses, makes all records
-    /// durable, and returns.
+    /// Serves until `shutdown` resolves or the broker is decommissioned. Then sends all pending
+    /// responses, makes all records durable, and returns.
     ///
     /// # Errors
     /// [`ServingEnded`].
@@ -429,6 +449,7 @@ impl Launched {
         tokio::select! {
             biased;
             () = shutdown => self.stop.send_replace(true),
+            () = until_decommissioned(&self.broker.metadata) => self.stop.send_replace(true),
             _ = &mut self.ended => {
                 tracing::error!("listener failed, shutting down");
                 return Err(ServingEnded);

@@ -75,7 +75,7 @@ impl Broker {
         };
         Some(format!(
             "has the only replica of partitions of topic {name}{others}, so the loss of its disk \
-             loses their records; see \"Move partitions\" in docs/operations.md"
+             loses their records; add replicas with `varve topic alter {name} --replication-factor 3`"
         ))
     }
 

@@ -78,7 +78,12 @@ pub(crate) async fn heartbeat(
         wants_shutdown: request.want_shut_down,
         health: request.health.clone(),
     };
-    match metadata.heartbeat(heartbeat).await {
+    let outcome = metadata.heartbeat(heartbeat).await;
+    if outcome.as_ref().is_ok_and(|outcome| outcome.code == ErrorCode::None) {
+        let broker = BrokerId(request.broker_id);
+        metadata.loads().lock().on_heartbeat(broker, &request.health, &request.logs, now);
+    }
+    match outcome {
         Ok(response) => BrokerHeartbeatResponse {
             error_code: response.code.code(),
             is_caught_up: response.is_caught_up,

@@ -9,12 +9,14 @@ use varve_metadata::BrokerFault;
 use varve_net::peers::Peers;
 use varve_partition::cluster_clock::{ClusterClock, time_in_message};
 use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::broker_heartbeat::LogSize;
 use varve_protocol::messages::{
     BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationRequest,
 };
 use varve_runtime::clock;
 
 use super::decide;
+use super::log_sizes::LogSizes;
 use super::registration::{REQUEST_TIMEOUT, ask_registration};
 use crate::broker::Broker;
 
@@ -40,6 +42,7 @@ pub(super) async fn send_heartbeats(
     let mut controllers = metadata.watch_controller();
     let mut is_fenced = false;
     let mut is_clock_wrong = false;
+    let mut log_sizes = LogSizes::default();
     loop {
         tokio::select! {
             biased;
@@ -47,7 +50,7 @@ pub(super) async fn send_heartbeats(
             _ = beats.tick() => {}
             () = tokio::time::sleep(FENCED_HEARTBEAT_INTERVAL), if is_fenced => {}
             // A new controller receives a heartbeat at once.
-            Ok(()) = controllers.changed() => {}
+            Ok(()) = controllers.changed() => log_sizes = LogSizes::default(),
         }
         // If this fails, the next heartbeat tries again.
         if peers.epoch().is_none() {
@@ -58,7 +61,8 @@ pub(super) async fn send_heartbeats(
             broker.lease.give_up();
         }
         let sent_at = clock::monotonic();
-        let response = send_heartbeat(&broker, &peers, must_hand_over).await;
+        let logs = log_sizes.next(&broker.partitions, sent_at);
+        let response = send_heartbeat(&broker, &peers, must_hand_over, logs).await;
         update_suspension(&broker, response.as_ref());
         let Some(response) = response.filter(|response| response.error_code == 0) else { continue };
         let cluster_time = time_in_message(response.cluster_time_ms);
@@ -115,6 +119,7 @@ pub(super) async fn send_heartbeat(
     broker: &Broker,
     peers: &Peers,
     want_shut_down: bool,
+    logs: Vec<LogSize>,
 ) -> Option<BrokerHeartbeatResponse> {
     let metadata = &broker.metadata;
     let request = BrokerHeartbeatRequest {
@@ -124,6 +129,7 @@ pub(super) async fn send_heartbeat(
         want_shut_down,
         wall_ms: clock::wall().0,
         health: broker.health_report(),
+        logs,
         ..BrokerHeartbeatRequest::default()
     };
     let own = metadata.broker_id();

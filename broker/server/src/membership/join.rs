@@ -83,6 +83,7 @@ impl Membership {
                     Some(
                         ErrorCode::DuplicateBrokerRegistration
                         | ErrorCode::InconsistentClusterId
+                        | ErrorCode::LogDirNotFound
                         | ErrorCode::UnsupportedVersion,
                     ),
                     Some(response),

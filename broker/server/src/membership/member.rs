@@ -9,7 +9,9 @@ use varve_metadata::{Endpoint, MetadataImage};
 use varve_net::listener::ServeOptions;
 use varve_net::listener::{self};
 use varve_net::peers::{PeerHost, Peers, PeersOptions};
-use varve_partition::replica_fetch::{PendingProposals, ReplicaFetcherManager, propose};
+use varve_partition::replica_fetch::{
+    PendingProposals, ReplicaFetcherManager, ReplicationThrottle, propose,
+};
 use varve_partition::shard::Partitions;
 use varve_runtime::memory::Memory;
 use varve_runtime::metrics::Metrics;
@@ -21,6 +23,7 @@ use super::host::{Host, PeersTransport};
 use super::registration::registration_request;
 use super::sampling::take_samples;
 use super::service::{InternalService, StartedParts};
+use crate::balancing::balance;
 use crate::broker::Broker;
 use crate::forward::Forwarder;
 use crate::metadata_log::MetadataHandle;
@@ -42,6 +45,7 @@ pub(crate) struct Membership {
     pub(super) peers: Peers,
     pub(super) metadata: MetadataHandle,
     pub(crate) forwarder: Arc<Forwarder>,
+    pub(crate) throttle: Arc<ReplicationThrottle>,
     /// Whether `cluster.voters` lists other brokers.
     pub(super) expects_voters: bool,
     partitions: watch::Sender<Option<Partitions>>,
@@ -76,6 +80,7 @@ impl Membership {
         let service = InternalService::new(identity, host, parts)
             .with_peer_names(names)
             .with_controller(metadata.clone());
+        let throttle = Arc::clone(&service.throttle);
         let (stop, stopped) = watch::channel(false);
         let Endpoint { host, port: number, .. } = port.endpoint();
         let transport = port.transport().name();
@@ -97,6 +102,7 @@ impl Membership {
             peers,
             metadata,
             forwarder,
+            throttle,
             expects_voters,
             partitions,
             broker,
@@ -145,6 +151,7 @@ impl Membership {
         spawn::critical("heartbeat", heartbeats);
         let sampling = take_samples(Arc::clone(broker), self.peers.clone(), self.stop.subscribe());
         spawn::critical("health samples", sampling);
+        spawn::critical("balancer", balance(Arc::clone(broker), self.stop.subscribe()));
     }
 
     /// Returns once this broker is unfenced and has received a lease. From then on partitions are
@@ -184,7 +191,7 @@ impl Membership {
         broker.lease.give_up();
         let transferred = async {
             loop {
-                let response = send_heartbeat(&broker, &self.peers, true).await;
+                let response = send_heartbeat(&broker, &self.peers, true, Vec::new()).await;
                 if response.is_some_and(|response| response.should_shut_down) {
                     return;
                 }

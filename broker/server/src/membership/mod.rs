@@ -23,6 +23,7 @@ mod heartbeats;
 mod host;
 mod incoming;
 mod join;
+mod log_sizes;
 mod member;
 mod registration;
 mod sampling;

@@ -7,6 +7,7 @@ use tokio::sync::watch;
 use varve_metadata::topic_config::EJECTION_ROUND_TRIP;
 use varve_net::peers::Peers;
 use varve_protocol::vocabulary::BrokerId;
+use varve_runtime::clock;
 use varve_runtime::spawn::Tasks;
 
 use crate::broker::Broker;
@@ -30,6 +31,7 @@ pub(super) async fn take_samples(
             _ = stopped.wait_for(|stopped| *stopped) => return,
             _ = ticks.tick() => {}
         }
+        broker.throttle.on_tick(clock::monotonic());
         let image = broker.metadata.image();
         let others = image.brokers().filter(|it| it.id != own && it.is_active());
         let others: Vec<BrokerId> = others.map(|it| it.id).collect();

@@ -56,7 +56,7 @@ pub(crate) struct InternalService {
     /// Used to decide requests while this broker is the controller.
     metadata: Option<MetadataHandle>,
     parts: StartedParts,
-    throttle: Arc<ReplicationThrottle>,
+    pub(super) throttle: Arc<ReplicationThrottle>,
     /// A rejected broker connects again several times per second.
     rejection_log_limit: LogRateLimit<HelloError>,
 }

@@ -4,10 +4,14 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
-use varve_controller::{ChangeError, Heartbeat, HeartbeatOutcome};
+use varve_controller::{
+    ChangeError, Heartbeat, HeartbeatOutcome, VoterChange, VoterChanged, VoterError,
+};
+use varve_metadata::record::VoterRecord;
 use varve_net::peers::LogExtent;
-use varve_protocol::vocabulary::BrokerId;
+use varve_protocol::vocabulary::{BrokerId, MonotonicMs};
 use varve_replication::quorum::QuorumStatus;
+use varve_runtime::clock;
 
 use super::gateway::ControllerGateway;
 use super::handle::{Command, MetadataHandle, PriorityInput};
@@ -113,6 +117,31 @@ impl MetadataHandle {
         let sent = self.commands.send(Command::Heartbeat(heartbeat, response)).await;
         sent.map_err(|_| ChangeError::ShuttingDown)?;
         responded.await.map_err(|_| ChangeError::ShuttingDown)
+    }
+
+    pub(crate) fn voters_edited_at(&self) -> Option<MonotonicMs> {
+        *self.shared.voters_edited_at.lock()
+    }
+
+    /// Adds or removes a voter, and lists that among the events. The controller cannot remove
+    /// itself, so it transfers its role instead.
+    pub(crate) async fn change_voter(
+        &self,
+        change: VoterChange,
+        reason: Option<String>,
+    ) -> Result<Result<(), VoterError>, ChangeError> {
+        let outcome = self.submit(change).await?;
+        if outcome == Ok(true) {
+            if !change.is_automatic {
+                *self.shared.voters_edited_at.lock() = Some(clock::monotonic());
+            }
+            let record = VoterRecord { id: change.broker, is_voter: change.votes };
+            // The voters have changed, even if the event is lost.
+            let _ = self.submit(VoterChanged { record, reason }).await;
+        } else if let Err(VoterError::IsController(_)) = outcome {
+            self.resign_leadership();
+        }
+        Ok(outcome.map(drop))
     }
 
     /// Transfers the quorum's leadership to the live voter with the most of the log, if this broker

@@ -13,7 +13,7 @@ use tokio::sync::{Notify, broadcast, mpsc, oneshot, watch};
 use varve_controller::plan::{NewTopic, ProducerIdBlock, TopicError};
 use varve_controller::{
     AllocateProducerIds, Change, ChangeError, CreateTopics, CreatedTopic, Heartbeat,
-    HeartbeatOutcome,
+    HeartbeatOutcome, Loads,
 };
 use varve_metadata::topic_config::{ConfigLayers, StaticConfig};
 use varve_metadata::{
@@ -70,6 +70,10 @@ pub(super) struct MetadataState {
     /// When the other members of the quorum last sent a message while this broker was the leader.
     /// Held for a lookup.
     pub(super) contacts: Mutex<BTreeMap<BrokerId, Contact>>,
+    /// What heartbeats have reported to this broker as the controller. Held for a report or a copy.
+    loads: Mutex<Loads>,
+    /// When a client has last changed the voters through this broker. Held for a copy.
+    pub(super) voters_edited_at: Mutex<Option<MonotonicMs>>,
     clock: Arc<ClusterClock>,
 }
 
@@ -205,6 +209,8 @@ impl MetadataHandle {
             fenced_since: Mutex::default(),
             events,
             contacts: Mutex::default(),
+            loads: Mutex::default(),
+            voters_edited_at: Mutex::default(),
             clock: Arc::default(),
         };
         let shared = Arc::new(shared);
@@ -239,6 +245,14 @@ impl MetadataHandle {
     /// Whether clients see this broker in the metadata: it is alive, or was until recently.
     pub(crate) fn is_listed(&self, broker: &BrokerImage) -> bool {
         self.shared.fenced_since.lock().is_listed(broker, clock::monotonic())
+    }
+
+    pub(crate) fn fenced_since(&self) -> FencedSince {
+        self.shared.fenced_since.lock().clone()
+    }
+
+    pub(crate) fn loads(&self) -> &Mutex<Loads> {
+        &self.shared.loads
     }
 
     pub(crate) fn events(&self) -> &EventLog {

@@ -11,10 +11,8 @@ use std::time::Duration;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{MissedTickBehavior, interval_at};
-use varve_controller::plan::plan_internal_replicas;
 use varve_controller::{
-    Ejections, EnsureClusterId, GrowInternalTopics, Heartbeat, HeartbeatOutcome, Liveness,
-    LivenessChange,
+    Ejections, EnsureClusterId, Heartbeat, HeartbeatOutcome, Liveness, LivenessChange,
 };
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, IncarnationId, MonotonicMs};
@@ -195,13 +193,10 @@ impl MetadataWriter {
         let ejections =
             self.ejections.on_tick(self.shared.broker_id, now, image, &self.shared.fixed);
         let is_new = image.cluster_id().is_empty();
-        let voter_count = self.status.borrow().membership.voters.len();
-        let may_grow = !plan_internal_replicas(image, &self.shared.fixed, voter_count).is_empty();
         self.resign_if_sick(now);
         changes
             .chain(ejections.into_iter().map(queued_by_controller))
             .chain(is_new.then(|| queued_by_controller(EnsureClusterId)))
-            .chain(may_grow.then(|| queued_by_controller(GrowInternalTopics)))
             .collect()
     }
 

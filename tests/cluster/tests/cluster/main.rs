@@ -4,6 +4,7 @@
 
 mod commits;
 mod faults;
+mod lost_rack;
 mod sick_brokers;
 mod silent_broker;
 mod transactions;

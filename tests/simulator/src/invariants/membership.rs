@@ -9,6 +9,7 @@ use varve_partition::shard::ReplicaRole;
 use varve_protocol::vocabulary::{BrokerId, TopicIdPartition};
 
 use super::ejection::Ejections;
+use super::moves::check_moves;
 use super::{CheckResult, Seen, Violation, violated};
 use crate::coverage::{Branch, Coverage};
 use crate::process::ReplicaView;
@@ -19,6 +20,8 @@ pub struct Newest {
     /// The index of the last entry that it contains.
     pub index: u64,
     pub image: Arc<MetadataImage>,
+    /// How often the replicas of a partition, or their order, have changed.
+    pub move_count: u64,
     ejections: Ejections,
 }
 
@@ -79,6 +82,7 @@ impl Newest {
         let steps = seen.metadata.status.applied - self.index;
         self.index = seen.metadata.status.applied;
         self.ejections.on_image(&old, &new, steps, coverage)?;
+        check_moves(&old, &new, steps, coverage, &mut self.move_count)?;
         for broker in new.brokers() {
             let before = old.broker(broker.id);
             if before.is_none() && !seen.metadata.status.membership.voters.contains(&broker.id) {

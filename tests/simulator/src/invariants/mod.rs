@@ -21,6 +21,7 @@ mod leaders;
 mod log_start;
 mod membership;
 mod monotonic;
+mod moves;
 mod quorum_commit;
 mod quorum_log;
 

@@ -43,6 +43,7 @@ impl World {
             return Ok(());
         }
         self.give_up_lost_cached_records();
+        self.check_placement()?;
         let is_filling = self.full_disks.is_under_way();
         let why_not_converged = if is_filling { None } else { self.why_not_converged() };
         if why_not_converged.is_none() && !self.fill_disks()? {
@@ -194,6 +195,7 @@ impl World {
             return Some(what);
         }
         self.compare_replicas()
+            .or_else(|| self.profile.balances.then(|| self.why_not_balanced())?)
     }
 
     /// In a long run, the limit for the recovery begins when the last ejected broker has returned.

@@ -67,8 +67,12 @@ impl World {
             return Ok(());
         }
         let wall_ms = WALL_MS + (now_us / 1_000).cast_signed() + machine.wall_skew_ms;
+        let move_count = self.invariants.newest.move_count;
         let checked =
             self.invariants.after_step(id, run, wall_ms, broker, role_views, &mut self.coverage);
+        if self.invariants.newest.move_count != move_count {
+            self.damages.last_copies.on_expiry();
+        }
         checked.or_else(|violation| self.excuse(violation))?;
         self.check_versions(index)
     }

@@ -10,5 +10,6 @@ pub(super) mod fuzzer;
 pub(super) mod inspection;
 pub(super) mod members;
 pub(super) mod operations;
+pub(super) mod placement;
 pub(super) mod readers;
 pub(super) mod transactions;

@@ -131,6 +131,7 @@ fn the_runtime_hosts_any_state_machine() {
             clock: Arc::default(),
             broker: BrokerId(1),
             disk: data_dir.disk(),
+            stored_shard_count: data_dir.shard_count(),
             options: ShardOptions {
                 shard_count: data_dir.shard_count(),
                 journal_file_bytes: 1 << 20,

@@ -64,6 +64,8 @@ pub(crate) fn respond(
             ejected_for: broker.ejected_for.map(|fault| fault.to_string()).unwrap_or_default(),
             release: broker.release.clone(),
             newest_version: broker.newest_version.0,
+            intent: broker.intent as i8,
+            has_stop_permit: broker.stop_permit.is_some(),
         })
     };
     let is_wanted =

@@ -1,6 +1,8 @@
 //! Requests about brokers, leaders, replicas and the metadata quorum.
 
 pub(crate) mod alter_partition_reassignments;
+pub(crate) mod alter_placement;
+pub(crate) mod alter_stop_permit;
 pub(crate) mod api_versions;
 pub(crate) mod describe_cluster;
 pub(crate) mod describe_events;

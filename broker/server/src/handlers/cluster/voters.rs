@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use varve_controller::{VoterChange, VoterError};
+use varve_controller::VoterChange;
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
@@ -28,6 +28,7 @@ impl Handler for AddRaftVoterRequest {
             directory: self.voter_directory_id,
             votes: true,
             allow_even: self.allow_even,
+            is_automatic: false,
         };
         let changed = change(&broker.metadata, self.cluster_id, voter_change);
         let (code, error_message) = context.remotely(changed).await;
@@ -50,6 +51,7 @@ impl Handler for RemoveRaftVoterRequest {
             directory: self.voter_directory_id,
             votes: false,
             allow_even: self.allow_even,
+            is_automatic: false,
         };
         let changed = change(&broker.metadata, self.cluster_id, voter_change);
         let (code, error_message) = context.remotely(changed).await;
@@ -69,14 +71,9 @@ async fn change(
         let words = format!("wrong cluster id {theirs}: this is cluster {ours}");
         return (ErrorCode::InconsistentClusterId, Some(words));
     }
-    match metadata.submit(voter_change).await {
+    match metadata.change_voter(voter_change, None).await {
         Ok(Ok(())) => (ErrorCode::None, None),
-        Ok(Err(rejected)) => {
-            if let VoterError::IsController(_) = rejected {
-                metadata.resign_leadership();
-            }
-            (rejected.code(), Some(rejected.to_string()))
-        }
+        Ok(Err(rejected)) => (rejected.code(), Some(rejected.to_string())),
         Err(error) => (error.code(), Some(error.to_string())),
     }
 }

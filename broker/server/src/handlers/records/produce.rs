@@ -7,7 +7,7 @@
 //! transactional batches first.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
@@ -92,6 +92,7 @@ pub(crate) struct StartedProduce {
     topics: Vec<(String, TopicId)>,
     targets: Vec<Target>,
     batches: StartedBatches,
+    began: Instant,
 }
 
 /// The operations and resources that the client must be allowed.
@@ -159,7 +160,7 @@ pub(crate) fn start(
         acks => acks,
     };
     let batches = batches.start(transactional_id, acks, timeout);
-    StartedProduce { topics, targets, batches }
+    StartedProduce { topics, targets, batches, began: clock::now() }
 }
 
 fn records_bytes(topics: &[TopicProduceData]) -> usize {
@@ -178,6 +179,7 @@ impl StartedProduce {
     /// Waits for the acknowledgements, and creates the response.
     pub(crate) async fn finish(self, broker: &Broker, context: &RequestContext) -> ProduceResponse {
         let mut appended = self.batches.wait(broker, context).await.into_iter();
+        broker.throttle.on_acknowledged(clock::since(self.began));
         let mut responses: Vec<TopicProduceResponse> = Vec::with_capacity(self.topics.len());
         let is_by_id = context.api_version >= TOPIC_ID_VERSION_MIN;
         let mut names = Vec::with_capacity(self.topics.len());

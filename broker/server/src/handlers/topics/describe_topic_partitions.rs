@@ -118,7 +118,7 @@ fn describe(
         let index = PartitionIndex(index);
         let known = topic.partition(index)?;
         let elr = known.elr.iter().map(|broker| broker.0).collect();
-        Some(partition(describe_partition(image, index, known), elr))
+        Some(partition(describe_partition(image, index, known), elr, known.is_pinned))
     });
     DescribeTopicPartitionsResponseTopic {
         name: Some(topic.name.to_string()),
@@ -133,6 +133,7 @@ fn describe(
 fn partition(
     metadata: MetadataResponsePartition,
     elr: Vec<i32>,
+    is_pinned: bool,
 ) -> DescribeTopicPartitionsResponsePartition {
     DescribeTopicPartitionsResponsePartition {
         error_code: metadata.error_code,
@@ -144,5 +145,6 @@ fn partition(
         eligible_leader_replicas: Some(elr),
         last_known_elr: Some(Vec::new()),
         offline_replicas: metadata.offline_replicas,
+        is_pinned,
     }
 }

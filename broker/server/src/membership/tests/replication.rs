@@ -228,6 +228,7 @@ impl Node {
             clock: Arc::default(),
             broker: BrokerId(id),
             disk: data_dir.disk(),
+            stored_shard_count: data_dir.shard_count(),
             options: ShardOptions {
                 shard_count: data_dir.shard_count(),
                 journal_file_bytes: 1 << 20,

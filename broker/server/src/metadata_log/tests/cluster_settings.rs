@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use varve_controller::plan::{plan_create_topic, plan_fence, plan_internal_replicas};
+use varve_controller::plan::plan_create_topic;
 use varve_controller::{
     AlterConfigs, ConfigChange, ConfigEdits, ConfigResource, NewTopic, PlanSettings,
 };
+use varve_metadata::MetadataImage;
 use varve_metadata::topic_config::StaticConfig;
-use varve_metadata::{CONSUMER_OFFSETS, MetadataImage, TRANSACTION_STATE};
 use varve_protocol::vocabulary::TopicId;
 
 use super::world::{MemoryHost, MemoryLog, with_metadata_of};
@@ -63,28 +63,4 @@ fn new_topics_follow_the_number_of_voters() {
     let mut factor = |voters| create(&mut image, voters, &NewTopic::named(format!("t{voters}")));
     assert_eq!([1, 2, 3, 5].map(&mut factor), [1, 3, 3, 3]);
     assert_eq!(create(&mut image_with(2, &[]), 2, &NewTopic::named("pair".to_owned())), 2);
-}
-
-#[test]
-fn internal_topics_grow_with_the_voters() {
-    let (mut image, fixed) = (image_with(4, &[]), StaticConfig::default());
-    create(&mut image, 1, &NewTopic::named(CONSUMER_OFFSETS));
-    create(&mut image, 1, &NewTopic::named(TRANSACTION_STATE));
-    create(&mut image, 1, &NewTopic::named("other"));
-    assert_eq!(plan_internal_replicas(&image, &fixed, 1), []);
-    let last = image.brokers().last().unwrap().clone();
-    let records = plan_fence(&image, &fixed, &[(last.id, last.epoch)]);
-    apply(&mut image, &records);
-
-    let records = plan_internal_replicas(&image, &fixed, 3);
-    apply(&mut image, &records);
-    let shown = |name: &str| {
-        let partition = image.topic(name).unwrap().partitions.first().unwrap();
-        let replicas: Vec<i32> = partition.replicas.iter().map(|id| id.0).collect();
-        (replicas, partition.adding.len())
-    };
-    assert_eq!(shown(CONSUMER_OFFSETS), (vec![1, 2, 3], 2));
-    assert_eq!(shown(TRANSACTION_STATE), (vec![2, 1, 3], 2));
-    assert_eq!(shown("other"), (vec![3], 0));
-    assert_eq!(plan_internal_replicas(&image, &fixed, 3), []);
 }

@@ -94,7 +94,7 @@ pub(crate) struct LastCopies {
 }
 
 impl LastCopies {
-    /// Brokers may remove copies: a disk is full, a day has passed, or an operator moves replicas.
+    /// Brokers may remove copies: a disk is full, a day has passed, or replicas have moved.
     pub(crate) fn on_expiry(&mut self) {
         self.batches.clear();
     }

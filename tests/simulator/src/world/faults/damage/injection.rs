@@ -1,6 +1,6 @@
 //! Chooses the disk, the moment and the other faults, and replaces whole disks.
 
-use varve_storage::{SimDisk, mark_restored};
+use varve_storage::{Disk, SimDisk, mark_restored};
 
 use super::{Backup, Damage};
 use crate::coverage::Branch;
@@ -206,8 +206,10 @@ impl World {
         let (disk, run) = (backup.disk.copy(), backup.run);
         let is_marked = self.random.one_in(2);
         if is_marked {
-            mark_restored(&disk, self.profile.shards.into(), "metadata")
-                .expect("a backup has no faults");
+            let shards = disk.list("").unwrap_or_default().into_iter();
+            let shard_count =
+                shards.filter(|entry| entry.name.starts_with("shard-")).count().max(1);
+            mark_restored(&disk, shard_count as u32, "metadata").expect("a backup has no faults");
         }
         self.coverage.hit(if is_marked { Branch::MarkedCopy } else { Branch::UnmarkedCopy });
         self.restore(index, &disk);

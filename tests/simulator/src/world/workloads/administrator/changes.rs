@@ -101,6 +101,9 @@ impl World {
         if self.profile.upgrades {
             self.continue_upgrade();
         }
+        if self.profile.balances && self.place_replicas() {
+            return;
+        }
         let is_busy = self.now_us > QUIET_US && !self.is_healed;
         let tps = self.clients.all_partitions();
         let tp = tps[self.random.index(tps.len())];

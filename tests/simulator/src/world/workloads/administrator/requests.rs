@@ -89,7 +89,6 @@ impl World {
 
     /// Without replicas, cancels a reassignment.
     pub(super) fn move_replicas(&mut self, tp: TopicIdPartition, replicas: Option<Vec<i32>>) {
-        self.damages.last_copies.on_expiry();
         let partitions = vec![ReassignablePartition { partition_index: tp.partition.0, replicas }];
         let topics = vec![ReassignableTopic { name: self.topic_name(tp), partitions }];
         let request = AlterPartitionReassignmentsRequest {

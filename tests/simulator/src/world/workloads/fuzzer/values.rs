@@ -193,6 +193,7 @@ impl FieldValues for Values<'_> {
             "num_partitions" | "count" | "replication_factor" => (&[-1, 1, 2, 3], &[0, 8]),
             "timestamp" => (&[-1, -2, -3, -4, -5, 0, WALL_MS], &[-6, i64::MAX, i64::MIN]),
             "offset" | "fetch_offset" | "committed_offset" => (&[0, 1, 5], &[-1, -2, i64::MAX]),
+            "action" => (&[0, 1, 2, 3, 4, 5], &[-1, 6]),
             "endpoint_type" => (&[1], &[0, 2]),
             "config_operation" => (&[0, 0, 0, 1, 2, 3], &[4]),
             "validate_only" => (&[0, 0, 0, 1], &[1]),

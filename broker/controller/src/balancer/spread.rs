@@ -1,0 +1,180 @@
+//! Evens out the replicas, or the leaders, between the brokers.
+//!
+//! The broker with the lowest load takes a partition from the one with the highest, until no two
+//! brokers differ by more than a tolerance. Every step lowers the imbalance that
+//! [`cost_factors`] defines. So the steps end, and the same loads never cause another move.
+
+use std::collections::HashMap;
+
+use varve_protocol::vocabulary::TopicId;
+use varve_replication::sabotage::{self, Sabotage};
+
+use super::layout::{GAP_MIN, Layout, Weight, add, cost_factors};
+use super::moves::MoveReason;
+use super::situation::Availability;
+
+/// By how much of their mean the loads of two brokers may differ. Traffic varies more.
+const TOLERANCES: Weight = [0.1, 0.25, 0.1];
+const REASONS: [MoveReason; 3] = [MoveReason::Bytes, MoveReason::Traffic, MoveReason::Replicas];
+/// A partition must not be larger than this share of the gap. Its move would only reverse the gap.
+const GAP_SHARE_MAX: f64 = 0.75;
+/// A step chooses among this many suitable partitions, or among those of [`SCANNED_MAX`].
+const CANDIDATES_MAX: usize = 16;
+const SCANNED_MAX: usize = 128;
+/// Steps for one kind of load can enable steps for another one. The next plan does the rest.
+const PASSES_MAX: usize = 8;
+
+/// What is spread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    Replica,
+    Leader,
+}
+
+struct Spread<'a, 'b> {
+    layout: &'a mut Layout<'b>,
+    role: Role,
+    /// By broker.
+    loads: Vec<Weight>,
+    /// By broker: the partitions that it may give away, in no order.
+    movable: Vec<Vec<usize>>,
+    /// How many partitions of a topic a broker has in this role.
+    topic_counts: HashMap<(TopicId, usize), i32>,
+    factors: Weight,
+    step_count: usize,
+}
+
+pub(super) fn even_out(layout: &mut Layout<'_>, role: Role) {
+    let mut spread = Spread::new(layout, role);
+    for _ in 0..PASSES_MAX {
+        let before = spread.step_count;
+        (0..3).for_each(|kind| spread.even_out(kind));
+        if spread.step_count == before {
+            return;
+        }
+    }
+}
+
+impl<'a, 'b> Spread<'a, 'b> {
+    fn new(layout: &'a mut Layout<'b>, role: Role) -> Self {
+        let mut loads = vec![[0.0; 3]; layout.hosts.len()];
+        let mut movable = vec![Vec::new(); layout.hosts.len()];
+        let mut topic_counts = HashMap::new();
+        for (index, placed) in layout.partitions.iter().enumerate() {
+            let is_movable = layout.is_movable(index);
+            let count = if role == Role::Leader { 1 } else { usize::MAX };
+            for host in placed.replicas.iter().take(count) {
+                add(&mut loads[*host], &weight_in(role, placed.weight), 1.0);
+                *topic_counts.entry((placed.topic.id, *host)).or_default() += 1;
+                movable[*host].extend(is_movable.then_some(index));
+            }
+        }
+        for partitions in &mut movable {
+            // Any few neighbours are then a sample of all topics.
+            partitions.sort_unstable_by_key(|index| scatter(*index));
+        }
+        let factors = cost_factors(&layout.hosts, loads.iter());
+        Self { layout, role, loads, movable, topic_counts, factors, step_count: 0 }
+    }
+
+    fn even_out(&mut self, kind: usize) {
+        let host_count = self.loads.len();
+        let mut is_exhausted = vec![false; host_count * host_count];
+        let mut order: Vec<_> = (0..host_count).collect();
+        loop {
+            order.sort_by(|left, right| {
+                self.loads[*left][kind].total_cmp(&self.loads[*right][kind])
+            });
+            let is_ready =
+                |host: &&usize| self.layout.hosts[**host].availability == Availability::Ready;
+            let step = order.iter().filter(is_ready).find_map(|to| {
+                let mut sources =
+                    order.iter().rev().take_while(|it| self.is_uneven(kind, **it, *to));
+                sources.find_map(|from| {
+                    let is_exhausted = &mut is_exhausted[from * host_count + to];
+                    let position = if *is_exhausted { None } else { self.choose(kind, *from, *to) };
+                    *is_exhausted = position.is_none();
+                    Some((position?, *from, *to))
+                })
+            });
+            let Some((position, from, to)) = step else { return };
+            self.shift(position, from, to, REASONS[kind]);
+            if sabotage::is_on(Sabotage::BalanceForEver) {
+                return;
+            }
+        }
+    }
+
+    fn is_uneven(&self, kind: usize, from: usize, to: usize) -> bool {
+        let (high, low) = (self.loads[from][kind], self.loads[to][kind]);
+        high - low > GAP_MIN[kind].max(TOLERANCES[kind] * (high + low) / 2.0)
+            || (high > low && sabotage::is_on(Sabotage::BalanceForEver))
+    }
+
+    /// The position of a partition of `from` whose step lowers the imbalance much.
+    fn choose(&self, kind: usize, from: usize, to: usize) -> Option<usize> {
+        let partitions = &self.movable[from];
+        let start = scatter(self.step_count).checked_rem(partitions.len())?;
+        let (mut best, mut found_count) = (None, 0);
+        for (scanned, position) in (start..partitions.len()).chain(0..start).enumerate() {
+            if found_count == CANDIDATES_MAX || (found_count > 0 && scanned >= SCANNED_MAX) {
+                break;
+            }
+            let Some(rank) = self.rank(kind, partitions[position], from, to) else { continue };
+            found_count += 1;
+            if best.is_none_or(|(best, _)| rank > best) {
+                best = Some((rank, position));
+            }
+        }
+        best.map(|(_, position)| position)
+    }
+
+    /// `None` if the step is not allowed, or does not help. Topics that `from` has much more of
+    /// than `to` rank higher, so that each topic is spread too.
+    fn rank(&self, kind: usize, index: usize, from: usize, to: usize) -> Option<f64> {
+        let placed = &self.layout.partitions[index];
+        let is_allowed = match self.role {
+            Role::Replica => self.layout.may_relocate(index, from, to),
+            Role::Leader => placed.replicas.contains(&to),
+        };
+        if !is_allowed {
+            return None;
+        }
+        let weight = weight_in(self.role, placed.weight);
+        let gap = |kind: usize| self.loads[from][kind] - self.loads[to][kind];
+        let gain_of = |kind: usize| self.factors[kind] * weight[kind] * (gap(kind) - weight[kind]);
+        let gain: f64 = (0..3).map(gain_of).sum();
+        let helps = weight[kind] > 0.0 && weight[kind] <= GAP_SHARE_MAX * gap(kind) && gain > 0.0;
+        if !helps && !(weight[kind] == 1.0 && sabotage::is_on(Sabotage::BalanceForEver)) {
+            return None;
+        }
+        let count = |host| self.topic_counts.get(&(placed.topic.id, host)).copied().unwrap_or(0);
+        let surplus = f64::from(count(from) - count(to));
+        Some(gain * (1.0 + surplus / (surplus.abs() + 2.0)))
+    }
+
+    fn shift(&mut self, position: usize, from: usize, to: usize, reason: MoveReason) {
+        let index = self.movable[from].swap_remove(position);
+        self.movable[to].push(index);
+        self.step_count += 1;
+        let placed = &self.layout.partitions[index];
+        for (host, sign) in [(from, -1), (to, 1)] {
+            add(&mut self.loads[host], &weight_in(self.role, placed.weight), f64::from(sign));
+            *self.topic_counts.entry((placed.topic.id, host)).or_default() += sign;
+        }
+        match self.role {
+            Role::Replica => self.layout.relocate(index, Some(from), Some(to), reason),
+            Role::Leader => self.layout.prefer(index, to),
+        }
+    }
+}
+
+/// A leader stores no more than a follower.
+fn weight_in(role: Role, [bytes, traffic, count]: Weight) -> Weight {
+    [if role == Role::Leader { 0.0 } else { bytes }, traffic, count]
+}
+
+/// Fibonacci hashing.
+fn scatter(number: usize) -> usize {
+    ((number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize
+}

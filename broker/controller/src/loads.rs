@@ -1,0 +1,107 @@
+//! The sizes and the traffic of the partitions, and the space of the brokers, as heartbeats report
+//! them. They are only in the controller's memory.
+
+use std::collections::BTreeMap;
+
+use varve_metadata::MetadataImage;
+use varve_protocol::messages::broker_heartbeat::{HealthReport, LogSize};
+use varve_protocol::vocabulary::{BrokerId, MonotonicMs, PartitionIndex, TopicIdPartition};
+
+/// Traffic is an average over about this time, so that a burst moves nothing.
+const TRAFFIC_WINDOW_MS: i64 = 300_000;
+
+/// The latest reports.
+#[derive(Clone, Debug, Default)]
+pub struct Loads {
+    disks: BTreeMap<BrokerId, Space>,
+    partitions: BTreeMap<TopicIdPartition, PartitionLoad>,
+}
+
+/// The file system of a broker.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Space {
+    pub(crate) free_bytes: u64,
+    pub(crate) total_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PartitionLoad {
+    pub(crate) bytes: u64,
+    /// The rate of appended records.
+    pub(crate) bytes_per_second: f64,
+    log_end: i64,
+    first_at: MonotonicMs,
+    last_at: MonotonicMs,
+}
+
+impl Loads {
+    /// Takes the reports of an accepted heartbeat.
+    pub fn on_heartbeat(
+        &mut self,
+        broker: BrokerId,
+        health: &HealthReport,
+        logs: &[LogSize],
+        now: MonotonicMs,
+    ) {
+        let HealthReport { free_bytes, total_bytes, .. } = *health;
+        if total_bytes > 0 {
+            self.disks.insert(broker, Space { free_bytes, total_bytes });
+        }
+        for log in logs {
+            let partition = PartitionIndex(log.partition);
+            let load =
+                self.partitions.entry(TopicIdPartition { topic_id: log.topic_id, partition });
+            let LogSize { bytes, log_end, .. } = *log;
+            let first = PartitionLoad {
+                bytes,
+                bytes_per_second: 0.0,
+                log_end,
+                first_at: now,
+                last_at: now,
+            };
+            load.or_insert(first).on_report(log, now);
+        }
+    }
+
+    /// Forgets deleted partitions and removed brokers.
+    pub fn retain(&mut self, image: &MetadataImage) {
+        self.disks.retain(|id, _| image.broker(*id).is_some());
+        self.partitions.retain(|name, _| image.partition(name).is_some());
+    }
+
+    /// Whether the leaders have reported all their logs.
+    #[must_use]
+    pub fn is_complete(&self, image: &MetadataImage) -> bool {
+        image.topics().all(|topic| {
+            let mut partitions = topic.topic_id_partitions().zip(&topic.partitions);
+            partitions.all(|(name, it)| it.leader.is_none() || self.partitions.contains_key(&name))
+        })
+    }
+
+    pub(crate) fn space(&self, broker: BrokerId) -> Option<Space> {
+        self.disks.get(&broker).copied()
+    }
+
+    pub(crate) fn partition(&self, name: &TopicIdPartition) -> Option<&PartitionLoad> {
+        self.partitions.get(name)
+    }
+}
+
+impl PartitionLoad {
+    /// Offsets are the same on all replicas, so a change of the leader does not disturb the rate.
+    fn on_report(&mut self, log: &LogSize, now: MonotonicMs) {
+        self.bytes = log.bytes;
+        let passed_ms = now - self.last_at;
+        if passed_ms <= 0 {
+            return;
+        }
+        let record_bytes =
+            log.bytes as f64 / log.log_end.saturating_sub(log.log_start).max(1) as f64;
+        let appended = log.log_end.saturating_sub(self.log_end).max(0) as f64 * record_bytes;
+        let rate = appended * 1_000.0 / passed_ms as f64;
+        let window_ms = (now - self.first_at).min(TRAFFIC_WINDOW_MS).max(passed_ms);
+        self.bytes_per_second +=
+            (rate - self.bytes_per_second) * passed_ms as f64 / window_ms as f64;
+        (self.log_end, self.last_at) = (log.log_end, now);
+    }
+}

@@ -1,0 +1,71 @@
+//! AlterStopPermit (varve's own API): grants the permit to stop a broker if that is safe, or takes
+//! it back. The controller decides one request after the other, so many brokers may ask at once.
+
+use std::sync::Arc;
+
+use varve_controller::{ChangeError, SetStopPermit};
+use varve_metadata::StopPermit;
+use varve_protocol::error_code::ErrorCode;
+use varve_protocol::messages::{AlterStopPermitRequest, AlterStopPermitResponse};
+use varve_protocol::vocabulary::BrokerId;
+use varve_runtime::clock;
+
+use crate::balancing::with_situation;
+use crate::broker::Broker;
+use crate::handlers::{HandledBy, Handler, RequestContext};
+use crate::overview::ClusterOverview;
+use crate::security::{Access, Operation, Resource};
+
+impl Handler for AlterStopPermitRequest {
+    const HANDLED_BY: HandledBy = HandledBy::Controller;
+
+    fn accesses(&self) -> impl Iterator<Item = Access<'_>> {
+        Operation::Alter.on([Resource::Cluster])
+    }
+
+    async fn handle(self, broker: &Arc<Broker>, context: &RequestContext) -> Self::Response {
+        let id = self.broker_id;
+        let (code, error_message, reasons) = match context.remotely(decide(broker, self)).await {
+            Ok(Some(reasons)) => (ErrorCode::None, None, reasons),
+            Ok(None) => {
+                let words = format!("broker {id} is not registered");
+                (ErrorCode::BrokerIdNotRegistered, Some(words), Vec::new())
+            }
+            Err(error) => (error.code(), Some(error.to_string()), Vec::new()),
+        };
+        context.note_error_or_none(code);
+        AlterStopPermitResponse {
+            error_code: code.code(),
+            error_message,
+            reasons,
+            ..Default::default()
+        }
+    }
+}
+
+/// Returns the reasons against the permit. `None` if the broker is not registered.
+async fn decide(
+    broker: &Broker,
+    request: AlterStopPermitRequest,
+) -> Result<Option<Vec<String>>, ChangeError> {
+    let metadata = &broker.metadata;
+    let _planning = broker.planning.lock().await;
+    if !metadata.is_controller() {
+        return Err(ChangeError::NotController);
+    }
+    let permit = request.is_wanted.then(|| StopPermit { granted_at: clock::wall() });
+    let decided = with_situation(metadata, move |it| {
+        let id = BrokerId(request.broker_id);
+        let change = SetStopPermit::new(it.image, id, permit, "requested by a client")?;
+        let voters = it.voters.iter().map(|voter| voter.0).collect();
+        let overview = ClusterOverview::of(it.image, it.fixed, Some(it.controller.0), voters);
+        let reasons =
+            if permit.is_some() { overview.safe_to_stop(id.0)?.reasons } else { Vec::new() };
+        Some((change, reasons))
+    });
+    let Some((change, reasons)) = decided.await else { return Ok(None) };
+    if reasons.is_empty() {
+        metadata.submit(change).await?;
+    }
+    Ok(Some(reasons))
+}

@@ -1,0 +1,25 @@
+//! A decommissioned broker stops by itself. The controller removes it once it is fenced.
+
+use std::time::Duration;
+
+use varve_metadata::BrokerIntent;
+
+use crate::metadata_log::MetadataHandle;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns when this broker is decommissioned, and has neither replicas nor a vote.
+pub(super) async fn until_decommissioned(metadata: &MetadataHandle) {
+    let own = metadata.broker_id();
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let image = metadata.image();
+        let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
+        if image.broker(own).is_some_and(|broker| broker.intent == BrokerIntent::Decommission)
+            && !metadata.quorum_status().membership.voters.contains(&own)
+            && !partitions.any(|partition| partition.replicas.contains(&own))
+        {
+            return tracing::info!(reason = "decommissioned", "shutting down");
+        }
+    }
+}
