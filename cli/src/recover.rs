@@ -1,4 +1,4 @@
-//! `varve recover`: forms a new quorum after most voters are lost for good.
+//! `varve recover`: forms a new quorum after most voters, or all metadata, are lost for good.
 
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use serde_json::json;
 use varve_metadata::events::list;
 use varve_metadata::topic_config::CLEANUP_PAUSED;
 use varve_protocol::release::ClusterVersion;
-use varve_protocol::vocabulary::TimestampMs;
+use varve_protocol::vocabulary::{BrokerId, TimestampMs};
 use varve_server::data_dir::{self, DataDir};
 use varve_server::recovery::{self, Loss, RecoveredPartition, Recovery, Survivor};
 
@@ -70,8 +70,8 @@ pub(crate) fn run(command: &RecoverCommand) -> Result<(), CliError> {
                 logs.len()
             ))
         }
-        RecoverCommand::Plan { sources, output } => print_plan(&plan(sources)?, output.is_json()),
-        RecoverCommand::Apply { sources, yes } => apply(&plan(sources)?, sources, *yes),
+        RecoverCommand::Plan { sources, output } => print_plan(&plan(sources)?.0, output.is_json()),
+        RecoverCommand::Apply { sources, yes } => apply(sources, *yes),
     }
 }
 
@@ -98,9 +98,11 @@ fn read(path: &Path) -> Result<Survivor, CliError> {
     })
 }
 
-fn plan(Sources { paths }: &Sources) -> Result<Recovery, CliError> {
-    let survivors = paths.iter().map(|path| read(path)).collect::<Result<_, _>>()?;
-    Recovery::plan(survivors).map_err(CliError::failed)
+/// Also returns the broker of each path.
+fn plan(Sources { paths }: &Sources) -> Result<(Recovery, Vec<BrokerId>), CliError> {
+    let survivors: Vec<_> = paths.iter().map(|path| read(path)).collect::<Result<_, _>>()?;
+    let brokers = survivors.iter().map(|survivor| survivor.broker).collect();
+    Ok((Recovery::plan(survivors).map_err(CliError::failed)?, brokers))
 }
 
 fn describe_loss(partition: &RecoveredPartition) -> String {
@@ -128,21 +130,32 @@ fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
     if is_json {
         return print_json(&json!({
             "voter": voter.0,
+            "cluster_id": plan.image.cluster_id(),
             "is_metadata_intact": is_intact,
             "lost_brokers": plan.lost_brokers.iter().map(|id| id.0).collect::<Vec<_>>(),
             "unknown_logs": plan.unknown_logs,
             "partitions": table.json(),
         }));
     }
-    let mut text = format!(
-        "{}\n\nBroker {voter} has the newest metadata, and becomes the only voter.\n\
-         Lost brokers, whose data directories can never be used again: {}\n\
-         If the survivors were down or cut off before the disaster, everything since then is lost \
-         too:\nrecords after each END-OFFSET, topics and settings.",
-        table.text(Style::of_stdout()),
-        list(&plan.lost_brokers),
-    );
-    if !is_intact {
+    let mut text = table.text(Style::of_stdout());
+    if recovery.is_from_labels {
+        text += &format!(
+            "\n\nNo survivor has metadata. Topics and their settings are rebuilt from the labels of the \
+             logs.\nBroker {voter} becomes the only voter. The cluster gets the new ID {}, so brokers that \
+             are left out cannot return.\nIf cluster.id is set in the files, change it. Settings of the \
+             cluster and of brokers return to their defaults.",
+            plan.image.cluster_id(),
+        );
+    } else {
+        text += &format!(
+            "\n\nBroker {voter} has the newest metadata, and becomes the only voter.\n\
+             Lost brokers, whose data directories can never be used again: {}",
+            list(&plan.lost_brokers),
+        );
+    }
+    text += "\nIf the survivors were down or cut off before the disaster, everything since then is lost \
+             too:\nrecords after each END-OFFSET, topics and settings.";
+    if !is_intact && !recovery.is_from_labels {
         text += "\nWARNING: this metadata is damaged or old. Recent topics and settings may be missing.";
     }
     if plan.unknown_logs > 0 {
@@ -152,11 +165,8 @@ fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
     print_text(&text)
 }
 
-fn apply(
-    recovery: &Recovery,
-    Sources { paths }: &Sources,
-    is_confirmed: bool,
-) -> Result<(), CliError> {
+fn apply(sources: &Sources, is_confirmed: bool) -> Result<(), CliError> {
+    let (paths, (recovery, brokers)) = (&sources.paths, &plan(sources)?);
     print_plan(recovery, false)?;
     // The new cluster would end brokers that still work.
     for (id, address) in &recovery.addresses {
@@ -171,16 +181,17 @@ fn apply(
         }
     }
     let lock = |path| DataDir::lock(path, 1, ClusterVersion::NEWEST).map_err(CliError::failed);
-    let directories: Vec<_> =
-        paths.iter().filter(|path| path.is_dir()).map(lock).collect::<Result<_, _>>()?;
+    let local = paths.iter().zip(brokers).filter(|(path, _)| path.is_dir());
+    let directories = local.map(|(path, broker)| Ok((*broker, lock(path)?)));
+    let directories = directories.collect::<Result<Vec<_>, CliError>>()?;
     if directories.is_empty() {
         return Err(CliError::usage("only scans are given")
             .help("replace the scan of this machine's broker by its data directory"));
     }
     confirm("Recover the cluster? This cannot be undone.", is_confirmed, true)?;
-    for directory in &directories {
+    for (broker, directory) in &directories {
         recovery
-            .apply(directory.disk(), TimestampMs(clock::unix_ms()))
+            .apply(*broker, directory.disk(), TimestampMs(clock::unix_ms()))
             .map_err(failed_at(directory.path()))?;
     }
     let voter = recovery.voter;
@@ -191,7 +202,7 @@ fn apply(
          2. On every broker, cluster.voters must include \"{voter}@{address}\". If not, put it in place of \
          a lost voter.\n\
          3. Start the survivors, then the lost brokers with empty data directories.\n\
-         4. Add two voters: varve cluster quorum add-voter ID --allow-even\n\
+         4. The controller adds voters by itself. Wait until varve cluster quorum shows three.\n\
          5. Retention and compaction are paused. Check the settings of all topics, then run: varve \
          cluster config reset {CLEANUP_PAUSED}\n\
          6. Restart all clients. If a partition rejects records, follow varve cluster health.",

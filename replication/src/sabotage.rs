@@ -112,6 +112,10 @@ pub enum Sabotage {
     NeverEvacuate,
     /// The controller never changes the voters by itself.
     KeepVoters,
+    /// The plan of a recovery takes every surviving replica for complete.
+    PromiseNoLoss,
+    /// A recovery does not exclude the data directories of the lost brokers.
+    AcceptLostDirectories,
 }
 
 thread_local! {

@@ -40,6 +40,7 @@ mod disk;
 mod entry_log;
 mod format;
 mod journal;
+mod label;
 mod log;
 mod producers;
 mod reader;
@@ -72,6 +73,7 @@ pub use entry_log::{
 pub use format::doubt::{Doubt, mark_restored};
 pub use format::epochs::EpochStart;
 pub use format::layout::{RESTORED_FILE, SET_ASIDE_DIR};
+pub use label::{read_label, write_label};
 pub use log::{AppendBatchesError, AppendError, Appended, AppendedBatches, Log, TruncateError};
 pub use producers::{AbortedTransaction, BATCHES_RETAINED, ProducerSummary, TransactionCheck};
 pub use reader::{FileSlice, LogReader, ReadError, ReadSlices, TimestampOffset};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 /// The tests, in the order in which they run.
-pub(crate) const TESTS: [&str; 15] = [
+pub(crate) const TESTS: [&str; 17] = [
     "idle",
     "throughput",
     "cached",
@@ -17,6 +17,8 @@ pub(crate) const TESTS: [&str; 15] = [
     "catch-up",
     "restart",
     "failover",
+    "slow-disk",
+    "sustained",
     LIMITED,
     TRANSACTIONS,
 ];
@@ -58,6 +60,9 @@ pub struct Arguments {
     /// How often the leader is killed in each round.
     #[arg(long, default_value_t = 3, default_value_if("short", "true", "1"))]
     pub(crate) kills: usize,
+    /// The duration of the test `sustained`.
+    #[arg(long, default_value_t = 600, default_value_if("short", "true", "40"))]
+    pub(crate) sustained_seconds: u64,
     /// What is stored before the restart.
     #[arg(long, default_value_t = 5, default_value_if("short", "true", "1"))]
     pub(crate) restart_gigabytes: u64,

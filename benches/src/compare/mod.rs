@@ -18,6 +18,7 @@ mod machine;
 mod page;
 mod report;
 mod restart;
+mod slow_disk;
 mod suite;
 
 use crate::Failure;

@@ -7,6 +7,7 @@ use crate::brokers::{Brokers, topics};
 use super::arguments::{Arguments, LIMITED, TRANSACTIONS};
 use super::load::{self, Outcome, Produce};
 use super::report::{Figure, Results};
+use super::slow_disk::SlowDisk;
 use super::{catch_up, failover, restart};
 use crate::Failure;
 
@@ -21,6 +22,9 @@ const TRANSACTION_BUFFER_KIB: u32 = 8 * 1024;
 /// The records of 1 KiB that are read from the page cache, and how often.
 const CACHED_RECORDS: u64 = 500_000;
 const CACHED_READS: usize = 6;
+/// In the test `sustained`, each partition starts a segment every 20 s, and keeps two of them.
+const SUSTAINED_RECORDS_PER_SECOND: u64 = 20_000;
+const SHORT_LIVED: &Config = &[("retention.bytes", "134217728"), ("segment.bytes", "67108864")];
 
 /// The tests that do not need a warm-up, or have one of their own.
 const NOT_WARMED_UP: [&str; 5] = ["idle", "paced", "restart", "failover", TRANSACTIONS];
@@ -33,7 +37,7 @@ pub(crate) fn run<'a>(
 ) -> Result<(), Failure> {
     let mut suite = Suite { arguments, broker, results, topics: Vec::new() };
     let mut is_warm = false;
-    let tests: [(&str, Test<'a>); 15] = [
+    let tests: [(&str, Test<'a>); 17] = [
         ("idle", Suite::idle),
         ("throughput", Suite::throughput),
         ("cached", Suite::cached),
@@ -47,6 +51,8 @@ pub(crate) fn run<'a>(
         ("catch-up", Suite::catch_up),
         ("restart", Suite::restart),
         ("failover", Suite::failover),
+        ("slow-disk", Suite::slow_disk),
+        ("sustained", Suite::sustained),
         (LIMITED, Suite::limited),
         (TRANSACTIONS, Suite::transactions),
     ];
@@ -149,8 +155,7 @@ impl Suite<'_> {
         let bootstrap = self.broker.bootstrap().to_owned();
         // A minute of full load would fill the disk, so retention deletes the records in the
         // meantime.
-        let short_lived = [("retention.bytes", "134217728"), ("segment.bytes", "67108864")];
-        self.create(topic, 6, &short_lived)?;
+        self.create(topic, 6, SHORT_LIVED)?;
         let mut work = self.work(&bootstrap, topic);
         (work.seconds, work.transaction) = (self.arguments.warm_seconds, transaction);
         load::produce(&work)?;
@@ -341,6 +346,43 @@ impl Suite<'_> {
         let median = silences[silences.len() / 2];
         self.results.figures.push(Figure::lower("leader killed: silence, p50", "ms", median));
         self.results.figures.push(Figure::lower("leader killed: silence, worst", "ms", worst));
+        Ok(())
+    }
+
+    /// Produces 1,000 records per second, first with healthy disks and then with one slow disk. Both
+    /// times, the first five seconds do not count.
+    fn slow_disk(&mut self) -> Result<(), Failure> {
+        if self.arguments.nodes < 3 {
+            eprintln!("  left out: it takes --nodes 3");
+            return Ok(());
+        }
+        let bootstrap = self.broker.bootstrap().to_owned();
+        self.create("slow-disk", 6, &[("min.insync.replicas", "2")])?;
+        let mut work = self.work(&bootstrap, "slow-disk");
+        (work.rate, work.linger_ms, work.idempotent) = (Some(1000), 1, false);
+        (work.unmeasured_seconds, work.seconds) = (5, 5 + self.arguments.seconds);
+        self.add_latencies("1,000/s, healthy disks", load::produce(&work)?)?;
+        let slow_disk = SlowDisk::start(self.broker.processes().0[1])?;
+        let outcome = load::produce(&work)?;
+        slow_disk.end()?;
+        self.add_latencies("1,000/s, syncs of 500 ms on one broker", outcome)?;
+        topics::wait_for_in_sync(&bootstrap, "slow-disk", self.arguments.nodes.into())
+    }
+
+    /// Produces at a fixed rate for minutes, while segments are closed and deleted.
+    fn sustained(&mut self) -> Result<(), Failure> {
+        let bootstrap = self.broker.bootstrap().to_owned();
+        self.create("sustained", 6, SHORT_LIVED)?;
+        let mut work = self.work(&bootstrap, "sustained");
+        (work.rate, work.idempotent) = (Some(SUSTAINED_RECORDS_PER_SECOND), false);
+        (work.unmeasured_seconds, work.seconds) = (5, 5 + self.arguments.sustained_seconds);
+        let (mut outcome, cost) = self.measured(|| load::produce(&work))?;
+        let tail = outcome.latencies.percentile_ms(0.999).ok_or("no latency was measured")?;
+        self.add_latencies("20,000/s with retention", outcome)?;
+        self.results.figures.extend([
+            Figure::lower("20,000/s with retention: p99.9", "ms", tail),
+            Figure::lower("20,000/s with retention: broker CPU", "s/GB", cost),
+        ]);
         Ok(())
     }
 

@@ -51,7 +51,8 @@ impl HealthSamples {
         let bytes = bytes - std::mem::replace(&mut self.appended_bytes, bytes);
         let count = u32::try_from(finished.count - before.count).unwrap_or(u32::MAX);
         let mean = (finished.duration - before.duration).checked_div(count);
-        if mean.is_some() || !unfinished.is_zero() {
+        // A slow disk delays no client before its first record, and a start syncs large files.
+        if self.appended_bytes > 0 && (mean.is_some() || !unfinished.is_zero()) {
             push(&mut self.disk, (mean.unwrap_or_default().max(unfinished), bytes));
         }
     }
@@ -121,6 +122,16 @@ mod tests {
             samples.on_disk(finished, Duration::ZERO, samples.appended_bytes + 1_000_000);
         }
         samples.summary().sync_ms
+    }
+
+    #[test]
+    fn no_disk_is_slow_before_its_first_record() {
+        let mut samples = HealthSamples::default();
+        let mut sync_for_a_second = |bytes| {
+            (0..20).for_each(|_| samples.on_disk(<_>::default(), Duration::from_secs(1), bytes));
+            samples.summary().sync_ms
+        };
+        assert_eq!([0, 1].map(&mut sync_for_a_second), [0, 1_000]);
     }
 
     #[test]

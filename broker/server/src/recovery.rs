@@ -1,13 +1,14 @@
 //! Forms a new quorum from the data directories that survive a disaster. All brokers are stopped.
 //!
 //! A plan depends only on the scans of all survivors, so each machine can compute it and apply it to
-//! its own directory. The broker with the newest metadata becomes the only voter.
+//! its own directory. The broker with the newest metadata becomes the only voter. If none has
+//! any, the labels of the logs take its place.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use varve_controller::plan::{Label, SurvivingLog, plan_recovery};
 pub use varve_controller::plan::{Loss, RecoveredPartition, RecoveryPlan, Survivor};
-use varve_controller::plan::{SurvivingLog, plan_recovery};
 use varve_metadata::events::list;
 use varve_metadata::{MetadataImage, batch_version, decode_batch};
 use varve_net::peers::internal_address;
@@ -15,11 +16,14 @@ use varve_protocol::codec::{Message, Reader, Writer};
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, TimestampMs};
 use varve_replication::LogEnd;
-use varve_replication::quorum::{Membership, Persist, QuorumSnapshot};
+use varve_replication::quorum::{Membership, Persist, QuorumSnapshot, RecoveredQuorum};
 use varve_storage::{CheckProgress, Disk, check};
 
-use crate::metadata_log::store::{InspectedLog, QuorumLog, SNAPSHOT_ENTRY_BYTES_MIN, inspect_log};
-use crate::metadata_log::{AppendError, MetadataStore, OpenError, StoreOptions};
+use crate::lifecycle::labels::load_label;
+use crate::metadata_log::store::{
+    InspectedLog, QuorumLog, SNAPSHOT_ENTRY_BYTES_MIN, inspect_log, set_log_aside,
+};
+use crate::metadata_log::{AppendError, LogOwner, MetadataStore, OpenError, StoreOptions};
 
 /// The first bytes of a scan in a file.
 const SCAN_MAGIC: &[u8] = b"VRVSCAN0";
@@ -33,7 +37,7 @@ pub enum RecoveryError {
     Write(#[from] AppendError),
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    #[error("the metadata log is missing or empty; a recovery needs the metadata of a survivor")]
+    #[error("there is neither metadata nor a log to recover; leave this data directory out")]
     NoMetadata,
     #[error(
         "the scan of broker {0} has invalid metadata; scan its directory again with this release"
@@ -61,28 +65,43 @@ pub fn scan(
     shard_count: u32,
     on_progress: impl FnMut(CheckProgress),
 ) -> Result<Survivor, RecoveryError> {
-    let InspectedLog { owner, quorum, image, is_intact } =
-        inspect_log(disk)?.ok_or(RecoveryError::NoMetadata)?;
     let ends = check(disk, shard_count, on_progress)?.ends;
+    let mut labels: Vec<_> = ends.keys().filter_map(|name| load_label(disk, name)).collect();
+    labels.sort_by_key(|label| (label.topic_id, std::cmp::Reverse(label.metadata_index)));
+    labels.dedup_by_key(|label| label.topic_id);
     let logs = ends.into_iter().map(|(name, log)| SurvivingLog {
         topic_id: name.topic_id,
         partition: name.partition,
         end: LogEnd { epoch: Some(log.epoch).filter(|epoch| epoch.0 >= 0), offset: log.end },
         is_intact: log.is_intact,
     });
-    let term = quorum.hard_state.map_or(0, |state| state.term);
-    let all = quorum.into_snapshot(owner.voters, image.to_snapshot());
-    Ok(Survivor {
-        broker: owner.broker,
-        directory: owner.directory,
-        cluster_id: image.cluster_id().to_owned(),
-        term: term.max(all.term),
-        last_term: all.term,
-        last_index: all.index,
-        metadata: all.encode_data(),
-        is_intact,
-        logs: logs.collect(),
-    })
+    let logs = logs.collect();
+    let newest = labels.iter().max_by_key(|label| label.metadata_index).cloned();
+    match (inspect_log(disk), newest) {
+        (Ok(Some(log)), newest) if log.image.topics_created() > 0 || newest.is_none() => {
+            let InspectedLog { owner, quorum, image, is_intact } = log;
+            let term = quorum.hard_state.map_or(0, |state| state.term);
+            let all = quorum.into_snapshot(owner.voters, image.to_snapshot());
+            Ok(Survivor {
+                broker: owner.broker,
+                directory: owner.directory,
+                cluster_id: image.cluster_id().to_owned(),
+                term: term.max(all.term),
+                last_term: all.term,
+                last_index: all.index,
+                metadata: all.encode_data(),
+                is_intact,
+                logs,
+                labels,
+            })
+        }
+        // A start without the metadata may have created a new cluster, which has no topics.
+        (Ok(_), Some(Label { broker, directory, cluster_id, .. })) => {
+            Ok(Survivor { broker, directory, cluster_id, logs, labels, ..Survivor::default() })
+        }
+        (Err(error), _) => Err(error.into()),
+        (Ok(_), None) => Err(RecoveryError::NoMetadata),
+    }
 }
 
 /// A scan as a file, to be copied to another machine. It ends with a CRC-32C.
@@ -122,6 +141,10 @@ fn choose_voter(survivors: &[Survivor]) -> Result<&Survivor, RecoveryError> {
 
 fn metadata_of(survivor: &Survivor) -> Option<(QuorumSnapshot, MetadataImage)> {
     let Survivor { last_index, last_term, metadata, .. } = survivor;
+    if metadata.is_empty() {
+        let nothing = RecoveredQuorum::default().into_snapshot(Vec::new(), Bytes::new());
+        return Some((nothing, MetadataImage::default()));
+    }
     let snapshot = QuorumSnapshot::decode(*last_index, *last_term, metadata.clone()).ok()?;
     batch_version(&snapshot.data)?.check(ClusterVersion::NEWEST).ok()?;
     let mut image = MetadataImage::default();
@@ -137,8 +160,11 @@ pub struct Recovery {
     pub voter: BrokerId,
     /// Whether its metadata log is neither damaged nor in doubt.
     pub is_intact: bool,
+    /// Whether no survivor had metadata, so that the cluster gets a new ID.
+    pub is_from_labels: bool,
     /// The last known addresses at which the brokers listen for each other.
     pub addresses: BTreeMap<BrokerId, String>,
+    survivors: Vec<Survivor>,
     persist: Persist,
 }
 
@@ -160,7 +186,7 @@ impl Recovery {
         if intact.count() > voters.len() / 2 {
             return Err(RecoveryError::NotNeeded(voters.clone()));
         }
-        let plan = plan_recovery(&image, &survivors);
+        let plan = plan_recovery(image.clone(), snapshot.index, &survivors);
         let learners = survivors.iter().map(|it| it.broker).filter(|id| *id != voter).collect();
         let membership = Membership { voters: vec![voter], learners };
         let term = survivors.iter().map(|it| it.term).max().unwrap_or(0);
@@ -172,17 +198,30 @@ impl Recovery {
             plan,
             voter,
             is_intact: newest.is_intact,
+            is_from_labels: newest.metadata.is_empty(),
             addresses: addresses.collect(),
             persist,
+            survivors,
         })
     }
 
-    /// Replaces the metadata log of a survivor. The caller must have locked its data directory.
+    /// Replaces the metadata log of the survivor `broker`. The caller must have locked its disk.
     /// Durable on return.
     ///
     /// # Errors
     /// [`RecoveryError`].
-    pub fn apply(&self, disk: impl Disk, now: TimestampMs) -> Result<(), RecoveryError> {
+    pub fn apply(
+        &self,
+        broker: BrokerId,
+        disk: impl Disk,
+        now: TimestampMs,
+    ) -> Result<(), RecoveryError> {
+        let survivor = self.survivors.iter().find(|survivor| survivor.broker == broker);
+        let survivor = survivor.ok_or(RecoveryError::NoMetadata)?;
+        if survivor.metadata.is_empty() {
+            let (directory, voters) = (survivor.directory, vec![self.voter]);
+            set_log_aside(&disk, &LogOwner { broker, directory, voters }, now)?;
+        }
         let owner = inspect_log(&disk)?.ok_or(RecoveryError::NoMetadata)?.owner;
         let options = StoreOptions {
             is_alone: false,

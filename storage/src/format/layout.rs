@@ -17,6 +17,8 @@ pub(crate) const LOCK_FILE: &str = "lock";
 pub(crate) const DELETED_SUFFIX: &str = ".deleted";
 /// Contains the log start and the leader epochs of a partition.
 pub(crate) const STATE_FILE: &str = "partition.state";
+/// Names the topic of a partition, and its settings.
+pub(crate) const LABEL_FILE: &str = "label";
 /// The directory with the data that was set aside; see [`SetAside`](crate::SetAside).
 pub const SET_ASIDE_DIR: &str = "set-aside";
 /// An empty file in the directory of an entry log: an operator has restored the log from a backup.

@@ -56,6 +56,10 @@ struct State {
     disks: Vec<SimDisk>,
     random: Random,
     step_count: u64,
+    /// `cluster.voters` of all brokers.
+    voters: Vec<BrokerId>,
+    /// The machines whose current broker may exit.
+    expected_exits: Vec<usize>,
     /// Why a broker has ended by itself.
     failure: Option<String>,
 }
@@ -189,6 +193,29 @@ impl TestCluster {
         if !self.is_running(broker) {
             self.inner.start(self.index(broker));
         }
+    }
+
+    /// Like [`restart`](Self::restart), for a broker that the cluster should reject. Its exit is no
+    /// failure of the test.
+    pub fn restart_expecting_exit(&self, broker: BrokerId) {
+        self.restart(broker);
+        self.inner.state.lock().expected_exits.push(self.index(broker));
+    }
+
+    /// The disk of a broker. Change it only while the broker does not run.
+    #[must_use]
+    pub fn disk(&self, broker: BrokerId) -> SimDisk {
+        self.inner.state.lock().disks[self.index(broker)].clone()
+    }
+
+    /// Gives a broker that does not run an empty disk.
+    pub fn erase_disk(&self, broker: BrokerId) {
+        self.inner.replace_disk(self.index(broker), |_, seed| SimDisk::new(seed));
+    }
+
+    /// Changes `cluster.voters` for all later starts.
+    pub fn set_voters(&self, voters: Vec<BrokerId>) {
+        self.inner.state.lock().voters = voters;
     }
 
     /// Blocks all traffic between the brokers of `one` and those of `other`. Clients still reach
@@ -356,13 +383,12 @@ impl TestCluster {
 impl Inner {
     fn start(&self, index: usize) {
         let internal = |index| format!("{}:{INTERNAL_PORT}", host(index));
-        // An odd number, so that every voter counts.
-        let voter_count = (self.racks.len().min(VOTERS_MAX) - 1) | 1;
-        let voter = |index| Voter { id: id_of(index).0, address: internal(index) };
+        let voter = |id: &BrokerId| Voter { id: id.0, address: internal(id.0 as usize - 1) };
+        self.state.lock().expected_exits.retain(|machine| *machine != index);
         let mut config = BrokerConfig::default();
         config.node.id = id_of(index).0;
         config.rack = Some(self.racks[index].clone());
-        config.cluster.voters = (0..voter_count).map(voter).collect();
+        config.cluster.voters = self.state.lock().voters.iter().map(voter).collect();
         config.listeners.kafka.advertised = Some(format!("{}:{KAFKA_PORT}", host(index)));
         config.listeners.internal.bind.set_port(INTERNAL_PORT);
         config.listeners.internal.advertised = Some(internal(index));
@@ -399,11 +425,18 @@ impl Inner {
             {
                 let mut state = inner.state.lock();
                 state.step_count += 1;
-                if let Some(exit @ (Exit::NotStarted(_) | Exit::Failed | Exit::Panicked(_))) =
-                    step.exit
-                {
-                    state.failure = Some(format!("{}: {exit:?}", host(step.machine)));
-                    (0..inner.racks.len()).for_each(|index| inner.simulation.kill(index));
+                match step.exit {
+                    None => {}
+                    Some(Exit::Stopped) => inner.simulation.kill(step.machine),
+                    Some(Exit::NotStarted(_) | Exit::Failed)
+                        if state.expected_exits.contains(&step.machine) =>
+                    {
+                        inner.simulation.kill(step.machine);
+                    }
+                    Some(exit) => {
+                        state.failure = Some(format!("{}: {exit:?}", host(step.machine)));
+                        (0..inner.racks.len()).for_each(|index| inner.simulation.kill(index));
+                    }
                 }
             }
             Poll::Pending
@@ -499,7 +532,11 @@ impl TestClusterBuilder {
         let mut random = Random::new(seed);
         let simulation = Simulation::new(racks.len(), timing, random.draw());
         let disks = racks.iter().map(|_| SimDisk::new(random.draw())).collect();
-        let state = Mutex::new(State { disks, random, step_count: 0, failure: None });
+        // An odd number, so that every voter counts.
+        let voters = (0..(racks.len().min(VOTERS_MAX) - 1) | 1).map(id_of).collect();
+        let (expected_exits, failure) = (Vec::new(), None);
+        let state =
+            Mutex::new(State { disks, random, step_count: 0, voters, expected_exits, failure });
         let inner = Arc::new(Inner { simulation, racks, state, lost_end_txn: Arc::default() });
         spawn(tokio::task::unconstrained(Inner::drive(Arc::downgrade(&inner))));
         let cluster = TestCluster { inner };

@@ -151,12 +151,17 @@ impl BrokerProcess {
         self.signal(Signal::TERM);
     }
 
-    /// Waits until the broker ends after SIGTERM.
+    /// Sends SIGHUP, on which the broker reads `varve.toml` in its folder again.
+    pub fn signal_hangup(&self) {
+        self.signal(Signal::HUP);
+    }
+
+    /// Waits until the broker ends after SIGTERM, or by itself.
     ///
     /// # Panics
     /// If it does not end in time.
     pub fn wait_for_end(&mut self) -> ExitStatus {
-        wait_for_exit(&mut self.child, "the broker to end after SIGTERM")
+        wait_for_exit(&mut self.child, "the broker to end")
     }
 
     /// Stops all threads of the broker with SIGSTOP, and waits until they have stopped.

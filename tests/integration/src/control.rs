@@ -142,7 +142,7 @@ fn replicas_move_and_moves_are_cancelled() {
     fixture.settle();
     assert_eq!(fixture.reassign(Some(&[1, 2])), None);
     fixture.wait("the added replica", |one| one.replicas == [1, 2, 3]);
-    fixture.check(&["partitions", "move-status"], 0, "0 of 1");
+    fixture.check(&["partitions", "move-status"], 0, "1 move running");
     assert_eq!(fixture.reassign(None), None);
     fixture.wait("the end of the move", |one| one.replicas == [2, 3]);
     assert_eq!(fixture.moves(), 0);
@@ -245,7 +245,7 @@ fn a_broker_is_put_into_maintenance_drained_and_removed() {
     // retried.
     fixture.runtime.block_on(fixture.admin.describe_quorum()).unwrap();
     let rejected = fixture.runtime.block_on(fixture.admin.unregister_broker(3)).unwrap_err();
-    assert!(rejected.to_string().contains("varve cluster quorum remove-voter 3"), "{rejected}");
+    assert!(rejected.to_string().contains("varve cluster brokers decommission 3"), "{rejected}");
     fixture.check(&["brokers", "remove", "3", "--yes"], 1, "--allow-even");
     fixture.check(
         &["brokers", "remove", "3", "--yes", "--allow-even"],

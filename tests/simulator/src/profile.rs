@@ -97,6 +97,8 @@ pub struct Profile {
     pub balances: bool,
     /// Whether every two brokers share a rack.
     pub shares_racks: bool,
+    /// Whether a second cluster loses its quorum for good, and is recovered.
+    pub has_disaster: bool,
     /// The timestamps of the records.
     pub timestamps: Timestamps,
     /// The interval of the corruption check of all logs on a broker, in runs with damaged disks.
@@ -275,6 +277,7 @@ impl Profile {
             upgrades: false,
             balances: false,
             shares_racks: false,
+            has_disaster: false,
             rolls_often: pick(&[0, 1]) == 1,
             repeats_damage: pick(&[0, 1]) == 1,
             election_wait_ms: pick(&[300, 2_000, 10_000, u64::MAX]).try_into().unwrap_or(-1),
@@ -306,6 +309,7 @@ impl Profile {
         profile.upgrades = copy.one_in(5);
         profile.balances = copy.one_in(if profile.brokers > 3 { 2 } else { 8 });
         profile.shares_racks = profile.balances && copy.one_in(2);
+        profile.has_disaster = copy.one_in(8);
         profile
     }
 

@@ -174,6 +174,10 @@ impl Bug {
             200,
         )
         .only_if(|run| run.resizes && !run.has_damage()),
+        core("promise that a recovery loses nothing", Sabotage::PromiseNoLoss, 100)
+            .only_if(|run| run.has_disaster),
+        core("let lost voters return", Sabotage::AcceptLostDirectories, 50)
+            .only_if(|run| run.has_disaster),
         core("describe default settings", Sabotage::DescribeDefaults, 50),
         core("ignore acks", Sabotage::IgnoreAcks, 50),
         in_transactions("ignore the isolation level", Sabotage::IgnoreIsolationLevel, 50),

@@ -7,9 +7,11 @@
 //! | `connections`, `frame_order` | how raw clients send requests |
 //! | `step` | what follows a step of a broker |
 //! | `convergence` | the stable state at the end |
+//! | `disaster` | a recovery from the loss of the quorum, after some runs |
 
 mod connections;
 mod convergence;
+mod disaster;
 mod faults;
 mod frame_order;
 mod logs;
@@ -21,6 +23,7 @@ use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use varve_protocol::vocabulary::BrokerId;
+use varve_test::TestCluster;
 use varve_test::simulation::{EventQueue, Random, Simulation, Timing, Trace, panic_message};
 
 use crate::coverage::{Branch, Coverage};
@@ -153,11 +156,35 @@ pub struct RunOptions {
 #[must_use]
 pub fn simulate(seed: u64, options: RunOptions) -> Outcome {
     let _armed = Armed::new(options.bug);
-    varve_test::run(tokio::task::unconstrained(async {
+    let mut outcome = varve_test::run(tokio::task::unconstrained(async {
         let mut world = World::new(seed, options);
         let ran = world.run().await;
         outcome(world, ran.err())
-    }))
+    }));
+    if outcome.violation.is_none() && Profile::of(seed, options.length).has_disaster {
+        add_disaster(&mut outcome, seed, options.keeps_lines);
+    }
+    outcome
+}
+
+fn add_disaster(outcome: &mut Outcome, seed: u64, keeps_lines: bool) {
+    let logs = keeps_lines.then(Logs::collect);
+    let ran = catch_unwind(|| {
+        varve_test::run(async {
+            let mut random = Random::new(!seed);
+            let brokers = if random.one_in(2) { 3 } else { 5 };
+            let cluster = TestCluster::builder().seed(seed).brokers(brokers).start().await;
+            disaster::run(&cluster, random).await.map(|kind| (kind, cluster.history()))
+        })
+    });
+    outcome.lines.extend(logs.iter().map(Logs::take).collect::<String>().lines().map(Into::into));
+    match ran.unwrap_or_else(|panic| Err(panicked(panic_message(&*panic)))) {
+        Ok((kind, history)) => {
+            outcome.coverage.hit(kind);
+            outcome.hash ^= history;
+        }
+        Err(violation) => outcome.violation = Some(violation),
+    }
 }
 
 fn outcome(mut world: World, violation: Option<Violation>) -> Outcome {

@@ -11,12 +11,14 @@ mod configs;
 mod elections;
 mod error;
 mod in_sync;
+mod labels;
 mod partition_changes;
 mod partitions;
 mod producer_ids;
 mod reassign;
 mod recovery;
 mod remaining_copies;
+mod survivor;
 mod topics;
 mod upgrade;
 
@@ -40,7 +42,8 @@ pub use in_sync::{AlteredPartition, IsrChange, plan_alter_partition};
 pub use partitions::{NewPartitions, plan_create_partitions};
 pub use producer_ids::{PRODUCER_ID_BLOCK_SIZE, ProducerIdBlock, plan_producer_ids};
 pub use reassign::{Reassignment, ReassignmentError, plan_move, plan_reassignment};
-pub use recovery::{Loss, RecoveredPartition, RecoveryPlan, SurvivingLog, Survivor, plan_recovery};
+pub use recovery::{Loss, RecoveredPartition, RecoveryPlan, plan_recovery};
+pub use survivor::{Label, SurvivingLog, Survivor};
 pub use topics::{
     NewTopic, PlannedTopic, ReplicaAssignment, TopicSelector, plan_create_topic, plan_delete_topic,
 };

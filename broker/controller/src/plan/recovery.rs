@@ -2,52 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use varve_metadata::record::{
     ConfigRecord, ConfigTarget, LostDirectoriesRecord, MetadataRecord, ProducerIdBlockRecord,
 };
 use varve_metadata::topic_config::{CLEANUP_PAUSED, StaticConfig};
 use varve_metadata::{MetadataImage, PartitionImage};
-use varve_protocol::codec::{NEVER, message};
-use varve_protocol::vocabulary::{
-    BrokerId, DirectoryId, Offset, PartitionIndex, TopicId, TopicIdPartition,
-};
-use varve_replication::LogEnd;
+use varve_protocol::vocabulary::{BrokerId, Offset, PartitionIndex, TopicIdPartition};
+use varve_replication::sabotage::{self, Sabotage};
 
 use super::broker_state::plan_fence;
+use super::labels::add_labelled;
 use super::partition_changes::{PartitionChangePlanner, change};
-
-/// The lost voters may have allocated producer IDs that no survivor knows of, but not so many.
-const SKIPPED_PRODUCER_IDS: i64 = 1 << 32;
-
-message! {
-    /// What the data directory of a surviving broker contains.
-    pub struct Survivor, versions 0..=0, flexible NEVER {
-        broker: BrokerId = BrokerId(-1), 0..;
-        directory: DirectoryId = DirectoryId::ZERO, 0..;
-        /// Empty if its metadata log has none.
-        cluster_id: String = String::new(), 0..;
-        /// The newest term that it knows.
-        term: u64 = 0, 0..;
-        /// The last entry of its metadata log.
-        last_term: u64 = 0, 0..;
-        last_index: u64 = 0, 0..;
-        /// Whether its metadata log is neither damaged nor in doubt.
-        is_intact: bool = false, 0..;
-        /// That log as one snapshot of the quorum.
-        metadata: Bytes = Bytes::new(), 0..;
-        logs: Vec<SurvivingLog> = Vec::new(), 0..;
-    }
-
-    /// Part of [`Survivor`].
-    #[derive(Copy)]
-    pub struct SurvivingLog, versions 0..=0, flexible NEVER {
-        topic_id: TopicId = TopicId::ZERO, 0..;
-        partition: PartitionIndex = PartitionIndex(0), 0..;
-        end: LogEnd = LogEnd::default(), 0..;
-        is_intact: bool = false, 0..;
-    }
-}
+use super::survivor::{PRODUCER_ID_STEP, SurvivingLog, Survivor};
 
 /// The records with `acks=all` that a partition may lose. The smallest loss comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,10 +48,13 @@ pub struct RecoveryPlan {
     pub unknown_logs: usize,
 }
 
-/// `image` is the newest metadata of any survivor. All brokers are fenced, so that each partition
-/// elects its leader from the logs that the replicas report.
+/// `image` is the newest metadata of any survivor, as of entry `index`. It is empty if none has any;
+/// one survivor must have a label then. All brokers are fenced, so that each partition elects its
+/// leader from the logs that the replicas report.
 #[must_use]
-pub fn plan_recovery(image: &MetadataImage, survivors: &[Survivor]) -> RecoveryPlan {
+pub fn plan_recovery(mut image: MetadataImage, index: u64, survivors: &[Survivor]) -> RecoveryPlan {
+    add_labelled(&mut image, index, survivors);
+    let image = &image;
     let mut next = image.clone();
     let mut apply = |records: Vec<MetadataRecord>| {
         next.apply_all(&records).expect("records planned on an image fit that image");
@@ -136,8 +105,9 @@ fn plan_lost_brokers(
     let surviving: BTreeSet<_> = survivors.iter().map(|survivor| survivor.directory).collect();
     let known =
         image.brokers().flat_map(|it| it.replaced_directories.iter().chain([&it.directory]));
+    let known = known.filter(|_| !sabotage::is_on(Sabotage::AcceptLostDirectories));
     let directories = known.filter(|it| !surviving.contains(it)).copied().collect();
-    let next = image.next_producer_id().saturating_add(SKIPPED_PRODUCER_IDS);
+    let next = image.next_producer_id().saturating_add(PRODUCER_ID_STEP);
     let ids = ProducerIdBlockRecord { next, ..ProducerIdBlockRecord::default() };
     (lost, vec![LostDirectoriesRecord { directories }.into(), ids.into()])
 }
@@ -167,6 +137,7 @@ fn assess(
         match partition.isr.contains(&id) || partition.elr.contains(&id) {
             _ if !log.is_intact => Loss::Damaged,
             true if is_same_disk && survivor.is_intact => Loss::Nothing,
+            _ if sabotage::is_on(Sabotage::PromiseNoLoss) => Loss::Nothing,
             _ => Loss::End,
         }
     };

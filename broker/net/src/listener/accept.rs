@@ -32,6 +32,8 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
 const LOGGED_REJECTIONS_MAX: u32 = 200;
 /// The backoff after an accept that failed for lack of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// The time in which the service can reject waiting requests, before a suspension closes their connections.
+const SUSPENSION_GRACE: Duration = Duration::from_millis(20);
 /// The first byte of a TLS handshake. In the Kafka protocol, it would begin a request of more than
 /// 350 MB.
 const TLS_FIRST_BYTE: u8 = 0x16;
@@ -155,6 +157,7 @@ pub async fn serve<S: Service>(
             () = &mut shutdown => break,
             Ok(()) = suspended.changed() => {
                 if *suspended.borrow_and_update() {
+                    tokio::time::sleep(SUSPENSION_GRACE).await;
                     connections = Tasks::new();
                 }
             }

@@ -130,6 +130,11 @@ impl StartedAppend {
         !self.unsent.is_empty()
     }
 
+    /// The number of results of [`Self::wait`].
+    pub fn batch_count(&self) -> usize {
+        self.results.len()
+    }
+
     /// The latency measurements of the append.
     pub fn stamps(&self) -> Arc<AppendStamps> {
         Arc::clone(&self.stamps)

@@ -12,6 +12,7 @@
 mod catch_up;
 mod decommission;
 mod disk_probe;
+pub(crate) mod labels;
 mod observer;
 mod page_cache;
 mod process;

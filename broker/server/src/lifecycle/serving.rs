@@ -11,6 +11,7 @@ use varve_runtime::spawn::Tasks;
 use varve_storage::DataDir;
 
 use super::catch_up::watch_catch_up;
+use super::labels::keep_labels;
 use super::scrub::scrub;
 use super::space::monitor_disk_space;
 use crate::broker::Broker;
@@ -59,6 +60,7 @@ impl Serving {
         let watched = monitor_disk_space(Arc::clone(&self.broker), disk, stopped.clone());
         self.tasks.spawn_critical("space watch", watched);
         self.tasks.spawn("scrubber", scrub(Arc::clone(&self.broker), stopped.clone()));
+        self.tasks.spawn("labels", keep_labels(Arc::clone(&self.broker)));
         let catching_up = watch_catch_up(self.broker.metadata.clone(), Arc::clone(&self.health));
         self.tasks.spawn_critical("catch-up watch", catching_up);
         self.health.set_listening(true);

@@ -29,7 +29,8 @@ pub enum ReconcileError {
         "the metadata log has no topics, but the data directory has {logs} partition logs, for \
          example {example}: the metadata was lost or belongs to another data directory. Nothing \
          was deleted. Restore the directory 'metadata' from a backup, and run `varve storage \
-         mark-restored`; or start the broker with another, empty data directory"
+         mark-restored`; or rebuild it from the logs, see `varve recover --help`; or start the broker \
+         with another, empty data directory"
     )]
     MetadataLost {
         /// How many logs there are.

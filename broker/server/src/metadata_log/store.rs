@@ -164,7 +164,7 @@ pub enum OpenError {
         "the metadata log has lost entries, and no other broker has a copy: {reason}. Nothing was \
          changed. Restore the directory '{METADATA_DIRECTORY}' from a recent backup{}. Then run \
          'varve storage mark-restored'. The broker sets aside the logs of topics that the remaining \
-         metadata does not know",
+         metadata does not know. Or keep all logs with 'varve recover'",
         if *readable > 0 { format!(", or keep it to continue with its first {readable} entries") } else { String::new() }
     )]
     Lost {
@@ -454,6 +454,20 @@ pub fn inspect_log<D: Disk>(disk: &D) -> Result<Option<InspectedLog>, OpenError>
     }
     let is_intact = left.is_complete && state.doubt.is_none() && !is_marked_restored(disk);
     Ok(Some(InspectedLog { owner, quorum, image, is_intact }))
+}
+
+/// Replaces whatever is left of the log by an empty one. Durable on return.
+pub(crate) fn set_log_aside<D: Disk>(
+    disk: &D,
+    owner: &LogOwner,
+    now: TimestampMs,
+) -> Result<(), OpenError> {
+    renew_dir(disk, METADATA_DIRECTORY, now).map_err(io_error)?;
+    let item = SetAside::create(disk, SetAsideReason::Corrupt, METADATA_DIRECTORY, now);
+    let hard_state = Some(encode_vote(&HardState::default(), owner));
+    let content = RecoveredEntries { hard_state, ..RecoveredEntries::default() };
+    EntryLog::replace(disk, METADATA_DIRECTORY, content, item.map_err(io_error)?)?;
+    Ok(())
 }
 
 /// Whether an operator has marked the log as restored.

@@ -9,7 +9,9 @@ use varve_harness::clock::{sleep, wait_for};
 use varve_harness::cluster::{Cluster, PATIENCE, voters_setting};
 use varve_harness::process::{BrokerProcess, binary};
 
-use super::{create, data, order, produce, produce_all, read_from, restart, start, varve};
+use super::{
+    create, data, order, produce, produce_all, read_from, restart, start, varve, wait_for_voters,
+};
 use crate::files::{copy, restore};
 
 const TOPIC: &str = "ledger";
@@ -78,8 +80,8 @@ fn two_of_three_voters_are_lost() {
     restart(&mut cluster, &[2, 3]);
     cluster.wait_for_isr(TOPIC, 0, 3);
     assert_eq!(produce(&cluster, TOPIC, None, 10), 10);
-    order(&cluster, &["cluster", "quorum", "add-voter", "2", "--allow-even"]);
-    order(&cluster, &["cluster", "quorum", "add-voter", "3"]);
+    order(&cluster, &["cluster", "config", "set", "balancer.delay.ms=0"]);
+    wait_for_voters(&cluster, &[1, 2, 3]);
     order(&cluster, &["cluster", "health"]);
 
     check_records(&cluster, 11);
@@ -155,4 +157,45 @@ fn all_voters_are_lost() {
     cluster.wait_for_isr(TOPIC, 0, 5);
     assert_eq!(produce(&cluster, TOPIC, None, 10), 10);
     check_records(&cluster, 11);
+}
+
+#[test]
+fn all_metadata_is_lost() {
+    for (count, has_started) in [(3, false), (3, true), (1, false)] {
+        let mut cluster = Cluster::temporary(count, &[]);
+        let all = Vec::from_iter(1..=count as i32);
+        create(&cluster, TOPIC, count as i16, &[("retention.ms", "123456789")]);
+        produce_all(&cluster, TOPIC, None, 0..10);
+        let directories = Vec::from_iter(all.iter().map(|id| data(&cluster, *id)));
+        let paths = Vec::from_iter(directories.iter().map(PathBuf::as_path));
+        let has_label = |path: &&Path| {
+            std::fs::read_dir(path.join("p"))
+                .unwrap()
+                .all(|it| it.unwrap().path().join("label").exists())
+        };
+        wait_for("the labels", PATIENCE, || paths.iter().all(has_label).then_some(()));
+        kill_together(&mut cluster, &all);
+        for path in &paths {
+            std::fs::remove_dir_all(path.join("metadata")).unwrap();
+            if has_started {
+                std::fs::remove_file(path.join("metadata.synced")).unwrap();
+            }
+        }
+        if has_started {
+            let mut starting =
+                Vec::from_iter(all.iter().map(|id| cluster.process(*id).begin_restart()));
+            let log = starting.remove(0).wait_rejected();
+            assert!(log.contains("varve recover"), "{log}");
+        }
+
+        let planned = plan(&paths);
+        assert_eq!(planned["partitions"][0]["may_lose"], "records from offset 10 on");
+        let (has_succeeded, text) = recover("apply", &paths, &["--yes"]);
+        assert!(has_succeeded, "{text}");
+        restart(&mut cluster, &all);
+        cluster.wait_for_isr(TOPIC, 0, count);
+        assert_eq!(produce(&cluster, TOPIC, None, 10), 10);
+        check_records(&cluster, 11);
+        assert!(order(&cluster, &["topic", "describe", TOPIC]).contains("123456789"));
+    }
 }

@@ -13,6 +13,8 @@ mod lost_quorum;
 mod lost_racks;
 mod paused_brokers;
 mod peer_transports;
+mod placement;
+mod procedures;
 mod replication;
 mod returning;
 
@@ -135,12 +137,30 @@ pub(crate) fn data(cluster: &Cluster, broker: i32) -> PathBuf {
     cluster.process(broker).folder().join("data")
 }
 
-/// Runs a command against the cluster until it succeeds.
+/// Runs a command against the cluster until it succeeds. Returns its output.
 #[track_caller]
-fn order(cluster: &Cluster, arguments: &[&str]) {
-    let address = cluster.brokers()[0].address().to_string();
+fn order(cluster: &Cluster, arguments: &[&str]) -> String {
     wait_for(&arguments.join(" "), PATIENCE, || {
-        varve(Command::new(binary()).args(["--brokers", &address]).args(arguments)).0.then_some(())
+        let (has_succeeded, text) = try_order(cluster, arguments);
+        has_succeeded.then_some(text)
+    })
+}
+
+fn try_order(cluster: &Cluster, arguments: &[&str]) -> (bool, String) {
+    varve(Command::new(binary()).args(["--brokers", &cluster.bootstrap()]).args(arguments))
+}
+
+#[track_caller]
+fn order_json(cluster: &Cluster, arguments: &[&str]) -> serde_json::Value {
+    serde_json::from_str(&order(cluster, &[arguments, &["--format", "json"]].concat())).unwrap()
+}
+
+#[track_caller]
+fn wait_for_voters(cluster: &Cluster, expected: &[i64]) {
+    wait_for(&format!("the voters {expected:?}"), PATIENCE, || {
+        let quorum = order_json(cluster, &["cluster", "quorum"]);
+        let members = quorum["members"].as_array()?.iter().filter(|it| it["status"] != "observer");
+        members.filter_map(|it| it["id"].as_i64()).eq(expected.iter().copied()).then_some(())
     });
 }
 

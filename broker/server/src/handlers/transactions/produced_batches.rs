@@ -172,8 +172,17 @@ impl StartedBatches {
                 return (0..count).map(|_| Err(NotAppended::SeveralProducers)).collect();
             }
         };
-        let stamps = appends.stamps();
-        let mut appended = appends.wait().await.into_iter().map(|result| {
+        let (stamps, count) = (appends.stamps(), appends.batch_count());
+        let mut suspended = broker.is_suspended.subscribe();
+        let results = tokio::select! {
+            biased;
+            results = appends.wait() => results,
+            // The shards hang, so they cannot report that other brokers have taken over.
+            Ok(_) = suspended.wait_for(|is_suspended| *is_suspended) => {
+                (0..count).map(|_| Err(ProduceError::NotLeader)).collect()
+            }
+        };
+        let mut appended = results.into_iter().map(|result| {
             result.map_err(|error| match (error, producer_id) {
                 (ProduceError::Append(AppendError::TransactionNotVerified), Some(producer_id)) => {
                     NotAppended::Outdated(producer_id)

@@ -1,0 +1,228 @@
+//! A second cluster that loses most of its voters, or all its metadata, while it acknowledges records
+//! and brokers crash. An operator then follows docs/operations.md.
+//!
+//! It is separate from the first cluster, because a recovery breaks the invariants of the quorum.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+use varve_client::{
+    Client, CommitPolicy, ConfigChange, ConfigResource, NewTopic, OffsetReset, ProducerRecord,
+};
+use varve_metadata::topic_config::{BALANCER_DELAY, VOTER_COUNT};
+use varve_protocol::vocabulary::{BrokerId, TimestampMs};
+use varve_server::recovery::{self, Loss, Recovery};
+use varve_storage::Disk;
+use varve_test::TestCluster;
+use varve_test::simulation::{Random, WALL_MS};
+
+use crate::coverage::Branch;
+use crate::invariants::{CheckResult, Violation, violated};
+use crate::spawn;
+
+const TOPIC: &str = "ledger";
+const PARTITIONS: i32 = 3;
+const SECOND: Duration = Duration::from_secs(1);
+/// A recovered cluster serves within this time.
+const SERVES_WITHIN: Duration = Duration::from_secs(60);
+
+/// The values by partition and offset.
+type Records = BTreeMap<(i32, i64), String>;
+
+struct Disaster<'a> {
+    cluster: &'a TestCluster,
+    random: Random,
+    /// `None` stops the producers.
+    acknowledged: Arc<Mutex<Option<Records>>>,
+}
+
+/// Returns the kind of disaster.
+pub(super) async fn run(cluster: &TestCluster, random: Random) -> Result<Branch, Violation> {
+    let acknowledged = Arc::new(Mutex::new(Some(Records::new())));
+    let mut disaster = Disaster { cluster, random, acknowledged };
+    let voters = disaster.prepare().await;
+    let steady = disaster.run_until_all_brokers_end().await;
+    // Later acknowledgements would come from the recovered cluster.
+    let acknowledged = disaster.acknowledged.lock().take().unwrap_or_default();
+    let (lost, kind) = disaster.destroy(voters);
+    let survivors: Vec<_> = cluster.brokers().into_iter().filter(|id| !lost.contains(id)).collect();
+    let recovery = disaster.recover(&survivors)?;
+    let records = timeout(SERVES_WITHIN, disaster.resume(&recovery, &survivors, &lost)).await;
+    let records = records.map_err(|_| Violation {
+        invariant: "a recovered cluster serves within a minute",
+        what: format!("{:?}", recovery.plan),
+    })??;
+    // A plan knows only what the survivors know.
+    let is_informed = survivors.iter().any(|id| steady.contains(id));
+    check_loss(&recovery, &acknowledged, &records, is_informed)?;
+    Ok(kind)
+}
+
+impl Disaster<'_> {
+    /// Starts the load. Returns the three voters.
+    async fn prepare(&self) -> Vec<BrokerId> {
+        let client = self.cluster.client().await;
+        let admin = client.admin();
+        let settings =
+            [ConfigChange::set(BALANCER_DELAY, "0"), ConfigChange::set(VOTER_COUNT, "3")];
+        let altered = admin.alter_config(&ConfigResource::Cluster, &settings, false).await;
+        altered.expect("no fault has occurred");
+        let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).replication_factor(3);
+        admin.create_topic(topic).await.expect("no fault has occurred");
+        let voters = loop {
+            sleep(2 * SECOND).await;
+            let voters = admin.describe_quorum().await.expect("no fault has occurred").voters;
+            if voters.len() == 3 {
+                break voters.iter().map(|voter| BrokerId(voter.id)).collect();
+            }
+        };
+        let settings = [ConfigChange::set(BALANCER_DELAY, "600000")];
+        let altered = admin.alter_config(&ConfigResource::Cluster, &settings, false).await;
+        altered.expect("no fault has occurred");
+        sleep(SECOND).await;
+        for partition in 0..PARTITIONS {
+            spawn::task(produce(client.clone(), partition, Arc::clone(&self.acknowledged)));
+        }
+        voters
+    }
+
+    /// Returns the brokers that have not crashed before.
+    async fn run_until_all_brokers_end(&mut self) -> Vec<BrokerId> {
+        let all = self.cluster.brokers();
+        let mut steady = all.clone();
+        for _ in 0..self.random.below(6) {
+            sleep(Duration::from_millis(self.random.below(1_500))).await;
+            let broker = all[self.random.index(all.len())];
+            steady.retain(|id| *id != broker);
+            match self.cluster.is_running(broker) {
+                true if self.random.one_in(2) => self.cluster.crash(broker),
+                true => self.cluster.power_cut(broker),
+                false => self.cluster.restart(broker),
+            }
+        }
+        sleep(Duration::from_millis(self.random.below(2_000))).await;
+        // Labels are not synced, so they survive only the end of a process for certain.
+        let running = all.iter().filter(|id| self.cluster.is_running(**id));
+        running.for_each(|id| self.cluster.crash(*id));
+        steady
+    }
+
+    /// Returns the brokers whose disks are lost.
+    fn destroy(&mut self, mut voters: Vec<BrokerId>) -> (Vec<BrokerId>, Branch) {
+        let all = self.cluster.brokers();
+        if self.random.one_in(3) {
+            for disk in all.iter().map(|id| self.cluster.disk(*id)) {
+                disk.remove("metadata").and_then(|()| disk.sync_dir("")).expect("it exists");
+            }
+            return (Vec::new(), Branch::AllMetadataLost);
+        }
+        for broker in &all {
+            self.cluster.power_cut(*broker);
+        }
+        if all.len() > 3 && self.random.one_in(2) {
+            return (voters, Branch::AllVotersLost);
+        }
+        voters.remove(self.random.index(3));
+        (voters, Branch::MostVotersLost)
+    }
+
+    fn recover(&self, survivors: &[BrokerId]) -> Result<Recovery, Violation> {
+        let recover = || {
+            let scans = survivors.iter().map(|id| {
+                let disk = self.cluster.disk(*id);
+                let names = disk.list("")?;
+                let shard_count = names.iter().filter(|it| it.name.starts_with("shard-")).count();
+                recovery::scan(&disk, shard_count as u32, |_| {})
+            });
+            let recovery = Recovery::plan(scans.collect::<Result<_, _>>()?)?;
+            for id in survivors {
+                recovery.apply(*id, self.cluster.disk(*id), TimestampMs(WALL_MS))?;
+            }
+            Ok(recovery)
+        };
+        recover().map_err(|error: recovery::RecoveryError| Violation {
+            invariant: "the survivors can be recovered",
+            what: error.to_string(),
+        })
+    }
+
+    /// Starts all brokers, adds a record to each partition, and reads up to it.
+    async fn resume(
+        &self,
+        recovery: &Recovery,
+        survivors: &[BrokerId],
+        lost: &[BrokerId],
+    ) -> Result<Records, Violation> {
+        let cluster = self.cluster;
+        survivors.iter().for_each(|id| cluster.restart(*id));
+        lost.iter().for_each(|id| cluster.restart_expecting_exit(*id));
+        sleep(10 * SECOND).await;
+        if let Some(old) = lost.iter().find(|id| cluster.is_running(**id)) {
+            violated("a lost data directory is rejected", format!("broker {old} still runs"))?;
+        }
+        let others = cluster.brokers().into_iter().filter(|id| *id != recovery.voter);
+        cluster.set_voters(others.take(2).chain([recovery.voter]).collect());
+        for broker in lost {
+            cluster.erase_disk(*broker);
+            cluster.restart(*broker);
+        }
+        while cluster.settled().await.is_err() {}
+
+        let client = cluster.client().await;
+        let producer = client.producer().build().await.expect("the cluster has settled");
+        let mut records = Records::new();
+        for partition in 0..PARTITIONS {
+            let last = ProducerRecord::new(TOPIC, "last").partition(partition);
+            let last = producer.send(last).await.expect("the cluster has settled").offset;
+            let consumer = client.consumer("audit").assign([(TOPIC, partition)]);
+            let consumer = consumer.auto_offset_reset(OffsetReset::Earliest);
+            let built = consumer.commit(CommitPolicy::Manual).build().await;
+            let mut consumer = built.expect("the cluster has settled");
+            while !records.contains_key(&(partition, last)) {
+                let record = consumer.recv().await.ok().flatten().expect("all records are intact");
+                let value = record.value_str().expect("a producer has written it").to_owned();
+                records.insert((partition, record.offset), value);
+            }
+        }
+        Ok(records)
+    }
+}
+
+async fn produce(client: Client, partition: i32, acknowledged: Arc<Mutex<Option<Records>>>) {
+    let Ok(producer) = client.producer().build().await else { return };
+    for number in 0.. {
+        let value = format!("record {number}");
+        let record = ProducerRecord::new(TOPIC, value.clone()).partition(partition);
+        let Ok(written) = producer.send(record).await else { return };
+        match &mut *acknowledged.lock() {
+            Some(records) => records.insert((partition, written.offset), value),
+            None => return,
+        };
+        sleep(SECOND / 50).await;
+    }
+}
+
+fn check_loss(
+    recovery: &Recovery,
+    acknowledged: &Records,
+    records: &Records,
+    is_informed: bool,
+) -> CheckResult {
+    for (at @ (partition, offset), value) in acknowledged {
+        let mut planned = recovery.plan.partitions.iter();
+        let planned = planned.find(|it| it.topic == TOPIC && it.partition.0 == *partition);
+        let is_promised = planned.is_none_or(|it| {
+            let is_before_end = it.best.is_some_and(|(_, end)| *offset < end.0);
+            (it.loss == Loss::Nothing && is_informed) || (it.loss <= Loss::End && is_before_end)
+        });
+        let is_promised = is_promised || recovery.is_from_labels;
+        if is_promised && records.get(at) != Some(value) {
+            let what = format!("{value} is not at {at:?}, but {:?}: {planned:?}", records.get(at));
+            return violated("a recovery loses no more than its plan says", what);
+        }
+    }
+    Ok(())
+}
