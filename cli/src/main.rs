@@ -101,7 +101,7 @@ enum Command {
     /// Check and print the files of a data directory
     #[command(subcommand)]
     Storage(storage::StorageCommand),
-    /// Continue a cluster that has lost most of its voters for good
+    /// Continue a cluster that has lost most of its voters, or all its metadata, for good
     #[command(subcommand)]
     Recover(recover::RecoverCommand),
     /// Generate shell completions

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use serde_json::json;
 use varve_metadata::events::list;
+use varve_metadata::is_internal_topic;
 use varve_metadata::topic_config::CLEANUP_PAUSED;
 use varve_protocol::release::ClusterVersion;
 use varve_protocol::vocabulary::{BrokerId, TimestampMs};
@@ -118,7 +119,10 @@ fn describe_loss(partition: &RecoveredPartition) -> String {
 fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
     let Recovery { plan, voter, is_intact, .. } = recovery;
     let mut table = Table::new(["TOPIC", "PARTITION", "KEPT-BY", "END-OFFSET", "MAY-LOSE"]);
-    for partition in &plan.partitions {
+    let is_shown = |it: &&RecoveredPartition| {
+        is_json || !is_internal_topic(&it.topic) || it.best.is_none_or(|(_, end)| end.0 > 0)
+    };
+    for partition in plan.partitions.iter().filter(is_shown) {
         table.row([
             partition.topic.clone().into(),
             partition.partition.0.into(),
@@ -141,10 +145,12 @@ fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
     if recovery.is_from_labels {
         text += &format!(
             "\n\nNo survivor has metadata. Topics and their settings are rebuilt from the labels of the \
-             logs.\nBroker {voter} becomes the only voter. The cluster gets the new ID {}, so brokers that \
-             are left out cannot return.\nIf cluster.id is set in the files, change it. Settings of the \
-             cluster and of brokers return to their defaults.",
+             logs.\nBroker {voter} becomes the only voter. The cluster gets the new ID {}; if the files set \
+             cluster.id, change it.\nSettings of the cluster and of brokers return to their defaults. \
+             Topics that were deleted while a survivor was down return.\nBrokers that are left out \
+             lose their records. The labels name these: {}",
             plan.image.cluster_id(),
+            list(&plan.lost_brokers),
         );
     } else {
         text += &format!(
@@ -160,7 +166,9 @@ fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
     }
     if plan.unknown_logs > 0 {
         let count = plan.unknown_logs;
-        text += &format!("\nWARNING: {count} logs are not in the metadata, and will be set aside.");
+        text += &format!(
+            "\nWARNING: {count} logs belong to older topics or to removed replicas, and will be set aside."
+        );
     }
     print_text(&text)
 }
@@ -198,7 +206,8 @@ fn apply(sources: &Sources, is_confirmed: bool) -> Result<(), CliError> {
     let address = recovery.addresses.get(&voter).map_or("HOST:PORT", String::as_str);
     print_text(&format!(
         "\nRecovered {} of {} surviving data directories. Next steps:\n\
-         1. Run this command on each other surviving machine, with the scans from before the recovery.\n\
+         1. Run this command on each other surviving machine, with the same survivors: its own directory, and \
+         the others' scans from before the recovery.\n\
          2. On every broker, cluster.voters must include \"{voter}@{address}\". If not, put it in place of \
          a lost voter.\n\
          3. Start the survivors, then the lost brokers with empty data directories.\n\
@@ -207,6 +216,6 @@ fn apply(sources: &Sources, is_confirmed: bool) -> Result<(), CliError> {
          cluster config reset {CLEANUP_PAUSED}\n\
          6. Restart all clients. If a partition rejects records, follow varve cluster health.",
         directories.len(),
-        paths.len(),
+        recovery.survivor_count(),
     ))
 }

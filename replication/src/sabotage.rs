@@ -114,6 +114,8 @@ pub enum Sabotage {
     KeepVoters,
     /// The plan of a recovery takes every surviving replica for complete.
     PromiseNoLoss,
+    /// After a recovery, any surviving replica may lead first.
+    TrustAnySurvivor,
     /// A recovery does not exclude the data directories of the lost brokers.
     AcceptLostDirectories,
 }

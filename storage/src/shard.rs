@@ -305,14 +305,8 @@ impl<D: Disk> LogShard<D> {
         reason: SetAsideReason,
         now: TimestampMs,
     ) -> Vec<Result<(), LogSetError>> {
-        let set_aside = |tp: &TopicIdPartition| {
-            let log = self.logs.get(tp).ok_or(LogSetError::Unknown)?;
-            log.set_aside_from(log.log_start(), reason, now).map_err(|error| match error {
-                TruncateError::DirectoryFailed(failed) => failed.into(),
-                _ => LogSetError::DiskFull,
-            })
-        };
-        let mut results: Vec<_> = tps.iter().map(set_aside).collect();
+        let mut results: Vec<_> =
+            tps.iter().map(|tp| self.set_aside_records(tp, reason, now)).collect();
         let kept = tps.iter().zip(&results).filter(|(_, result)| result.is_ok());
         let kept: Vec<_> = kept.map(|(tp, _)| *tp).collect();
         let deleted = self.delete_logs(&kept);
@@ -320,6 +314,23 @@ impl<D: Disk> LogShard<D> {
             *result = deleted;
         }
         results
+    }
+
+    /// Sets all records of a log aside. The log keeps them too.
+    ///
+    /// # Errors
+    /// [`LogSetError`].
+    pub fn set_aside_records(
+        &self,
+        tp: &TopicIdPartition,
+        reason: SetAsideReason,
+        now: TimestampMs,
+    ) -> Result<(), LogSetError> {
+        let log = self.logs.get(tp).ok_or(LogSetError::Unknown)?;
+        log.set_aside_from(log.log_start(), reason, now).map_err(|error| match error {
+            TruncateError::DirectoryFailed(failed) => failed.into(),
+            _ => LogSetError::DiskFull,
+        })
     }
 
     /// Removes one log and renames its directory. The rename is durable after a sync.

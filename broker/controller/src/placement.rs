@@ -3,20 +3,22 @@
 use varve_metadata::{BrokerImage, BrokerIntent, MetadataImage};
 use varve_replication::Candidate;
 
-/// The brokers that are to be given new replicas, by id: those that are ready, as
-/// long as they are `needed` many; else those that are alive, else all. A drained broker is never among them.
+/// The brokers that are to be given new replicas, by id: those that are ready and have no permit to
+/// stop, and as few others as it takes to have `needed` many. A drained broker is never among them.
 #[must_use]
 pub(crate) fn candidates(image: &MetadataImage, needed: usize) -> Vec<Candidate> {
-    let of = |is_wanted: fn(&BrokerImage) -> bool| {
-        let wanted = image.brokers().filter(|it| it.intent == BrokerIntent::Serve && is_wanted(it));
-        wanted.map(|broker| candidate(broker)).collect::<Vec<_>>()
-    };
-    let ready = of(BrokerImage::is_ready);
-    if ready.len() >= needed {
-        return ready;
+    let rank = |it: &BrokerImage| (it.is_fenced, !it.is_ready() || it.stop_permit.is_some());
+    let serving = image.brokers().filter(|it| it.intent == BrokerIntent::Serve);
+    let (mut chosen, mut others): (Vec<_>, Vec<_>) =
+        serving.partition(|it| rank(it) == (false, false));
+    while chosen.len() < needed {
+        let shares_rack = |it: &BrokerImage| chosen.iter().any(|other| other.rack == it.rack);
+        let best = (0..others.len()).min_by_key(|at| (rank(others[*at]), shares_rack(others[*at])));
+        let Some(best) = best else { break };
+        chosen.push(others.remove(best));
     }
-    let alive = of(|broker| !broker.is_fenced);
-    if alive.len() >= needed { alive } else { of(|_| true) }
+    chosen.sort_by_key(|broker| broker.id);
+    chosen.into_iter().map(|broker| candidate(broker)).collect()
 }
 
 fn candidate(broker: &BrokerImage) -> Candidate {

@@ -89,8 +89,8 @@ pub enum VoterError {
     Even(usize),
     /// Too few of the voters would live.
     #[error(
-        "only {alive} of the {voters} voters would be alive, which is not a majority; start the \
-         other voters first"
+        "only {alive} of the {voters} voters would be alive and without a permit to stop, which is \
+         not a majority; start the other voters first, or release their permits"
     )]
     NoMajority {
         /// How many there would be.
@@ -188,7 +188,9 @@ fn plan_voter(
         return Err(VoterError::Even(voters.len()));
     }
     let lives = |voter: &&BrokerId| {
-        **voter == own || image.broker(**voter).is_some_and(|broker| !broker.is_fenced)
+        let broker = image.broker(**voter);
+        (**voter == own || broker.is_some_and(|broker| !broker.is_fenced))
+            && broker.is_none_or(|broker| broker.stop_permit.is_none())
     };
     let alive = voters.iter().filter(lives).count();
     if alive <= voters.len() / 2 {

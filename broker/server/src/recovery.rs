@@ -43,9 +43,12 @@ pub enum RecoveryError {
         "the scan of broker {0} has invalid metadata; scan its directory again with this release"
     )]
     InvalidScan(BrokerId),
-    #[error("broker {0} is given twice")]
+    #[error("broker {0} is given twice, with different contents; scan its directory again")]
     Twice(BrokerId),
-    #[error("brokers {0} and {1} belong to different clusters")]
+    #[error(
+        "brokers {0} and {1} belong to different clusters. If separate recoveries have rebuilt them \
+         from labels, move their directories 'metadata' away, and recover all survivors together"
+    )]
     OtherCluster(BrokerId, BrokerId),
     #[error("an earlier recovery has declared the data directory of broker {0} lost; leave it out")]
     AlreadyLost(BrokerId),
@@ -175,6 +178,8 @@ impl Recovery {
     /// [`RecoveryError`].
     pub fn plan(mut survivors: Vec<Survivor>) -> Result<Self, RecoveryError> {
         survivors.sort_by_key(|survivor| survivor.broker);
+        // A machine may name its own scan beside its directory.
+        survivors.dedup();
         let newest = choose_voter(&survivors)?;
         let voter = newest.broker;
         let (snapshot, image) = metadata_of(newest).ok_or(RecoveryError::InvalidScan(voter))?;
@@ -203,6 +208,11 @@ impl Recovery {
             persist,
             survivors,
         })
+    }
+
+    #[must_use]
+    pub fn survivor_count(&self) -> usize {
+        self.survivors.len()
     }
 
     /// Replaces the metadata log of the survivor `broker`. The caller must have locked its disk.

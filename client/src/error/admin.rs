@@ -9,8 +9,10 @@ use varve_protocol::error_code::ErrorCode;
 #[non_exhaustive]
 pub enum AdminError {
     /// The broker rejected.
-    #[error("{what} failed: {code:?}{}{context}; {}",
-            message.as_ref().map(|m| format!(" ({m})")).unwrap_or_default(), advice(*code))]
+    #[error("{what} failed: {code:?}{}{context}{}",
+            message.as_ref().map(|m| format!(" ({m})")).unwrap_or_default(),
+            advice(*code).or(message.is_none().then_some("see the broker's log"))
+                .map(|advice| format!("; {advice}")).unwrap_or_default())]
     Rejected {
         /// What was asked.
         what: &'static str,
@@ -93,8 +95,8 @@ impl AdminError {
 }
 
 /// What a user can do about a rejection.
-fn advice(code: ErrorCode) -> &'static str {
-    match code {
+fn advice(code: ErrorCode) -> Option<&'static str> {
+    Some(match code {
         ErrorCode::TopicAlreadyExists => "choose another name, or use the existing topic",
         ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId => "check the topic's name",
         ErrorCode::InvalidReplicationFactor => "use at most as many replicas as there are brokers",
@@ -114,6 +116,6 @@ fn advice(code: ErrorCode) -> &'static str {
         ErrorCode::NotController | ErrorCode::NotLeaderOrFollower | ErrorCode::NotCoordinator => {
             "retry"
         }
-        _ => "see the broker's log",
-    }
+        _ => return None,
+    })
 }

@@ -176,6 +176,8 @@ impl Bug {
         .only_if(|run| run.resizes && !run.has_damage()),
         core("promise that a recovery loses nothing", Sabotage::PromiseNoLoss, 100)
             .only_if(|run| run.has_disaster),
+        core("let any survivor lead", Sabotage::TrustAnySurvivor, 300)
+            .only_if(|run| run.has_disaster),
         core("let lost voters return", Sabotage::AcceptLostDirectories, 50)
             .only_if(|run| run.has_disaster),
         core("describe default settings", Sabotage::DescribeDefaults, 50),

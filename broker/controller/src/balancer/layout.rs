@@ -104,28 +104,45 @@ impl<'a> Layout<'a> {
         Self { hosts, partitions, factors, blocked: Vec::new() }
     }
 
-    /// Replaces the replicas of all brokers that leave. The largest are placed first, so that the
-    /// smaller ones can even out the result.
+    /// Replaces the replicas of all brokers that leave, and copies that a full disk has stopped. The
+    /// largest are placed first, so that the smaller ones can even out the result.
     pub(super) fn evacuate(&mut self) {
-        let is_leaving = |host: &usize| self.hosts[*host].availability.is_leaving();
-        let mut affected: Vec<_> = (0..self.partitions.len())
-            .filter(|index| self.partitions[*index].replicas.iter().any(is_leaving))
-            .collect();
+        let is_affected = |index: &usize| {
+            let mut replicas = self.partitions[*index].replicas.iter();
+            replicas.any(|host| self.why_leaving(*index, *host).is_some())
+        };
+        let mut affected: Vec<_> = (0..self.partitions.len()).filter(is_affected).collect();
         let bytes = |index: &usize| self.partitions[*index].weight[0];
         affected.sort_by(|left, right| bytes(right).total_cmp(&bytes(left)));
         for index in affected {
             for position in 0..self.partitions[index].replicas.len() {
                 let from = self.partitions[index].replicas[position];
-                let reason = match self.hosts[from].availability {
-                    Availability::Gone => MoveReason::Gone(self.hosts[from].id),
-                    Availability::Drained => MoveReason::Drained(self.hosts[from].id),
-                    _ => continue,
-                };
+                let Some(reason) = self.why_leaving(index, from) else { continue };
                 match self.choose_host(index, Some(from), reason) {
                     Ok(to) => self.relocate(index, Some(from), Some(to), reason),
                     Err(obstacle) => self.block(index, reason, obstacle),
                 }
             }
+        }
+    }
+
+    fn why_leaving(&self, index: usize, host: usize) -> Option<MoveReason> {
+        let (Host { id, availability, .. }, image) =
+            (&self.hosts[host], self.partitions[index].image);
+        let is_required = || {
+            self.hosts
+                .iter()
+                .any(|it| it.availability.is_leaving() && image.removing.contains(&it.id))
+        };
+        let is_copy = image.adding.contains(id) && !image.isr.contains(id);
+        match availability {
+            Availability::Gone => Some(MoveReason::Gone(*id)),
+            Availability::Drained => Some(MoveReason::Drained(*id)),
+            // A user who has chosen this broker decides whether to wait.
+            Availability::Full if is_copy && (!image.is_pinned || is_required()) => {
+                Some(MoveReason::Full(*id))
+            }
+            _ => None,
         }
     }
 
@@ -294,7 +311,8 @@ impl<'a> Layout<'a> {
             let Host { id, rack, availability, .. } = &self.hosts[host];
             let is_behind = image.replicas.contains(id) && !image.isr.contains(id);
             let shares_rack = self.has_rack(index, *rack, Some(host));
-            (availability.is_leaving(), is_behind, shares_rack, image.leader != Some(*id))
+            let is_away = *availability == Availability::Away;
+            (availability.is_leaving(), is_behind, is_away, shares_rack, image.leader != Some(*id))
         };
         let surplus = replicas.iter().copied().max_by(|left, right| {
             let by_load = || self.cost(index, *left).total_cmp(&self.cost(index, *right));

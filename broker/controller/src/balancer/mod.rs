@@ -18,6 +18,6 @@ mod voters;
 
 pub use moves::{Blocked, Move, MoveReason, Obstacle, Plan};
 pub use plans::{PlacementError, plan_intent, plan_moves, plan_replication_factor};
-pub use schedule::{Actions, Balancer, STOP_PERMIT_MS, why_not_balancing};
+pub use schedule::{Actions, Balancer, STOP_PERMIT_MS, why_not_balancing, why_waiting};
 pub use situation::Situation;
 pub use voters::VoterStep;

@@ -38,6 +38,8 @@ pub enum MoveReason {
     Gone(BrokerId),
     ReplicationFactor(usize),
     Drained(BrokerId),
+    /// The disk of the target of a running move is full.
+    Full(BrokerId),
     Racks,
     Bytes,
     Traffic,
@@ -59,6 +61,7 @@ impl fmt::Display for MoveReason {
             Self::Gone(id) => write!(f, "broker {id} is gone"),
             Self::ReplicationFactor(factor) => write!(f, "replication factor {factor}"),
             Self::Drained(id) => write!(f, "broker {id} is drained"),
+            Self::Full(id) => write!(f, "broker {id} has a full disk"),
             Self::Racks => write!(f, "spread over more racks"),
             Self::Bytes => write!(f, "balance bytes"),
             Self::Traffic => write!(f, "balance traffic"),

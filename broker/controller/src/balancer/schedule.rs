@@ -90,13 +90,51 @@ pub fn why_not_balancing(situation: &Situation<'_>) -> Option<String> {
         return Some(format!("nothing is balanced, because {BALANCER_ENABLE} is false"));
     }
     let broker = situation.absent_broker()?;
-    let state = match () {
-        () if !broker.is_active() => "is down",
-        () if broker.ejected_for.is_some() => "is ejected",
-        () if broker.in_maintenance => "is in maintenance",
-        () => "has a permit to stop",
-    };
-    Some(format!("nothing is balanced while broker {} {state}", broker.id))
+    Some(format!("nothing is balanced while broker {} {}", broker.id, absence(broker)?))
+}
+
+/// What running moves and changes of the voters wait for, as sentences.
+#[must_use]
+pub fn why_waiting(situation: &Situation<'_>) -> Vec<String> {
+    let Situation { image, voters, .. } = *situation;
+    let mut by_cause = BTreeMap::new();
+    for topic in image.topics_by_name() {
+        for (index, it) in topic.partitions.iter().enumerate().filter(|it| it.1.is_reassigning()) {
+            let mut targets = it.target_replicas().filter_map(|id| image.broker(id));
+            let cause = match targets.find(|it| !it.in_maintenance && absence(it).is_some()) {
+                _ if it.leader.is_none() => Some("the partition has no leader".to_owned()),
+                Some(broker) => {
+                    absence(broker).map(|state| format!("broker {} {state}", broker.id))
+                }
+                None => None,
+            };
+            if let Some(cause) = cause {
+                by_cause.entry(cause).or_insert((&topic.name, index, 0)).2 += 1;
+            }
+        }
+    }
+    let moves = by_cause.into_iter().map(|(cause, (topic, index, count))| {
+        let others = if count > 1 { format!(" ({count} partitions)") } else { String::new() };
+        format!("the move of {topic}/{index} may wait while {cause}{others}")
+    });
+    let leaving = image.brokers().filter(|it| {
+        it.intent == BrokerIntent::Decommission
+            && voters.contains(&it.id)
+            && choose_voter_step(situation, false).is_none()
+    });
+    let votes = leaving.map(|it| {
+        format!("broker {} keeps its vote until another broker is ready to take it", it.id)
+    });
+    moves.chain(votes).collect()
+}
+
+fn absence(broker: &BrokerImage) -> Option<&'static str> {
+    match () {
+        () if !broker.is_active() => Some("is down"),
+        () if broker.ejected_for.is_some() => Some("is ejected"),
+        () if broker.in_maintenance => Some("is in maintenance"),
+        () => broker.stop_permit.map(|_| "has a permit to stop"),
+    }
 }
 
 /// The first moves for which the receiving brokers have room. A partition waits until its size is

@@ -1,19 +1,23 @@
 //! Rebuilds metadata from the labels of the logs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use varve_metadata::record::{
     ClusterIdRecord, ClusterVersionRecord, ConfigRecord, ConfigTarget, MetadataRecord,
-    PartitionRecord, ProducerIdBlockRecord, TopicRecord,
+    PartitionRecord, ProducerIdBlockRecord, RemoveTopicRecord, TopicRecord,
 };
 use varve_metadata::{BrokerImage, MetadataImage, is_internal_topic};
 use varve_protocol::vocabulary::{
-    BrokerEpoch, BrokerId, ClusterId, LeaderEpoch, PartitionIndex, TopicId,
+    BrokerEpoch, BrokerId, ClusterId, DirectoryId, LeaderEpoch, PartitionIndex, TopicId,
 };
+use varve_replication::LogEnd;
 
 use super::survivor::{Label, PRODUCER_ID_STEP, Survivor};
 
-/// Adds the topics and the brokers that are newer than `image`, which has the metadata log up to
+/// Stands for the data directory of a broker that only labels name. Kafka calls it LOST (KIP-858).
+const UNKNOWN_DIRECTORY: DirectoryId = DirectoryId(1);
+
+/// Rebuilds the topics and adds the brokers whose labels are newer than `image`, which has the metadata log up to
 /// `index`. An empty image becomes a cluster with a new ID, which no old broker can join.
 pub(super) fn add_labelled(image: &mut MetadataImage, index: u64, survivors: &[Survivor]) {
     let mut labels: Vec<&Label> = survivors.iter().flat_map(|it| &it.labels).collect();
@@ -22,13 +26,14 @@ pub(super) fn add_labelled(image: &mut MetadataImage, index: u64, survivors: &[S
         image.apply_all(&plan(image)).expect("records planned on an image fit that image");
     };
     apply(&|image| plan_cluster(image, &labels, survivors));
-    let holders = holders_of(survivors);
-    // The newest label of a topic decides. Of two topics with the same name, the newer one is kept.
-    for label in labels.iter().filter(|label| label.metadata_index > index) {
+    labels.retain(|label| label.metadata_index > index);
+    apply(&|image| plan_brokers(image, &labels, survivors));
+    let (holders, mut names) = (holders_of(survivors), BTreeSet::new());
+    // The newest label of a name decides, also between two topics that have had this name.
+    for label in labels.iter().filter(|label| names.insert(&label.name)) {
         apply(&|image| {
-            let is_known =
-                image.topic_by_id(label.topic_id).is_some() || image.topic(&label.name).is_some();
-            if is_known { Vec::new() } else { plan_topic(label, &holders, survivors) }
+            let old = image.topic(&label.name).map(|old| RemoveTopicRecord { id: old.id }.into());
+            old.into_iter().chain(plan_topic(label, &holders, survivors)).collect()
         });
     }
 }
@@ -53,33 +58,44 @@ fn plan_cluster(
     records.extend(
         (!labels.is_empty()).then(|| ProducerIdBlockRecord { next, ..<_>::default() }.into()),
     );
-    let unknown = survivors.iter().filter(|it| image.broker(it.broker).is_none());
-    records.extend(unknown.zip(image.broker_epoch_last().0 + 1..).map(|(survivor, epoch)| {
-        let Survivor { broker: id, directory, .. } = *survivor;
-        let (epoch, newest_version) = (BrokerEpoch(epoch), version);
-        BrokerImage { id, directory, epoch, newest_version, is_fenced: true, ..<_>::default() }
-            .into()
-    }));
     records
 }
 
-/// For each partition: the brokers with a log, and the highest leader epoch in those logs.
-type Holders = BTreeMap<(TopicId, i32), (Vec<BrokerId>, i32)>;
+/// Lost brokers are added too, so that partitions keep their number of replicas.
+fn plan_brokers(
+    image: &MetadataImage,
+    labels: &[&Label],
+    survivors: &[Survivor],
+) -> Vec<MetadataRecord> {
+    let named = labels.iter().flat_map(|it| &it.replicas).map(|id| (*id, UNKNOWN_DIRECTORY));
+    let all: BTreeMap<_, _> =
+        named.chain(survivors.iter().map(|it| (it.broker, it.directory))).collect();
+    let unknown = all.into_iter().filter(|(id, _)| image.broker(*id).is_none());
+    let record = |((id, directory), epoch)| {
+        let (epoch, newest_version) = (BrokerEpoch(epoch), image.cluster_version());
+        BrokerImage { id, directory, epoch, newest_version, is_fenced: true, ..<_>::default() }
+            .into()
+    };
+    unknown.zip(image.broker_epoch_last().0 + 1..).map(record).collect()
+}
+
+/// For each partition: the brokers with a log, the best one first.
+type Holders = BTreeMap<(TopicId, i32), Vec<(BrokerId, LogEnd)>>;
 
 fn holders_of(survivors: &[Survivor]) -> Holders {
     let mut holders = Holders::new();
     for survivor in survivors {
         for log in &survivor.logs {
-            let (brokers, epoch) = holders.entry((log.topic_id, log.partition.0)).or_default();
-            brokers.push(survivor.broker);
-            *epoch = (*epoch).max(log.end.epoch.map_or(0, |epoch| epoch.0));
+            let copies = holders.entry((log.topic_id, log.partition.0)).or_default();
+            let worse = copies.iter().position(|(_, end)| log.end.is_after(*end));
+            copies.insert(worse.unwrap_or(copies.len()), (survivor.broker, log.end));
         }
     }
     holders
 }
 
-/// Each broker with a log keeps it, and is a candidate in the first election. Other survivors get
-/// the missing replicas.
+/// The brokers with the best logs keep them. Other survivors get the missing replicas, and lost
+/// brokers the rest.
 fn plan_topic(label: &Label, holders: &Holders, survivors: &[Survivor]) -> Vec<MetadataRecord> {
     let Label { topic_id, name, configs, .. } = label.clone();
     let is_internal = is_internal_topic(&name);
@@ -87,18 +103,18 @@ fn plan_topic(label: &Label, holders: &Holders, survivors: &[Survivor]) -> Vec<M
     let last = holders.range((topic_id, 0)..=(topic_id, i32::MAX)).next_back();
     let count = label.partition_count.max(last.map_or(0, |((_, index), _)| index + 1));
     for index in 0..count {
-        let (mut elr, epoch) = holders.get(&(topic_id, index)).cloned().unwrap_or_default();
-        let others =
-            survivors.iter().map(|it| it.broker).cycle().skip(index as usize % survivors.len());
-        let others = others.take(survivors.len()).filter(|id| !elr.contains(id));
-        let count = elr.len().max(label.replication_factor.unsigned_abs().max(1).into());
-        let replicas: Vec<_> = elr.iter().copied().chain(others).take(count).collect();
-        let mut isr = Vec::new();
-        if replicas.len() == 1 {
-            (isr, elr) = (replicas.clone(), Vec::new());
-        } else if elr.is_empty() {
-            elr.clone_from(&replicas);
-        }
+        let copies = holders.get(&(topic_id, index)).map_or(&[][..], Vec::as_slice);
+        let epoch = copies.iter().filter_map(|(_, end)| end.epoch).max().map_or(0, |it| it.0);
+        let others = survivors.iter().map(|it| it.broker).cycle();
+        let others = others.skip(index as usize % survivors.len()).take(survivors.len());
+        let mut seen = BTreeSet::new();
+        let all = copies.iter().map(|(id, _)| *id).chain(others).chain(label.replicas.clone());
+        let replicas: Vec<_> =
+            all.filter(|id| seen.insert(*id)).take(label.replicas.len().max(1)).collect();
+        let (isr, elr) = match replicas.len() {
+            1 => (replicas.clone(), Vec::new()),
+            _ => (Vec::new(), replicas.clone()),
+        };
         let (partition, leader) = (PartitionIndex(index), isr.first().copied());
         let leader_epoch = LeaderEpoch(epoch.saturating_add(1));
         let record = PartitionRecord {

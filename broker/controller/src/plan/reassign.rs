@@ -14,9 +14,9 @@ use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicIdPartition};
 
 use super::error::DrainedBroker;
 use super::partition_changes::{
-    BrokerState, PartitionChangePlanner, TopicRule, change, finish_reassignment,
+    BrokerState, PartitionChangePlanner, TopicRule, change, finish_reassignment, for_each_partition,
 };
-use super::remaining_copies::may_cancel;
+use super::remaining_copies::{domain_count, may_cancel};
 
 /// A request to reassign one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,10 +75,17 @@ pub enum ReassignmentError {
         /// The `min.insync.replicas` of the topic.
         min: usize,
     },
+    /// The partition could never have in-sync replicas in enough racks again.
+    #[error(
+        "The reassignment would leave replicas in {wanted} rack(s), but min.insync.domains is {min}. \
+         Lower min.insync.domains first."
+    )]
+    BelowMinDomains { wanted: usize, min: usize },
     /// The added replicas are needed, because too few of the others are in sync.
     #[error(
         "The reassignment cannot be cancelled: too few of the original replicas are in sync. \
-         Start their brokers, or reassign the partition to brokers that are running."
+         Start their brokers, release their permits to stop, or reassign the partition to brokers \
+         that are running."
     )]
     TooFewInSync,
 }
@@ -95,6 +102,7 @@ impl ReassignmentError {
             | Self::Drained(_)
             | Self::UnknownBroker(_)
             | Self::BrokerTwice(_)
+            | Self::BelowMinDomains { .. }
             | Self::TooFewInSync => ErrorCode::InvalidReplicaAssignment,
             Self::FactorChange { .. } | Self::BelowMinimum { .. } => {
                 ErrorCode::InvalidReplicationFactor
@@ -139,6 +147,10 @@ pub fn plan_reassignment(
             if wanted < min.min(current) {
                 return Err(ReassignmentError::BelowMinimum { wanted, min });
             }
+            let (wanted, min) = (domain_count(image, &target), rule.min_in_sync.domains());
+            if wanted < min.min(domain_count(image, &old.replicas)) {
+                return Err(ReassignmentError::BelowMinDomains { wanted, min });
+            }
         }
     }
     next.is_pinned = true;
@@ -177,6 +189,20 @@ pub fn plan_move<'a>(
         change(name, old, &next, false)
     };
     targets.filter_map(plan).collect()
+}
+
+/// Plans the end of the reassignments that have only waited for the end of a permit to stop.
+#[must_use]
+pub fn plan_finished_moves(image: &MetadataImage, fixed: &StaticConfig) -> Vec<MetadataRecord> {
+    let (planner, mut records) = (PartitionChangePlanner::new(image, fixed), Vec::new());
+    for_each_partition(image, &planner, |name, old, rule| {
+        if old.is_reassigning() && old.leader.is_some() {
+            let mut next = old.clone();
+            finish_reassignment(&mut next, &planner, rule);
+            records.extend(change(name, old, &next, false));
+        }
+    });
+    records
 }
 
 /// Finishes a reassignment that needs no copy, and replaces a leader that is no replica any more.

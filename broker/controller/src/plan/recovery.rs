@@ -70,21 +70,22 @@ pub fn plan_recovery(mut image: MetadataImage, index: u64, survivors: &[Survivor
     let (name, value) = (CLEANUP_PAUSED.to_owned(), Some(true.to_string()));
     records.push(ConfigRecord { target: ConfigTarget::Cluster, name, value }.into());
 
+    // Otherwise a survivor may have seen elections that the metadata lacks.
+    let is_current = survivors.iter().all(|survivor| survivor.is_intact);
     let mut logs = logs_by_partition(survivors);
     let mut partitions = Vec::with_capacity(image.partition_count());
     for topic in fenced.topics_by_name() {
         // Records that were only in the page cache may be gone on every replica.
-        let least = if planner.rule(topic).is_cached { Loss::End } else { Loss::Nothing };
+        let is_certain = is_current && !planner.rule(topic).is_cached;
+        let least = if is_certain { Loss::Nothing } else { Loss::End };
         for (name, old) in topic.topic_id_partitions().zip(&topic.partitions) {
             let is_replica =
                 |(survivor, _): &mut (&Survivor, _)| old.replicas.contains(&survivor.broker);
             let copies: Vec<_> = logs.entry(name).or_default().extract_if(.., is_replica).collect();
             let (best, loss) = assess(image, old, &copies);
-            // A lost replica never reports, so the election must not wait for it.
             let mut changed = old.clone();
-            if old.replicas.len() > 1 && old.replicas.iter().any(|id| lost_brokers.contains(id)) {
-                changed.elr.retain(|id| !lost_brokers.contains(id));
-                changed.elr.extend(best.map(|(id, _)| id).filter(|id| !old.elr.contains(id)));
+            if old.replicas.len() > 1 {
+                changed.elr = choose_eligible(old, &copies, &lost_brokers, is_current);
             }
             records.extend(change(name, old, &changed, false));
             let (topic, loss) = (topic.name.to_string(), loss.max(least));
@@ -125,6 +126,25 @@ fn logs_by_partition(survivors: &[Survivor]) -> BTreeMap<TopicIdPartition, Copie
     logs
 }
 
+/// The replicas that may lead first. Each must have what the plan promises, because the others may
+/// start later. A lost replica never reports, so the election must not wait for it.
+fn choose_eligible(
+    partition: &PartitionImage,
+    copies: &Copies<'_>,
+    lost_brokers: &[BrokerId],
+    is_current: bool,
+) -> Vec<BrokerId> {
+    if copies.is_empty() {
+        return partition.elr.iter().copied().filter(|id| !lost_brokers.contains(id)).collect();
+    }
+    let is_complete = |(survivor, log): &&(&Survivor, SurvivingLog)| {
+        (is_current && partition.elr.contains(&survivor.broker))
+            || copies.iter().all(|(_, other)| !other.end.is_after(log.end))
+            || sabotage::is_on(Sabotage::TrustAnySurvivor)
+    };
+    copies.iter().filter(is_complete).map(|(survivor, _)| survivor.broker).collect()
+}
+
 /// The best copy of a partition whose brokers are all fenced, and what it may lack.
 fn assess(
     image: &MetadataImage,
@@ -136,7 +156,7 @@ fn assess(
         let is_same_disk = image.broker(id).is_some_and(|it| it.directory == survivor.directory);
         match partition.isr.contains(&id) || partition.elr.contains(&id) {
             _ if !log.is_intact => Loss::Damaged,
-            true if is_same_disk && survivor.is_intact => Loss::Nothing,
+            true if is_same_disk => Loss::Nothing,
             _ if sabotage::is_on(Sabotage::PromiseNoLoss) => Loss::Nothing,
             _ => Loss::End,
         }

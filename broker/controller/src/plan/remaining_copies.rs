@@ -36,14 +36,17 @@ pub(super) fn may_cancel(
         || has_enough_copies(image, &without(replicas, adding), isr, min)
 }
 
-/// Whether a partition with only these replicas reaches the minimum, as far as they can at all.
+/// Whether a partition with only these replicas reaches the minimum, as far as they can at all. A
+/// broker with a permit to stop counts as down.
 fn has_enough_copies(
     image: &MetadataImage,
     replicas: &[BrokerId],
     isr: &[BrokerId],
     min: MinInSync,
 ) -> bool {
-    let in_sync: Vec<_> = replicas.iter().copied().filter(|id| isr.contains(id)).collect();
+    let stays = |id: &BrokerId| image.broker(*id).is_some_and(|it| it.stop_permit.is_none());
+    let in_sync: Vec<_> =
+        replicas.iter().copied().filter(|id| isr.contains(id) && stays(id)).collect();
     in_sync.len() >= min.replicas(replicas.len()).min(replicas.len())
         && domain_count(image, &in_sync) >= min.domains().min(domain_count(image, replicas))
 }

@@ -45,7 +45,8 @@ message! {
         topic_id: TopicId = TopicId::ZERO, 0..;
         name: String = String::new(), 0..;
         partition_count: i32 = 0, 0..;
-        replication_factor: i16 = 0, 0..;
+        /// The replicas of the first partition, sorted.
+        replicas: Vec<BrokerId> = Vec::new(), 0..;
         /// The settings of the topic, and the defaults of the cluster that it uses.
         configs: ConfigMap = ConfigMap::new(), 0..;
     }
@@ -71,7 +72,9 @@ impl Label {
             let is_changed = source != ConfigSource::Default && Some(value) != key.default;
             is_changed.then(|| (key.name.to_owned(), value.to_owned()))
         });
-        let factor = topic.partitions.first().map_or(1, |first| first.target_replicas().count());
+        let mut replicas =
+            Vec::from_iter(topic.partitions.iter().take(1).flat_map(|it| it.target_replicas()));
+        replicas.sort_unstable();
         Self {
             metadata_index: 0,
             cluster_id: image.cluster_id().to_owned(),
@@ -82,7 +85,7 @@ impl Label {
             topic_id: topic.id,
             name: topic.name.to_string(),
             partition_count: topic.partition_count(),
-            replication_factor: i16::try_from(factor).unwrap_or(i16::MAX),
+            replicas,
             configs: defaults.chain(topic.configs.clone()).collect(),
         }
     }

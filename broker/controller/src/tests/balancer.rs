@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use varve_metadata::record::{
-    BrokerIntentRecord, ConfigRecord, ConfigTarget, MetadataRecord, PartitionChangeRecord,
-    StopPermitRecord,
+    BrokerIntentRecord, ConfigRecord, ConfigTarget, EjectionRecord, MetadataRecord,
+    PartitionChangeRecord, StopPermitRecord,
 };
 use varve_metadata::topic_config::{REPLACEMENT_DELAY, StaticConfig, VOTER_COUNT, VOTERS_AUTO};
 use varve_metadata::{
-    BrokerIntent, CONSUMER_OFFSETS, FencedSince, MetadataImage, PartitionImage, StopPermit,
+    BrokerFault, BrokerIntent, CONSUMER_OFFSETS, FencedSince, MetadataImage, PartitionImage,
+    StopPermit,
 };
 use varve_protocol::messages::broker_heartbeat::{HealthReport, LogSize};
 use varve_protocol::vocabulary::{BrokerId, MonotonicMs, TopicId};
@@ -17,10 +18,11 @@ use varve_protocol::vocabulary::{BrokerId, MonotonicMs, TopicId};
 use super::{apply, image_with, registration};
 use crate::balancer::{
     Actions, Balancer, Move, MoveReason, STOP_PERMIT_MS, Situation, plan_intent, plan_moves,
-    plan_replication_factor,
+    plan_replication_factor, why_waiting,
 };
 use crate::plan::{
-    PlanSettings, plan_create_topic, plan_fence, plan_move, plan_reassignment, plan_register_broker,
+    PlanSettings, plan_create_topic, plan_fence, plan_finished_moves, plan_move, plan_reassignment,
+    plan_register_broker,
 };
 use crate::{Loads, NewTopic, Reassignment};
 
@@ -390,6 +392,54 @@ fn a_copy_to_a_dead_broker_is_started_again_elsewhere() {
     start(&mut cluster, &moves[0].to);
     let partition = cluster.image.partition(&name).unwrap();
     assert!(!partition.replicas.contains(&BrokerId(3)) && partition.replication_factor() == 2);
+}
+
+#[test]
+fn a_move_waits_while_a_permit_needs_the_old_replicas() {
+    let mut cluster = Cluster::new("abca");
+    cluster.create("t", 3, &[0]);
+    let name = cluster.image.topics().next().unwrap().topic_id_partitions().next().unwrap();
+    let unchanged = PartitionChangeRecord::new(name.topic_id, name.partition);
+    let all = Some([1, 2, 4, 3].map(BrokerId).to_vec());
+    let (adding, removing) = (Some(vec![BrokerId(4)]), Some(vec![BrokerId(3)]));
+    let copied =
+        PartitionChangeRecord { replicas: all.clone(), isr: all, adding, removing, ..unchanged };
+    cluster.apply(&[copied.into()]);
+    for (id, is_wanted, may_finish) in [(1, true, true), (4, true, false), (1, false, true)] {
+        let (id, permit) = (BrokerId(id), is_wanted.then(StopPermit::default));
+        let epoch = cluster.image.broker(id).unwrap().epoch;
+        cluster.apply(&[StopPermitRecord { id, epoch, permit }.into()]);
+        assert_eq!(plan_finished_moves(&cluster.image, &cluster.fixed).len(), may_finish.into());
+    }
+    let expected = "the move of t/0 may wait while broker 4 has a permit to stop";
+    assert_eq!(why_waiting(&cluster.situation()), [expected]);
+    // New replicas avoid the broker too.
+    cluster.create("new", 1, &[0; 8]);
+    assert_eq!(cluster.replicas()[3], 1);
+}
+
+#[test]
+fn a_move_needs_enough_racks() {
+    let mut cluster = Cluster::new("abca");
+    cluster.create("t", 3, &[0]);
+    let topic = ConfigTarget::Topic(cluster.image.topic("t").unwrap().id);
+    cluster.set(topic, "min.insync.domains", "2");
+    let (topic, replicas) = ("t".to_owned(), Some(vec![1, 4]));
+    let request = Reassignment { topic, partition: 0, replicas, may_change_factor: true };
+    check_rejected(plan_reassignment(&cluster.image, &cluster.fixed, &request), "in 1 rack(s)");
+}
+
+#[test]
+fn a_copy_to_a_full_disk_is_started_again_elsewhere() {
+    let mut cluster = Cluster::new("aaaaa");
+    cluster.create("t", 2, &[0]);
+    let name = cluster.image.topics().next().unwrap().topic_id_partitions().next().unwrap();
+    let to = [1, 3].map(BrokerId);
+    cluster.apply(&plan_move(&cluster.image, &cluster.fixed, [(name, &to[..])].into_iter()));
+    let (id, epoch) = (BrokerId(3), cluster.image.broker(BrokerId(3)).unwrap().epoch);
+    cluster.apply(&[EjectionRecord { id, epoch, fault: Some(BrokerFault::FullDisk) }.into()]);
+    let moves = cluster.tick(0).moves;
+    assert!(moves[0].reason == MoveReason::Full(id) && !moves[0].to.contains(&id), "{moves:?}");
 }
 
 proptest! {

@@ -55,6 +55,8 @@ pub enum Command<A> {
     Delete { partitions: Vec<TopicIdPartition>, response: A },
     /// Like `Delete`, but sets the records aside.
     SetAside { partitions: Vec<TopicIdPartition>, response: A },
+    /// Sets aside the records of logs that have missed the election of this epoch.
+    SetAsideMissed { elections: Vec<(TopicIdPartition, LeaderEpoch)>, response: A },
     /// These logs should exist at the start, but do not.
     ReportMissing { partitions: Vec<TopicIdPartition>, response: A },
     /// Every log of the metadata exists, so later logs are not in doubt.

@@ -177,6 +177,11 @@ impl<D: Disk, A> ShardCore<D, A> {
                 });
                 self.respond(response, Outcome::LogsChanged(results));
             }
+            Command::SetAsideMissed { elections, response } => {
+                let set_aside = |(tp, epoch)| self.set_aside_if_missed(&tp, epoch, now);
+                let results = elections.into_iter().map(set_aside).collect();
+                self.respond(response, Outcome::LogsChanged(results));
+            }
             Command::ReportMissing { partitions, response } => {
                 // A power failure can remove a log without records. Damage can remove one whose
                 // first records are too new for the checkpoint. Both look the same.

@@ -552,6 +552,11 @@ impl PartitionHost for Partitions {
         Box::pin(async move { host_errors(self.change(partitions, |name| *name, command).await) })
     }
 
+    fn set_aside_missed(&self, elections: Vec<(TopicIdPartition, LeaderEpoch)>) -> HostResults<'_> {
+        let command = |elections, response| Command::SetAsideMissed { elections, response };
+        Box::pin(async move { host_errors(self.change(elections, |it| it.0, command).await) })
+    }
+
     fn report_missing(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_> {
         let command = |partitions, response| Command::ReportMissing { partitions, response };
         Box::pin(async move { host_errors(self.change(partitions, |name| *name, command).await) })

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 
-use varve_protocol::vocabulary::TopicIdPartition;
+use varve_protocol::vocabulary::{LeaderEpoch, TopicIdPartition};
 use varve_storage::LogConfig;
 
 use crate::shard::PartitionRole;
@@ -25,6 +25,10 @@ pub trait PartitionHost: Send + Sync + 'static {
 
     /// Like [`Self::delete`], for logs that the metadata does not know. Their records are set aside.
     fn set_aside(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_>;
+
+    /// Sets aside the records of those logs that have missed the election of the given epoch. A log
+    /// that does not exist is no error.
+    fn set_aside_missed(&self, elections: Vec<(TopicIdPartition, LeaderEpoch)>) -> HostResults<'_>;
 
     /// Reports logs that should exist at the start, but do not. They are in doubt once they are
     /// created.

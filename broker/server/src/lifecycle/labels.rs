@@ -25,7 +25,7 @@ pub(super) async fn keep_labels(broker: Arc<Broker>) {
     loop {
         let (index, shared) = (broker.metadata.applied_index(), Arc::clone(&broker));
         let is_complete;
-        (written, is_complete) = spawn::blocking(move || update(&shared, index, written)).await;
+        (written, is_complete) = spawn::blocking(move || update(&shared, written)).await;
         tokio::time::sleep(PAUSE).await;
         if is_complete {
             broker.metadata.wait_applied_change(index).await;
@@ -34,7 +34,8 @@ pub(super) async fn keep_labels(broker: Arc<Broker>) {
 }
 
 /// Also returns whether all logs have their labels.
-fn update(broker: &Broker, metadata_index: u64, mut before: Written) -> (Written, bool) {
+fn update(broker: &Broker, mut before: Written) -> (Written, bool) {
+    let metadata_index = broker.metadata.applied_index();
     let (image, mut written, mut is_complete) = (broker.metadata.image(), Written::new(), true);
     let Some(own) = image.broker(broker.metadata.broker_id()) else { return (before, true) };
     for topic in image.topics() {
@@ -62,7 +63,9 @@ fn update(broker: &Broker, metadata_index: u64, mut before: Written) -> (Written
 
 /// Returns whether the log has this label. It may not exist yet, or the disk may be full.
 fn store(disk: &impl Disk, name: &TopicIdPartition, label: &Label, metadata_index: u64) -> bool {
-    if load_label(disk, name).is_some_and(|found| Label { metadata_index: 0, ..found } == *label) {
+    // A higher index is from before a recovery.
+    let found = load_label(disk, name).filter(|found| found.metadata_index <= metadata_index);
+    if found.is_some_and(|found| Label { metadata_index: 0, ..found } == *label) {
         return true;
     }
     let mut writer = Writer::new();

@@ -85,7 +85,8 @@ impl Broker {
         if self.metadata.quorum_status().membership.voters == [own] {
             return (self.metadata.image().brokers().count() >= 3).then_some(
                 "is the only voter, so the loss of its disk stops the cluster and can lose committed \
-                 offsets; add two voters with `varve cluster quorum add-voter`",
+                 offsets; the controller adds voters after balancer.delay.ms, or you do with `varve \
+                 cluster quorum add-voter`",
             );
         }
         matches!(&self.config.cluster.voters[..], [voter] if voter.id == own.0).then_some(

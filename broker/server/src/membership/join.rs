@@ -124,7 +124,8 @@ impl Membership {
                 "waiting for the other voters: this broker's data directory is new, and no broker \
                  of an existing cluster is connected. A new cluster forms once all of \
                  cluster.voters are connected with new data directories. Start the missing \
-                 voters"
+                 voters. If the brokers have records but have lost their metadata, stop them, and \
+                 see 'varve recover --help'"
             );
             return;
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use varve_metadata::topic_config::StaticConfig;
 use varve_metadata::{MetadataImage, PartitionImage, TopicImage};
-use varve_partition::shard::{HostedLog, PartitionHost};
+use varve_partition::shard::{HostError, HostedLog, PartitionHost};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition};
 use varve_replication::sabotage::{self, Sabotage};
 use varve_storage::LogConfig;
@@ -44,6 +44,31 @@ pub(super) fn missing_logs(
     let found: BTreeSet<_> = host.list().into_iter().collect();
     let wanted = image.topics().flat_map(|topic| hosted_partitions(topic, broker));
     wanted.map(|(name, _)| name).filter(|name| !found.contains(name)).collect()
+}
+
+/// Deletes the logs of removed topics and replicas. An election may have lost records that only a
+/// removed replica has, so those are set aside first, unless it `was_copy` in an unfinished move.
+pub(super) async fn delete_logs(
+    mut gone: Vec<TopicIdPartition>,
+    image: &MetadataImage,
+    was_copy: impl Fn(&TopicIdPartition) -> bool,
+    host: &dyn PartitionHost,
+) -> Vec<HostError> {
+    let election = |name: &_| Some((*name, image.partition(name)?.recovery?.epoch));
+    let elections: Vec<_> = gone.iter().filter(|it| !was_copy(it)).filter_map(election).collect();
+    let mut errors = Vec::new();
+    if !elections.is_empty() {
+        for ((name, _), result) in
+            elections.iter().zip(host.set_aside_missed(elections.clone()).await)
+        {
+            if let Err(error) = result {
+                gone.retain(|other| other != name);
+                errors.push(error);
+            }
+        }
+    }
+    errors.extend(host.delete(gone).await.into_iter().filter_map(Result::err));
+    errors
 }
 
 /// Whether `broker` has a replica of a partition.

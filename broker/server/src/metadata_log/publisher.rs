@@ -17,7 +17,7 @@ use varve_runtime::clock;
 use varve_storage::LogConfig;
 
 use super::handle::{MetadataHandle, MetadataState, MetadataUpdate};
-use super::hosted::{hosted_logs, hosted_partitions, is_hosted, missing_logs};
+use super::hosted::{delete_logs, hosted_logs, hosted_partitions, is_hosted, missing_logs};
 use super::node::Batch;
 use super::reconcile::{ReconcileError, Reconciled, reconcile};
 use super::roles::changed_roles;
@@ -118,7 +118,7 @@ async fn finish(
     let failed = create_logs(&previous, &image, &delta, shared, host, unmade).await;
     set_roles(&image, &delta, shared, host).await;
     show(shared, &image, &delta);
-    delete_logs(&removed_logs(&previous, &image, &delta, shared.broker_id), host).await;
+    remove_logs(&previous, &image, &delta, shared.broker_id, host).await;
     change_configs(&previous, &image, &delta, shared, host).await;
     publish(batch, shared, &failed);
 }
@@ -243,15 +243,21 @@ fn removed_logs(
     gone
 }
 
-async fn delete_logs(gone: &[TopicIdPartition], host: &dyn PartitionHost) {
-    for next in gone.chunks(LOGS_AT_ONCE_MAX) {
-        for (partition, result) in next.iter().zip(host.delete(next.to_vec()).await) {
-            if let Err(error) = result {
-                tracing::warn!(
-                    %partition, %error,
-                    "failed to delete log, retrying no later than at the next start"
-                );
-            }
+async fn remove_logs(
+    previous: &MetadataImage,
+    image: &MetadataImage,
+    delta: &Delta,
+    broker: BrokerId,
+    host: &dyn PartitionHost,
+) {
+    let was_copy = |name: &_| {
+        previous
+            .partition(name)
+            .is_some_and(|it| it.adding.contains(&broker) && it.leader.is_some())
+    };
+    for next in removed_logs(previous, image, delta, broker).chunks(LOGS_AT_ONCE_MAX) {
+        for error in delete_logs(next.to_vec(), image, was_copy, host).await {
+            tracing::warn!(%error, "failed to delete log, retrying no later than at the next start");
         }
     }
 }

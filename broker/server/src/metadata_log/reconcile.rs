@@ -6,7 +6,7 @@ use varve_partition::shard::{HostError, PartitionHost};
 use varve_protocol::vocabulary::TopicIdPartition;
 
 use super::handle::MetadataHandle;
-use super::hosted::{hosted_logs, hosted_partitions};
+use super::hosted::{delete_logs, hosted_logs, hosted_partitions};
 use super::roles::all_roles;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -69,7 +69,11 @@ pub async fn reconcile(
     let (removed, set_aside) = (orphans.len(), unknown.len());
     if let Some(example) = orphans.first() {
         tracing::info!(logs = removed, %example, "deleting logs of removed replicas");
-        log_failures("failed to delete logs of removed replicas", host.delete(orphans).await);
+        let errors = delete_logs(orphans, &image, |_| false, host).await;
+        log_failures(
+            "failed to delete logs of removed replicas",
+            errors.into_iter().map(Err).collect(),
+        );
     }
     if let Some(example) = unknown.first() {
         tracing::warn!(logs = set_aside, %example, "setting aside logs that are not in the metadata");

@@ -302,7 +302,7 @@ fn check_advice(data: &Path, advice: &str) {
 
 /// Checks that `varve storage set-aside` prints exactly these records.
 #[track_caller]
-fn check_set_aside(data: &Path, numbers: std::ops::Range<usize>) {
+pub(super) fn check_set_aside(data: &Path, numbers: std::ops::Range<usize>) {
     let (_, list) = storage("set-aside", data, &[]);
     let names = list.lines().filter_map(|line| line.split_whitespace().next());
     let items = names

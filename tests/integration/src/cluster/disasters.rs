@@ -61,7 +61,6 @@ fn two_of_three_voters_are_lost() {
     check_rejected(&[survivor], "a broker is using it");
     kill_together(&mut cluster, &[1, 2, 3]);
     check_rejected(&[survivor, second], "no recovery is needed");
-    check_rejected(&[survivor, survivor], "given twice");
 
     let planned = plan(&[survivor]);
     assert_eq!(planned["lost_brokers"], json!([2, 3]));
@@ -74,7 +73,7 @@ fn two_of_three_voters_are_lost() {
     // Together, the old voters are a majority of the old quorum.
     for old in [2, 3].map(|id| cluster.process(id).begin_restart()) {
         let log = old.wait_rejected();
-        assert!(log.contains("start the broker with an empty data directory"), "{log}");
+        assert!(log.contains("start it with an empty data directory"), "{log}");
     }
     let kept = [2, 3].map(|id| lose(&cluster, id));
     restart(&mut cluster, &[2, 3]);

@@ -4,7 +4,8 @@ use serde_json::Value;
 use varve_harness::clock::wait_for;
 use varve_harness::cluster::{Cluster, PATIENCE};
 
-use super::{order, order_json, produce_all, read_from, start, try_order, wait_for_voters};
+use super::advice::check_set_aside;
+use super::{data, order, order_json, produce_all, read_from, start, try_order, wait_for_voters};
 
 const TOPIC: &str = "ledger";
 
@@ -84,6 +85,28 @@ fn a_dead_broker_is_replaced_and_fills_up_when_it_returns() {
     cluster.broker(3).restart();
     wait_for_brokers(&cluster, "replicas", &[3; 4]);
     check_records(&cluster, 10);
+}
+
+/// The move ends with the election, while the only complete copy is on a broker that is down.
+#[test]
+fn a_removed_replica_sets_aside_what_an_unclean_election_has_lost() {
+    let mut cluster = Cluster::temporary(3, &[]);
+    run(&cluster, &format!("topic create {TOPIC} -p 1 -r 1"));
+    run(&cluster, &format!("cluster partitions move {TOPIC} -p 0:3"));
+    produce_all(&cluster, TOPIC, None, 0..10);
+    cluster.broker(3).kill();
+    cluster.wait_for_state(TOPIC, 0, Some(3), "no leader", |state| state.leader == -1);
+    run(&cluster, &format!("cluster partitions move {TOPIC} -p 0:1 --no-wait"));
+    assert!(run(&cluster, "cluster partitions move-status").contains("has no leader"));
+    run(&cluster, &format!("cluster partitions elect {TOPIC} -p 0 --unclean --yes"));
+    assert!(run(&cluster, "cluster events").contains("acknowledged records may be lost"));
+    cluster.broker(3).restart();
+    let logs = data(&cluster, 3).join("p");
+    let has_records = |log: std::fs::DirEntry| log.path().join(format!("{:020}.log", 0)).exists();
+    wait_for("the removal of the log", PATIENCE, || {
+        (!std::fs::read_dir(&logs).unwrap().flatten().any(has_records)).then_some(())
+    });
+    check_set_aside(&data(&cluster, 3), 0..10);
 }
 
 #[test]

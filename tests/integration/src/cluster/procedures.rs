@@ -73,7 +73,7 @@ fn events_explain_a_failover() {
     cluster.wait_for_isr("ledger", 0, 2);
     let election = wait_for("the event", PATIENCE, || {
         let events = order_json(&cluster, &["cluster", "events", "--topic", "ledger"]);
-        events.as_array()?.iter().find(|event| event["kind"] == "election").cloned()
+        events["events"].as_array()?.iter().find(|event| event["kind"] == "election").cloned()
     });
     let text = |field: &str| election[field].as_str().unwrap();
     assert!(text("change").starts_with(&format!("leader {leader} -> ")), "{election}");
@@ -112,7 +112,7 @@ fn a_single_broker_grows_into_a_cluster_of_three() {
     });
     let _others = others.map(|starting| starting.wait());
     wait_for("three voters", PATIENCE, || {
-        (wait_for_output("cluster quorum", "").matches("follower").count() == 2).then_some(())
+        (wait_for_output("cluster quorum", "").matches(" voter ").count() == 2).then_some(())
     });
     wait_for_output("cluster health", "topic alter ledger --replication-factor 3");
     wait_for_output("topic alter ledger --replication-factor 3", "");

@@ -42,6 +42,9 @@ impl Caching {
     pub(super) fn on_image(&mut self, image: &MetadataImage) {
         let has_setting = image.topics().filter(|topic| topic.configs.contains_key(SETTING));
         self.topics.extend(has_setting.map(|topic| topic.id));
+        // A replica that is added again starts with an empty log.
+        self.replicas
+            .retain(|(tp, id), _| image.partition(tp).is_some_and(|it| it.replicas.contains(id)));
     }
 
     /// A power cut or a disk fault interrupted a step, which may have been truncating a log.

@@ -10,11 +10,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use varve_client::{
-    Client, CommitPolicy, ConfigChange, ConfigResource, NewTopic, OffsetReset, ProducerRecord,
+    Admin, Client, CommitPolicy, ConfigChange, ConfigResource, NewTopic, OffsetReset,
+    ProducerRecord, TopicPartition,
 };
 use varve_metadata::topic_config::{BALANCER_DELAY, VOTER_COUNT};
 use varve_protocol::vocabulary::{BrokerId, TimestampMs};
-use varve_server::recovery::{self, Loss, Recovery};
+use varve_server::recovery::{self, Loss, Recovery, RecoveryError};
 use varve_storage::Disk;
 use varve_test::TestCluster;
 use varve_test::simulation::{Random, WALL_MS};
@@ -48,8 +49,11 @@ pub(super) async fn run(cluster: &TestCluster, random: Random) -> Result<Branch,
     // Later acknowledgements would come from the recovered cluster.
     let acknowledged = disaster.acknowledged.lock().take().unwrap_or_default();
     let (lost, kind) = disaster.destroy(voters);
-    let survivors: Vec<_> = cluster.brokers().into_iter().filter(|id| !lost.contains(id)).collect();
-    let recovery = disaster.recover(&survivors)?;
+    let mut survivors = cluster.brokers();
+    survivors.retain(|id| !lost.contains(id));
+    let (recovery, unnamed) = disaster.recover(&survivors)?;
+    survivors.retain(|id| !unnamed.contains(id));
+    unnamed.iter().for_each(|id| cluster.erase_disk(*id));
     let records = timeout(SERVES_WITHIN, disaster.resume(&recovery, &survivors, &lost)).await;
     let records = records.map_err(|_| Violation {
         invariant: "a recovered cluster serves within a minute",
@@ -57,13 +61,14 @@ pub(super) async fn run(cluster: &TestCluster, random: Random) -> Result<Branch,
     })??;
     // A plan knows only what the survivors know.
     let is_informed = survivors.iter().any(|id| steady.contains(id));
-    check_loss(&recovery, &acknowledged, &records, is_informed)?;
+    let keeps_all = kind == Branch::AllMetadataLost && unnamed.is_empty();
+    check_loss(&recovery, &acknowledged, &records, is_informed, keeps_all)?;
     Ok(kind)
 }
 
 impl Disaster<'_> {
     /// Starts the load. Returns the three voters.
-    async fn prepare(&self) -> Vec<BrokerId> {
+    async fn prepare(&mut self) -> Vec<BrokerId> {
         let client = self.cluster.client().await;
         let admin = client.admin();
         let settings =
@@ -71,6 +76,7 @@ impl Disaster<'_> {
         let altered = admin.alter_config(&ConfigResource::Cluster, &settings, false).await;
         altered.expect("no fault has occurred");
         let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).replication_factor(3);
+        let topic = topic.config("min.insync.replicas", self.random.between(1, 2).to_string());
         admin.create_topic(topic).await.expect("no fault has occurred");
         let voters = loop {
             sleep(2 * SECOND).await;
@@ -92,10 +98,14 @@ impl Disaster<'_> {
     /// Returns the brokers that have not crashed before.
     async fn run_until_all_brokers_end(&mut self) -> Vec<BrokerId> {
         let all = self.cluster.brokers();
-        let mut steady = all.clone();
-        for _ in 0..self.random.below(6) {
+        let (admin, mut steady) = (self.cluster.client().await.admin(), all.clone());
+        for _ in 0..self.random.below(9) {
             sleep(Duration::from_millis(self.random.below(1_500))).await;
             let broker = all[self.random.index(all.len())];
+            if self.random.one_in(3) {
+                self.move_a_partition(&admin, &all);
+                continue;
+            }
             steady.retain(|id| *id != broker);
             match self.cluster.is_running(broker) {
                 true if self.random.one_in(2) => self.cluster.crash(broker),
@@ -103,18 +113,29 @@ impl Disaster<'_> {
                 false => self.cluster.restart(broker),
             }
         }
-        sleep(Duration::from_millis(self.random.below(2_000))).await;
+        // A new replica gets its label within a second.
+        sleep(Duration::from_millis(1_500 + self.random.below(1_000))).await;
         // Labels are not synced, so they survive only the end of a process for certain.
         let running = all.iter().filter(|id| self.cluster.is_running(**id));
         running.for_each(|id| self.cluster.crash(*id));
         steady
     }
 
+    fn move_a_partition(&mut self, admin: &Admin, all: &[BrokerId]) {
+        let partition = TopicPartition::new(TOPIC, self.random.index(PARTITIONS as usize) as i32);
+        let brokers = all.iter().cycle().skip(self.random.index(all.len())).take(3);
+        let (admin, moves) = (admin.clone(), [(partition, Some(brokers.map(|id| id.0).collect()))]);
+        spawn::task(async move { drop(timeout(SECOND, admin.alter_reassignments(&moves)).await) });
+    }
+
     /// Returns the brokers whose disks are lost.
     fn destroy(&mut self, mut voters: Vec<BrokerId>) -> (Vec<BrokerId>, Branch) {
         let all = self.cluster.brokers();
         if self.random.one_in(3) {
-            for disk in all.iter().map(|id| self.cluster.disk(*id)) {
+            // One broker may keep its metadata, however old that is.
+            let spared = all.get(self.random.index(2 * all.len()));
+            for disk in all.iter().filter(|id| Some(*id) != spared).map(|id| self.cluster.disk(*id))
+            {
                 disk.remove("metadata").and_then(|()| disk.sync_dir("")).expect("it exists");
             }
             return (Vec::new(), Branch::AllMetadataLost);
@@ -129,21 +150,26 @@ impl Disaster<'_> {
         (voters, Branch::MostVotersLost)
     }
 
-    fn recover(&self, survivors: &[BrokerId]) -> Result<Recovery, Violation> {
+    /// Also returns the survivors that have neither metadata nor a label, and are left out.
+    fn recover(&self, survivors: &[BrokerId]) -> Result<(Recovery, Vec<BrokerId>), Violation> {
         let recover = || {
-            let scans = survivors.iter().map(|id| {
+            let (mut scans, mut unnamed) = (Vec::new(), Vec::new());
+            for id in survivors {
                 let disk = self.cluster.disk(*id);
                 let names = disk.list("")?;
                 let shard_count = names.iter().filter(|it| it.name.starts_with("shard-")).count();
-                recovery::scan(&disk, shard_count as u32, |_| {})
-            });
-            let recovery = Recovery::plan(scans.collect::<Result<_, _>>()?)?;
-            for id in survivors {
+                match recovery::scan(&disk, shard_count as u32, |_| {}) {
+                    Err(RecoveryError::NoMetadata) => unnamed.push(*id),
+                    scan => scans.push(scan?),
+                }
+            }
+            let recovery = Recovery::plan(scans)?;
+            for id in survivors.iter().filter(|id| !unnamed.contains(id)) {
                 recovery.apply(*id, self.cluster.disk(*id), TimestampMs(WALL_MS))?;
             }
-            Ok(recovery)
+            Ok((recovery, unnamed))
         };
-        recover().map_err(|error: recovery::RecoveryError| Violation {
+        recover().map_err(|error: RecoveryError| Violation {
             invariant: "the survivors can be recovered",
             what: error.to_string(),
         })
@@ -151,24 +177,26 @@ impl Disaster<'_> {
 
     /// Starts all brokers, adds a record to each partition, and reads up to it.
     async fn resume(
-        &self,
+        &mut self,
         recovery: &Recovery,
         survivors: &[BrokerId],
         lost: &[BrokerId],
     ) -> Result<Records, Violation> {
         let cluster = self.cluster;
-        survivors.iter().for_each(|id| cluster.restart(*id));
+        let others = cluster.brokers().into_iter().filter(|id| *id != recovery.voter);
+        let voters = others.take(2).chain([recovery.voter]).collect();
+        let late = survivors[self.random.index(survivors.len())];
+        survivors.iter().filter(|id| **id != late).for_each(|id| cluster.restart(*id));
+        sleep(self.random.below(2) as u32 * 15 * SECOND).await;
+        cluster.restart(late);
         lost.iter().for_each(|id| cluster.restart_expecting_exit(*id));
         sleep(10 * SECOND).await;
         if let Some(old) = lost.iter().find(|id| cluster.is_running(**id)) {
             violated("a lost data directory is rejected", format!("broker {old} still runs"))?;
         }
-        let others = cluster.brokers().into_iter().filter(|id| *id != recovery.voter);
-        cluster.set_voters(others.take(2).chain([recovery.voter]).collect());
-        for broker in lost {
-            cluster.erase_disk(*broker);
-            cluster.restart(*broker);
-        }
+        cluster.set_voters(voters);
+        lost.iter().for_each(|id| cluster.erase_disk(*id));
+        cluster.brokers().into_iter().for_each(|id| cluster.restart(id));
         while cluster.settled().await.is_err() {}
 
         let client = cluster.client().await;
@@ -210,6 +238,7 @@ fn check_loss(
     acknowledged: &Records,
     records: &Records,
     is_informed: bool,
+    keeps_all: bool,
 ) -> CheckResult {
     for (at @ (partition, offset), value) in acknowledged {
         let mut planned = recovery.plan.partitions.iter();
@@ -218,8 +247,7 @@ fn check_loss(
             let is_before_end = it.best.is_some_and(|(_, end)| *offset < end.0);
             (it.loss == Loss::Nothing && is_informed) || (it.loss <= Loss::End && is_before_end)
         });
-        let is_promised = is_promised || recovery.is_from_labels;
-        if is_promised && records.get(at) != Some(value) {
+        if (is_promised || keeps_all) && records.get(at) != Some(value) {
             let what = format!("{value} is not at {at:?}, but {:?}: {planned:?}", records.get(at));
             return violated("a recovery loses no more than its plan says", what);
         }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use varve_protocol::vocabulary::{Now, Offset, TopicIdPartition};
+use varve_protocol::vocabulary::{LeaderEpoch, Now, Offset, TopicIdPartition};
 use varve_replication::{Divergence, LogReport, choose_divergence};
 use varve_storage::{Disk, Doubt, LogSetError, SetAsideReason};
 
@@ -124,5 +124,26 @@ impl<D: Disk, A> ShardCore<D, A> {
             }
         }
         Ok(truncate(log, partition, end, now)?)
+    }
+
+    /// Precedes the removal of a replica. One that has never followed the winner of the election in
+    /// `epoch` has not been compared with it, so it may have the only copy of acknowledged records.
+    pub(super) fn set_aside_if_missed(
+        &mut self,
+        tp: &TopicIdPartition,
+        epoch: LeaderEpoch,
+        now: Now,
+    ) -> Result<(), LogSetError> {
+        let Some(log) = self.logs.log(tp) else { return Ok(()) };
+        let followed = log.confirmed_epoch().max(log.latest_epoch().map(|it| it.epoch));
+        if followed >= Some(epoch) || log.log_start() == log.log_end() {
+            return Ok(());
+        }
+        tracing::warn!(
+            partition = %tp, log_end = %log.log_end(),
+            "setting aside a removed replica that has missed an election, and may have acknowledged \
+             records that the leader lacks; varve storage set-aside lists them"
+        );
+        self.logs.set_aside_records(tp, SetAsideReason::UncleanElection, now.wall)
     }
 }

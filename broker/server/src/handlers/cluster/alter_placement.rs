@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use varve_controller::balancer::{
     Move, PlacementError, Plan, Situation, plan_intent, plan_moves, plan_replication_factor,
-    why_not_balancing,
+    why_not_balancing, why_waiting,
 };
 use varve_controller::{ChangeError, ReleasePartitions, StartMoves};
 use varve_metadata::BrokerIntent;
@@ -34,8 +34,8 @@ enum Rejection {
     Placement(#[from] PlacementError),
     #[error(transparent)]
     Change(#[from] ChangeError),
-    #[error("action {0} is not supported")]
-    UnknownAction(i8),
+    #[error("{0} is not supported")]
+    Unsupported(&'static str),
 }
 
 impl Handler for AlterPlacementRequest {
@@ -51,7 +51,7 @@ impl Handler for AlterPlacementRequest {
             let code = match &rejection {
                 Rejection::Placement(error) => error.code(),
                 Rejection::Change(error) => error.code(),
-                Rejection::UnknownAction(_) => ErrorCode::InvalidRequest,
+                Rejection::Unsupported(_) => ErrorCode::InvalidRequest,
             };
             let (error_code, error_message) = (code.code(), message(&rejection));
             AlterPlacementResponse { error_code, error_message, ..Default::default() }
@@ -78,13 +78,19 @@ async fn respond(
         action::DRAIN => set_intent(metadata, &request, BrokerIntent::Drain).await?,
         action::DECOMMISSION => set_intent(metadata, &request, BrokerIntent::Decommission).await?,
         action::RECOMMISSION => set_intent(metadata, &request, BrokerIntent::Serve).await?,
+        action::SET_REPLICATION_FACTOR if !request.partitions.is_empty() => {
+            return Err(Rejection::Unsupported("a replication factor for single partitions"));
+        }
+        action::RELEASE if request.validate_only => {
+            return Err(Rejection::Unsupported("a dry run of a release"));
+        }
         action::SET_REPLICATION_FACTOR => set_replication_factor(metadata, request).await?,
-        action::RELEASE if !request.validate_only => {
+        action::RELEASE => {
             let partitions = request.partitions.into_iter().map(PartitionIndex).collect();
             metadata.submit(ReleasePartitions { topic: request.topic, partitions }).await??;
             Plan::default()
         }
-        other => return Err(Rejection::UnknownAction(other)),
+        _ => return Err(Rejection::Unsupported("this action")),
     };
     Ok(response_of(plan))
 }
@@ -129,7 +135,7 @@ async fn set_replication_factor(
 fn describe(situation: &Situation<'_>) -> AlterPlacementResponse {
     let pause = why_not_balancing(situation);
     let mut response = response_of(plan_moves(situation, pause.is_none()));
-    response.obstacles.extend(pause);
+    response.obstacles.extend(why_waiting(situation).into_iter().chain(pause));
     response
 }
 

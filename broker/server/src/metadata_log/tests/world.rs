@@ -147,6 +147,13 @@ impl PartitionHost for MemoryHost {
         self.delete(partitions)
     }
 
+    fn set_aside_missed(
+        &self,
+        elections: Vec<(TopicIdPartition, varve_protocol::vocabulary::LeaderEpoch)>,
+    ) -> HostResults<'_> {
+        Box::pin(async move { vec![Ok(()); elections.len()] })
+    }
+
     fn report_missing(&self, partitions: Vec<TopicIdPartition>) -> HostResults<'_> {
         self.missing.lock().extend(&partitions);
         Box::pin(async move { vec![Ok(()); partitions.len()] })
