@@ -3,21 +3,22 @@
 //! The leader compares its acknowledgements with those before the move. It halves the rate while
 //! they are slower, and raises it while they are not.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 /// In bytes per second.
-const RATE_START: i64 = 16 << 20;
+const RATE_START: i64 = 4 << 20;
 /// Every move ends, however slow the acknowledgements are.
-const RATE_MIN: i64 = 2 << 20;
+const RATE_MIN: i64 = 1 << 20;
 const RATE_MAX: i64 = 16 << 30;
 /// The share of the acknowledgements that are faster than the time that is compared.
-const QUANTILE: f64 = 0.95;
+const QUANTILE: f64 = 0.9;
 /// Acknowledgements are slower if they take this many times as long, plus [`NOISE_US`].
 const SLOWDOWN_MAX: f64 = 1.5;
 const NOISE_US: f64 = 200.0;
-/// The usual time is an average over about this many intervals.
-const USUAL_INTERVALS: f64 = 30.0;
+/// The usual time is the median of this many seconds.
+const USUAL_SECONDS: usize = 21;
 const BUCKETS_PER_DOUBLING: f64 = 8.0;
 /// Enough for 16 s.
 const BUCKET_COUNT: usize = 192;
@@ -54,13 +55,13 @@ impl AckTimes {
 pub(super) struct Pace {
     /// In bytes per second.
     pub(super) rate: i64,
-    /// The time of an acknowledgement without moves.
-    usual_us: Option<f64>,
+    /// The times of acknowledgements in the last seconds without moves.
+    usual_us: VecDeque<f64>,
 }
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { rate: RATE_START, usual_us: None }
+        Self { rate: RATE_START, usual_us: VecDeque::new() }
     }
 }
 
@@ -69,18 +70,21 @@ impl Pace {
     pub(super) fn on_second(&mut self, ack_us: Option<f64>, sent_bytes: i64) {
         // At the lowest rate, slower acknowledgements have another cause.
         if let Some(ack_us) = ack_us.filter(|_| sent_bytes == 0 || self.rate == RATE_MIN) {
-            let usual_us = self.usual_us.get_or_insert(ack_us);
-            *usual_us *= (ack_us / *usual_us).powf(1.0 / USUAL_INTERVALS);
+            self.usual_us.truncate(USUAL_SECONDS - 1);
+            self.usual_us.push_front(ack_us);
         }
+        let mut sorted = Vec::from(self.usual_us.clone());
+        sorted.sort_by(f64::total_cmp);
+        let usual_us = sorted.get(sorted.len() / 2);
         let is_slower = ack_us.is_some_and(|ack_us| {
-            self.usual_us.is_none_or(|usual_us| ack_us > SLOWDOWN_MAX * usual_us + NOISE_US)
+            usual_us.is_none_or(|usual_us| ack_us > SLOWDOWN_MAX * usual_us + NOISE_US)
         });
         let rate = match () {
             () if sent_bytes == 0 => self.rate.min(RATE_START),
             () if is_slower => self.rate / 2,
             () if sent_bytes < self.rate / 2 => self.rate,
             () if ack_us.is_none() => self.rate * 4,
-            () => self.rate + self.rate / 2,
+            () => self.rate + self.rate / 5,
         };
         self.rate = rate.clamp(RATE_MIN, RATE_MAX);
     }
@@ -106,8 +110,8 @@ mod tests {
     fn a_move_takes_what_clients_do_not_notice() {
         let beyond_100 = |rate| Some(if rate > 100 { 5_000.0 } else { 1_100.0 });
         assert!((50..=150).contains(&copy(&mut after_quiet_seconds(), 60, beyond_100)));
-        assert_eq!(copy(&mut after_quiet_seconds(), 4, |_| None), 4_096);
-        assert_eq!(copy(&mut after_quiet_seconds(), 4, |_| Some(5_000.0)), 2);
+        assert_eq!(copy(&mut after_quiet_seconds(), 4, |_| None), 1_024);
+        assert_eq!(copy(&mut after_quiet_seconds(), 4, |_| Some(5_000.0)), 1);
     }
 
     #[test]
@@ -116,10 +120,18 @@ mod tests {
     }
 
     #[test]
-    fn the_slowest_twentieth_does_not_count() {
+    fn an_earlier_load_is_soon_forgotten() {
+        let mut pace = Pace::default();
+        (0..60).for_each(|_| pace.on_second(Some(50_000.0), 0));
+        (0..11).for_each(|_| pace.on_second(Some(1_000.0), 0));
+        assert_eq!(copy(&mut pace, 2, |_| Some(5_000.0)), 1);
+    }
+
+    #[test]
+    fn the_slowest_tenth_does_not_count() {
         let times = AckTimes::default();
-        (0..96).for_each(|_| times.observe(Duration::from_micros(1_030)));
-        (0..4).for_each(|_| times.observe(Duration::from_secs(60)));
+        (0..91).for_each(|_| times.observe(Duration::from_micros(1_030)));
+        (0..9).for_each(|_| times.observe(Duration::from_secs(60)));
         assert_eq!((times.take_us(), times.take_us()), (Some(1_024.0), None));
     }
 }
