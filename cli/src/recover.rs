@@ -214,7 +214,8 @@ fn apply(sources: &Sources, is_confirmed: bool) -> Result<(), CliError> {
          4. The controller adds voters by itself. Wait until varve cluster quorum shows three.\n\
          5. Retention and compaction are paused. Check the settings of all topics, then run: varve \
          cluster config reset {CLEANUP_PAUSED}\n\
-         6. Restart all clients. If a partition rejects records, follow varve cluster health.",
+         6. Restart all clients. If a partition rejects records, follow varve cluster health.\n\
+         7. If you use transactions, abort those that varve txn find-hanging --before=-1m lists.",
         directories.len(),
         recovery.survivor_count(),
     ))

@@ -57,6 +57,14 @@ message! {
 }
 
 impl BrokerImage {
+    /// Whether it is decommissioned, and has stopped or cannot learn that it should.
+    #[must_use]
+    pub fn has_left(&self) -> bool {
+        let is_stuck =
+            matches!(self.ejected_for, Some(BrokerFault::HungDisk | BrokerFault::FailedDisk));
+        self.intent == BrokerIntent::Decommission && (self.is_fenced || is_stuck)
+    }
+
     /// Whether it can be made a leader, or a member of an in-sync set.
     #[must_use]
     pub fn is_active(&self) -> bool {

@@ -14,12 +14,12 @@ use varve_metadata::{MetadataImage, batch_version, decode_batch};
 use varve_net::peers::internal_address;
 use varve_protocol::codec::{Message, Reader, Writer};
 use varve_protocol::release::ClusterVersion;
-use varve_protocol::vocabulary::{BrokerId, TimestampMs};
+use varve_protocol::vocabulary::{BrokerId, TimestampMs, TopicIdPartition};
 use varve_replication::LogEnd;
 use varve_replication::quorum::{Membership, Persist, QuorumSnapshot, RecoveredQuorum};
 use varve_storage::{CheckProgress, Disk, check};
 
-use crate::lifecycle::labels::load_label;
+use crate::lifecycle::labels::{load_label, save_label};
 use crate::metadata_log::store::{
     InspectedLog, QuorumLog, SNAPSHOT_ENTRY_BYTES_MIN, inspect_log, set_log_aside,
 };
@@ -72,11 +72,12 @@ pub fn scan(
     let mut labels: Vec<_> = ends.keys().filter_map(|name| load_label(disk, name)).collect();
     labels.sort_by_key(|label| (label.topic_id, std::cmp::Reverse(label.metadata_index)));
     labels.dedup_by_key(|label| label.topic_id);
-    let logs = ends.into_iter().map(|(name, log)| SurvivingLog {
-        topic_id: name.topic_id,
-        partition: name.partition,
-        end: LogEnd { epoch: Some(log.epoch).filter(|epoch| epoch.0 >= 0), offset: log.end },
-        is_intact: log.is_intact,
+    let logs = ends.into_iter().map(|(name, log)| {
+        // As in the report for an election.
+        let confirmed = log.confirmed_epoch.filter(|_| log.is_intact);
+        let epoch = confirmed.max(Some(log.epoch)).filter(|_| log.epoch.0 >= 0);
+        let (end, is_intact) = (LogEnd { epoch, offset: log.end }, log.is_intact);
+        SurvivingLog { topic_id: name.topic_id, partition: name.partition, end, is_intact }
     });
     let logs = logs.collect();
     let newest = labels.iter().max_by_key(|label| label.metadata_index).cloned();
@@ -239,7 +240,27 @@ impl Recovery {
             newest_version: ClusterVersion::NEWEST,
             clock: Box::new(move || now),
         };
-        let (mut store, _) = MetadataStore::open(disk, owner, options)?;
-        Ok(store.persist(&self.persist)?)
+        let (mut store, _) = MetadataStore::open(disk.clone(), owner, options)?;
+        store.persist(&self.persist)?;
+        self.renew_labels(survivor, &disk);
+        Ok(())
+    }
+
+    /// Lets the labels belong to the recovered cluster, also if the broker never starts.
+    fn renew_labels(&self, survivor: &Survivor, disk: &impl Disk) {
+        let image = &self.plan.image;
+        let index = self.persist.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
+        for SurvivingLog { topic_id, partition, .. } in &survivor.logs {
+            let name = TopicIdPartition { topic_id: *topic_id, partition: *partition };
+            let (label, index) =
+                match image.broker(survivor.broker).zip(image.topic_by_id(*topic_id)) {
+                    Some((broker, topic)) => (Some(Label::of(image, broker, topic)), index),
+                    None => (load_label(disk, &name), 0),
+                };
+            if let Some(label) = label {
+                let cluster_id = image.cluster_id().to_owned();
+                save_label(disk, &name, &Label { metadata_index: index, cluster_id, ..label });
+            }
+        }
     }
 }

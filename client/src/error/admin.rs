@@ -99,7 +99,7 @@ fn advice(code: ErrorCode) -> Option<&'static str> {
     Some(match code {
         ErrorCode::TopicAlreadyExists => "choose another name, or use the existing topic",
         ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId => "check the topic's name",
-        ErrorCode::InvalidReplicationFactor => "use at most as many replicas as there are brokers",
+        ErrorCode::InvalidReplicationFactor => "choose another number of replicas",
         ErrorCode::InvalidPartitions => "the number of partitions can only increase",
         ErrorCode::InvalidTopicException => {
             "topic names are 1 to 249 letters, digits, dots, _ and -"

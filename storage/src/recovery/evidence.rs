@@ -159,7 +159,7 @@ impl LogEvidence {
     }
 
     /// The highest confirmed epoch in checkpoint and journal.
-    pub(super) fn confirmed_epoch(&self) -> Option<LeaderEpoch> {
+    pub(crate) fn confirmed_epoch(&self) -> Option<LeaderEpoch> {
         let marked = self.epochs.iter().filter_map(|mark| i32::try_from(mark.value).ok());
         marked.map(LeaderEpoch).max().max(self.record.as_ref().and_then(|it| it.confirmed_epoch))
     }

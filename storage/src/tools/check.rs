@@ -148,6 +148,8 @@ pub struct CheckedLog {
     pub end: Offset,
     /// The leader epoch of the last batch; −1 without one.
     pub epoch: LeaderEpoch,
+    /// The log had all records before this leader epoch.
+    pub confirmed_epoch: Option<LeaderEpoch>,
     /// Whether all its durable records can be read, and its shard's journal too.
     pub is_intact: bool,
 }

@@ -195,10 +195,8 @@ impl TestCluster {
         }
     }
 
-    /// Like [`restart`](Self::restart), for a broker that the cluster should reject. Its exit is no
-    /// failure of the test.
-    pub fn restart_expecting_exit(&self, broker: BrokerId) {
-        self.restart(broker);
+    /// Lets the running process of a broker exit with an error. Otherwise that fails the test.
+    pub fn expect_exit(&self, broker: BrokerId) {
         self.inner.state.lock().expected_exits.push(self.index(broker));
     }
 

@@ -85,11 +85,14 @@ pub enum Obstacle {
     )]
     NoBroker,
     #[error(
-        "the brokers that could take a replica are down, sick or in maintenance, or have a permit \
-         to stop; see varve cluster brokers"
+        "the brokers in the racks that it needs are down, sick or in maintenance, or have a permit \
+         to stop; wait for them, or decommission them first"
     )]
     BrokersAway,
-    #[error("no other broker has enough free space; add a broker, or delete records")]
+    #[error(
+        "no other broker in the racks that it needs has enough free space; free space there, add a \
+         broker, or decommission a full one first"
+    )]
     NoSpace,
     #[error(
         "it would be in fewer racks than min.insync.domains; add a broker in another rack, or \

@@ -57,8 +57,7 @@ impl Balancer {
         let is_held = situation.voters_edited_at.is_some_and(|at| now - at < MANUAL_VOTERS_MS);
         let is_removable = |broker: &&BrokerImage| {
             let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
-            broker.intent == BrokerIntent::Decommission
-                && broker.is_fenced
+            broker.has_left()
                 && !voters.contains(&broker.id)
                 && !partitions.any(|partition| partition.replicas.contains(&broker.id))
         };

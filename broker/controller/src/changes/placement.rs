@@ -10,7 +10,7 @@ use varve_replication::sabotage::{self, Sabotage};
 
 use crate::balancer::{Move, PlacementError};
 use crate::change::{Change, ChangeError};
-use crate::plan::{plan_finished_moves, plan_move};
+use crate::plan::{apply_topic_rules, plan_move};
 use crate::planning::Planning;
 
 /// Starts moves that have the same reason. It starts none if one of them is outdated.
@@ -122,7 +122,7 @@ impl Change for SetStopPermit {
         if broker.ok_or(ChangeError::Outdated)?.stop_permit != permit {
             self.reason.clone_into(&mut planning.reason);
             planning.apply(vec![self.record.into()]);
-            planning.apply(plan_finished_moves(planning.image, planning.fixed()));
+            planning.apply(apply_topic_rules(planning.image, planning.fixed()));
         }
         Ok(())
     }

@@ -210,7 +210,7 @@ pub fn plan_remove_broker(
     id: BrokerId,
 ) -> Result<Vec<MetadataRecord>, RemovalError> {
     let broker = image.broker(id).ok_or(RemovalError::Unknown(id))?;
-    if !broker.is_fenced {
+    if !broker.is_fenced && !broker.has_left() {
         return Err(RemovalError::Alive(id));
     }
     let partitions = image.topics().flat_map(|topic| &topic.partitions);

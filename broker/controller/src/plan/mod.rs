@@ -39,11 +39,10 @@ pub use elections::{
 };
 pub use error::{DrainedBroker, TopicError};
 pub use in_sync::{AlteredPartition, IsrChange, plan_alter_partition};
+pub(crate) use partition_changes::apply_topic_rules;
 pub use partitions::{NewPartitions, plan_create_partitions};
 pub use producer_ids::{PRODUCER_ID_BLOCK_SIZE, ProducerIdBlock, plan_producer_ids};
-pub use reassign::{
-    Reassignment, ReassignmentError, plan_finished_moves, plan_move, plan_reassignment,
-};
+pub use reassign::{Reassignment, ReassignmentError, plan_move, plan_reassignment};
 pub use recovery::{Loss, RecoveredPartition, RecoveryPlan, plan_recovery};
 pub use survivor::{Label, SurvivingLog, Survivor};
 pub use topics::{

@@ -212,18 +212,22 @@ pub(super) fn for_each_partition(
     }
 }
 
-/// Applies a changed [`TopicRule`]. With a lower `min.insync.replicas`, a partition may commit
-/// records that its eligible replicas do not have.
-pub(in super::super) fn apply_topic_rules(
+/// Applies a changed [`TopicRule`], or the end of a permit to stop. With a lower minimum, a partition
+/// may commit records that its eligible replicas do not have, and its reassignment may end.
+pub(crate) fn apply_topic_rules(
     image: &MetadataImage,
     fixed: &StaticConfig,
 ) -> Vec<MetadataRecord> {
     let planner = PartitionChangePlanner::new(image, fixed);
     let mut records = Vec::new();
     for_each_partition(image, &planner, |name, old, rule| {
-        if !old.elr.is_empty() || old.recovery.is_some_and(|it| it.log_end.is_some()) {
+        let is_moving = old.is_reassigning() && old.leader.is_some();
+        if is_moving || !old.elr.is_empty() || old.recovery.is_some_and(|it| it.log_end.is_some()) {
             let mut next = old.clone();
             planner.clear_eligible_if_isr_commits(&mut next, rule);
+            if is_moving {
+                finish_reassignment(&mut next, &planner, rule);
+            }
             records.extend(change(name, old, &next, false));
         }
     });

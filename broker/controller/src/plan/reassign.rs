@@ -14,7 +14,7 @@ use varve_protocol::vocabulary::{BrokerId, PartitionIndex, TopicIdPartition};
 
 use super::error::DrainedBroker;
 use super::partition_changes::{
-    BrokerState, PartitionChangePlanner, TopicRule, change, finish_reassignment, for_each_partition,
+    BrokerState, PartitionChangePlanner, TopicRule, change, finish_reassignment,
 };
 use super::remaining_copies::{domain_count, may_cancel};
 
@@ -189,20 +189,6 @@ pub fn plan_move<'a>(
         change(name, old, &next, false)
     };
     targets.filter_map(plan).collect()
-}
-
-/// Plans the end of the reassignments that have only waited for the end of a permit to stop.
-#[must_use]
-pub fn plan_finished_moves(image: &MetadataImage, fixed: &StaticConfig) -> Vec<MetadataRecord> {
-    let (planner, mut records) = (PartitionChangePlanner::new(image, fixed), Vec::new());
-    for_each_partition(image, &planner, |name, old, rule| {
-        if old.is_reassigning() && old.leader.is_some() {
-            let mut next = old.clone();
-            finish_reassignment(&mut next, &planner, rule);
-            records.extend(change(name, old, &next, false));
-        }
-    });
-    records
 }
 
 /// Finishes a reassignment that needs no copy, and replaces a leader that is no replica any more.

@@ -20,8 +20,10 @@ pub(super) fn may_finish(
     if sabotage::is_on(Sabotage::FinishMovesEarly) {
         return target.iter().any(|id| isr.contains(id));
     }
+    // The minimum may have been raised since the start, and rises itself with a third replica.
+    let original = without(replicas, adding);
     awaited.iter().all(|id| isr.contains(id))
-        && (removing.is_empty() || has_enough_copies(image, &target, isr, min))
+        && has_enough_copies(image, &target, &original, isr, min)
 }
 
 /// Whether the reassignment of a partition can be cancelled. This deletes the added replicas, and
@@ -32,23 +34,26 @@ pub(super) fn may_cancel(
     min: MinInSync,
 ) -> bool {
     let PartitionImage { replicas, isr, elr, adding, .. } = partition;
+    let original = without(replicas, adding);
     !adding.iter().any(|id| isr.contains(id) || elr.contains(id))
-        || has_enough_copies(image, &without(replicas, adding), isr, min)
+        || has_enough_copies(image, &original, &original, isr, min)
 }
 
-/// Whether a partition with only these replicas reaches the minimum, as far as they can at all. A
-/// broker with a permit to stop counts as down.
+/// Whether a partition with only these replicas reaches the minimum, as far as they or the
+/// `original` ones can at all. A broker with a permit to stop counts as down.
 fn has_enough_copies(
     image: &MetadataImage,
     replicas: &[BrokerId],
+    original: &[BrokerId],
     isr: &[BrokerId],
     min: MinInSync,
 ) -> bool {
     let stays = |id: &BrokerId| image.broker(*id).is_some_and(|it| it.stop_permit.is_none());
     let in_sync: Vec<_> =
         replicas.iter().copied().filter(|id| isr.contains(id) && stays(id)).collect();
-    in_sync.len() >= min.replicas(replicas.len()).min(replicas.len())
-        && domain_count(image, &in_sync) >= min.domains().min(domain_count(image, replicas))
+    let domains_max = domain_count(image, replicas).max(domain_count(image, original));
+    in_sync.len() >= min.replicas(replicas.len()).min(replicas.len().max(original.len()))
+        && domain_count(image, &in_sync) >= min.domains().min(domains_max)
 }
 
 /// Brokers without a rack are in the same failure domain.

@@ -13,7 +13,7 @@ use varve_metadata::{
     StopPermit,
 };
 use varve_protocol::messages::broker_heartbeat::{HealthReport, LogSize};
-use varve_protocol::vocabulary::{BrokerId, MonotonicMs, TopicId};
+use varve_protocol::vocabulary::{BrokerId, MonotonicMs, PartitionIndex, TopicId};
 
 use super::{apply, image_with, registration};
 use crate::balancer::{
@@ -21,7 +21,7 @@ use crate::balancer::{
     plan_replication_factor, why_waiting,
 };
 use crate::plan::{
-    PlanSettings, plan_create_topic, plan_fence, plan_finished_moves, plan_move, plan_reassignment,
+    PlanSettings, apply_topic_rules, plan_create_topic, plan_fence, plan_move, plan_reassignment,
     plan_register_broker,
 };
 use crate::{Loads, NewTopic, Reassignment};
@@ -409,13 +409,40 @@ fn a_move_waits_while_a_permit_needs_the_old_replicas() {
         let (id, permit) = (BrokerId(id), is_wanted.then(StopPermit::default));
         let epoch = cluster.image.broker(id).unwrap().epoch;
         cluster.apply(&[StopPermitRecord { id, epoch, permit }.into()]);
-        assert_eq!(plan_finished_moves(&cluster.image, &cluster.fixed).len(), may_finish.into());
+        assert_eq!(apply_topic_rules(&cluster.image, &cluster.fixed).len(), may_finish.into());
     }
     let expected = "the move of t/0 may wait while broker 4 has a permit to stop";
     assert_eq!(why_waiting(&cluster.situation()), [expected]);
     // New replicas avoid the broker too.
     cluster.create("new", 1, &[0; 8]);
     assert_eq!(cluster.replicas()[3], 1);
+}
+
+#[test]
+fn a_move_does_not_end_below_the_minimum_of_its_target() {
+    let ids = |ids: &[i32]| Some(Vec::from_iter(ids.iter().copied().map(BrokerId)));
+    for (replicas, removing, min, permits) in
+        [(&[1, 2, 4][..], &[][..], "", &[1, 4][..]), (&[1, 4, 2, 3], &[2, 3], "3", &[])]
+    {
+        let mut cluster = Cluster::new("abca");
+        cluster.create("t", 2, &[0]);
+        let topic = cluster.image.topic("t").unwrap().id;
+        let unchanged = PartitionChangeRecord::new(topic, PartitionIndex(0));
+        let (isr, adding, removing) = (ids(replicas), ids(&[4]), ids(removing));
+        let replicas = isr.clone();
+        cluster.apply(&[
+            PartitionChangeRecord { replicas, isr, adding, removing, ..unchanged }.into()
+        ]);
+        assert_eq!(apply_topic_rules(&cluster.image, &cluster.fixed).len(), 1);
+        if !min.is_empty() {
+            cluster.set(ConfigTarget::Topic(topic), "min.insync.replicas", min);
+        }
+        for id in ids(permits).unwrap() {
+            let (epoch, permit) = (cluster.image.broker(id).unwrap().epoch, Some(<_>::default()));
+            cluster.apply(&[StopPermitRecord { id, epoch, permit }.into()]);
+        }
+        assert_eq!(apply_topic_rules(&cluster.image, &cluster.fixed), []);
+    }
 }
 
 #[test]

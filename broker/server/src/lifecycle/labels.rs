@@ -65,12 +65,14 @@ fn update(broker: &Broker, mut before: Written) -> (Written, bool) {
 fn store(disk: &impl Disk, name: &TopicIdPartition, label: &Label, metadata_index: u64) -> bool {
     // A higher index is from before a recovery.
     let found = load_label(disk, name).filter(|found| found.metadata_index <= metadata_index);
-    if found.is_some_and(|found| Label { metadata_index: 0, ..found } == *label) {
-        return true;
-    }
+    found.is_some_and(|found| Label { metadata_index: 0, ..found } == *label)
+        || save_label(disk, name, &Label { metadata_index, ..label.clone() })
+}
+
+/// Returns whether it has succeeded.
+pub(crate) fn save_label(disk: &impl Disk, name: &TopicIdPartition, label: &Label) -> bool {
     let mut writer = Writer::new();
-    let encoded = Label { metadata_index, ..label.clone() }.encode(&mut writer, 0);
-    encoded.is_ok() && write_label(disk, name, &writer.into_bytes()).is_ok()
+    label.encode(&mut writer, 0).is_ok() && write_label(disk, name, &writer.into_bytes()).is_ok()
 }
 
 pub(crate) fn load_label(disk: &impl Disk, name: &TopicIdPartition) -> Option<Label> {

@@ -82,14 +82,22 @@ impl Broker {
     /// A cluster that has grown from one broker can still depend on the disk of that broker.
     fn voter_warning(&self) -> Option<&'static str> {
         let own = self.metadata.broker_id();
-        if self.metadata.quorum_status().membership.voters == [own] {
+        let (voters, listed) =
+            (self.metadata.quorum_status().membership.voters.clone(), &self.config.cluster.voters);
+        if !listed.is_empty() && !voters.iter().any(|id| listed.iter().any(|it| it.id == id.0)) {
+            return Some(
+                "lists no current voter in cluster.voters, so brokers with empty disks could create a \
+                 second cluster; put the voters of `varve cluster quorum` in its file, and restart it",
+            );
+        }
+        if voters == [own] {
             return (self.metadata.image().brokers().count() >= 3).then_some(
                 "is the only voter, so the loss of its disk stops the cluster and can lose committed \
                  offsets; the controller adds voters after balancer.delay.ms, or you do with `varve \
                  cluster quorum add-voter`",
             );
         }
-        matches!(&self.config.cluster.voters[..], [voter] if voter.id == own.0).then_some(
+        matches!(&listed[..], [voter] if voter.id == own.0).then_some(
             "would create a new cluster if it started with an empty disk; add the other voters to \
              cluster.voters in its file, and restart it",
         )

@@ -142,9 +142,9 @@ impl Membership {
                 "waiting for the other voters: this broker's metadata log is new, damaged or \
                  restored, so it does not vote before all other voters have reported their logs. \
                  Start the missing voters. If none is missing and a majority has lost its log, \
-                 committed metadata may be lost. If their disks are gone, see 'varve recover --help'. \
-                 Otherwise continue with the most complete log: stop those voters, restore backups \
-                 if you have any, and run 'varve storage mark-restored' on each"
+                 committed metadata may be lost. If their disks are gone, or all logs are damaged, see \
+                 'varve recover --help'. Otherwise continue with the most complete log: stop those \
+                 voters, restore backups if you have any, and run 'varve storage mark-restored' on each"
             );
             return;
         }

@@ -158,7 +158,8 @@ impl CheckReport {
         // durable, or is void.
         let is_intact = self.is_intact_since(reported);
         if let Some(Progress { next_offset, epoch }) = walked {
-            self.ends.insert(tp, CheckedLog { end: Offset(next_offset), epoch, is_intact });
+            let (end, confirmed_epoch) = (Offset(next_offset), evidence.confirmed_epoch());
+            self.ends.insert(tp, CheckedLog { end, epoch, confirmed_epoch, is_intact });
         }
         let remedy = if is_intact { Remedy::NextStart } else { Remedy::RestoreLog };
         for (base_offset, what) in headerless {
@@ -380,8 +381,7 @@ impl CheckReport {
                 }
                 // If the headers do not match the seal, this epoch may be corrupt, and later ones
                 // cannot be compared with it.
-                progress.epoch =
-                    if headers_crc == seal.headers_crc { epoch } else { progress.epoch };
+                epoch = if headers_crc == seal.headers_crc { epoch } else { progress.epoch };
                 next_offset = next_offset.max(seal.next_offset);
             }
             Some(seal) => {
@@ -390,7 +390,7 @@ impl CheckReport {
                     seal.end_position
                 );
                 self.note(path, Some(position), remedy, what);
-                next_offset = next_offset.max(seal.next_offset);
+                (epoch, next_offset) = (progress.epoch, next_offset.max(seal.next_offset));
             }
             None if limit.is_some_and(|limit| next_offset < limit) => {
                 let what = format!("no valid batch for offset {next_offset}");
@@ -413,7 +413,7 @@ impl CheckReport {
             }
             None => {}
         }
-        progress.next_offset = next_offset;
+        *progress = Progress { next_offset, epoch };
         Ok(())
     }
 }

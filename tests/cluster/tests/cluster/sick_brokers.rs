@@ -150,3 +150,22 @@ fn a_slow_broker_returns_at_once_where_it_is_needed() {
         load.finish().await;
     });
 }
+
+/// It cannot apply the metadata, so it exits only when the others reject it.
+#[test]
+fn a_broker_with_a_hung_disk_is_decommissioned() {
+    varve_test::run(async {
+        let cluster = TestCluster::builder().brokers(4).start().await;
+        let admin = cluster.client().await.admin();
+        admin.create_topic(NewTopic::new("orders").partitions(4)).await.unwrap();
+        cluster.delay_syncs(BrokerId(4), Duration::MAX, Duration::from_secs(600));
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let change =
+            varve_client::PlacementChange::Decommission { broker: 4, allow_fewer_racks: false };
+        cluster.expect_exit(BrokerId(4));
+        admin.alter_placement(change, false).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        assert_eq!(admin.describe_all_brokers().await.unwrap().brokers.len(), 3);
+        assert!(!cluster.is_running(BrokerId(4)));
+    });
+}

@@ -10,7 +10,8 @@ use varve_harness::cluster::{Cluster, PATIENCE, voters_setting};
 use varve_harness::process::{BrokerProcess, binary};
 
 use super::{
-    create, data, order, produce, produce_all, read_from, restart, start, varve, wait_for_voters,
+    create, data, order, others, produce, produce_all, produce_to, read_from, restart, start,
+    varve, wait_for_voters,
 };
 use crate::files::{copy, restore};
 
@@ -50,6 +51,14 @@ fn lose(cluster: &Cluster, broker: i32) -> PathBuf {
 fn check_records(cluster: &Cluster, count: usize) {
     let expected: Vec<_> = (0..count).map(|number| format!("record {number}")).collect();
     assert_eq!(read_from(cluster, cluster.leader(TOPIC, 0), TOPIC).unwrap(), expected);
+}
+
+fn wait_for_labels(cluster: &Cluster, broker_count: usize) {
+    let has_labels = |id| {
+        let mut logs = std::fs::read_dir(data(cluster, id as i32).join("p")).unwrap();
+        logs.all(|it| it.unwrap().path().join("label").exists())
+    };
+    wait_for("the labels", PATIENCE, || (1..=broker_count).all(has_labels).then_some(()));
 }
 
 #[test]
@@ -120,6 +129,31 @@ fn a_survivor_that_was_out_of_sync_keeps_what_the_plan_says() {
 }
 
 #[test]
+fn the_plan_prefers_a_later_epoch_to_a_longer_log() {
+    let mut cluster = start(TOPIC, 3, &[]);
+    produce_all(&cluster, TOPIC, None, 0..3);
+    wait_for_labels(&cluster, 3);
+    let leader = cluster.leader(TOPIC, 0);
+    let followers = others(leader);
+    followers.iter().for_each(|id| cluster.process(*id).pause());
+    (100..105).for_each(|number| drop(produce_to(&cluster, leader, TOPIC, 1, number)));
+    kill_together(&mut cluster, &[leader]);
+    followers.iter().for_each(|id| cluster.broker(*id).kill());
+    restart(&mut cluster, &followers);
+    assert_eq!(produce(&cluster, TOPIC, Some(leader), 3), 3);
+    kill_together(&mut cluster, &followers);
+
+    let survivors = [leader, followers[0]].map(|id| data(&cluster, id));
+    std::fs::remove_dir_all(survivors[0].join("metadata")).unwrap();
+    let planned = plan(&survivors.each_ref().map(PathBuf::as_path));
+    let partition = &planned["partitions"][0];
+    assert_eq!(
+        (&partition["kept_by"], &partition["end_offset"]),
+        (&json!(followers[0]), &json!(4))
+    );
+}
+
+#[test]
 fn all_voters_are_lost() {
     let mut cluster = Cluster::temporary(3, &[]);
     assert_eq!([cluster.join(&[]), cluster.join(&[])], [4, 5]);
@@ -167,12 +201,7 @@ fn all_metadata_is_lost() {
         produce_all(&cluster, TOPIC, None, 0..10);
         let directories = Vec::from_iter(all.iter().map(|id| data(&cluster, *id)));
         let paths = Vec::from_iter(directories.iter().map(PathBuf::as_path));
-        let has_label = |path: &&Path| {
-            std::fs::read_dir(path.join("p"))
-                .unwrap()
-                .all(|it| it.unwrap().path().join("label").exists())
-        };
-        wait_for("the labels", PATIENCE, || paths.iter().all(has_label).then_some(()));
+        wait_for_labels(&cluster, count);
         kill_together(&mut cluster, &all);
         for path in &paths {
             std::fs::remove_dir_all(path.join("metadata")).unwrap();
@@ -187,6 +216,13 @@ fn all_metadata_is_lost() {
             assert!(log.contains("varve recover"), "{log}");
         }
 
+        // The second round finds a broker that has not started since the first one.
+        if count == 3 && !has_started {
+            assert!(recover("apply", &paths, &["--yes"]).0);
+            restart(&mut cluster, &[1, 2]);
+            kill_together(&mut cluster, &[1, 2]);
+            paths.iter().for_each(|path| std::fs::remove_dir_all(path.join("metadata")).unwrap());
+        }
         let planned = plan(&paths);
         assert_eq!(planned["partitions"][0]["may_lose"], "records from offset 10 on");
         let (has_succeeded, text) = recover("apply", &paths, &["--yes"]);

@@ -189,7 +189,10 @@ impl Disaster<'_> {
         survivors.iter().filter(|id| **id != late).for_each(|id| cluster.restart(*id));
         sleep(self.random.below(2) as u32 * 15 * SECOND).await;
         cluster.restart(late);
-        lost.iter().for_each(|id| cluster.restart_expecting_exit(*id));
+        for broker in lost {
+            cluster.restart(*broker);
+            cluster.expect_exit(*broker);
+        }
         sleep(10 * SECOND).await;
         if let Some(old) = lost.iter().find(|id| cluster.is_running(**id)) {
             violated("a lost data directory is rejected", format!("broker {old} still runs"))?;
