@@ -105,7 +105,11 @@ pub fn why_waiting(situation: &Situation<'_>) -> Vec<String> {
                 Some(broker) => {
                     absence(broker).map(|state| format!("broker {} {state}", broker.id))
                 }
-                None => None,
+                None => it.target_replicas().all(|id| it.isr.contains(&id)).then(|| {
+                    "its target is below min.insync.replicas or min.insync.domains; lower the \
+                     setting, or cancel the move"
+                        .to_owned()
+                }),
             };
             if let Some(cause) = cause {
                 by_cause.entry(cause).or_insert((&topic.name, index, 0)).2 += 1;

@@ -442,6 +442,8 @@ fn a_move_does_not_end_below_the_minimum_of_its_target() {
             cluster.apply(&[StopPermitRecord { id, epoch, permit }.into()]);
         }
         assert_eq!(apply_topic_rules(&cluster.image, &cluster.fixed), []);
+        let cause = if min.is_empty() { "a permit" } else { "below min.insync.replicas" };
+        assert!(why_waiting(&cluster.situation())[0].contains(cause));
     }
 }
 
