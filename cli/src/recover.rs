@@ -164,6 +164,10 @@ fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
     if !is_intact && !recovery.is_from_labels {
         text += "\nWARNING: this metadata is damaged or old. Recent topics and settings may be missing.";
     }
+    if plan.partitions.iter().any(|partition| partition.loss == Loss::Damaged) {
+        text += "\nWARNING: the newest log of a partition is damaged. If no other replica can repair it, \
+                 follow \"Recover from corrupt data\" in docs/operations.md afterwards.";
+    }
     if plan.unknown_logs > 0 {
         let count = plan.unknown_logs;
         text += &format!(

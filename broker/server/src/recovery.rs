@@ -75,7 +75,7 @@ pub fn scan(
     let logs = ends.into_iter().map(|(name, log)| {
         // As in the report for an election.
         let confirmed = log.confirmed_epoch.filter(|_| log.is_intact);
-        let epoch = confirmed.max(Some(log.epoch)).filter(|_| log.epoch.0 >= 0);
+        let epoch = confirmed.max(Some(log.epoch)).filter(|epoch| epoch.0 >= 0);
         let (end, is_intact) = (LogEnd { epoch, offset: log.end }, log.is_intact);
         SurvivingLog { topic_id: name.topic_id, partition: name.partition, end, is_intact }
     });

@@ -141,7 +141,7 @@ pub struct CheckReport {
     pub ends: BTreeMap<TopicIdPartition, CheckedLog>,
 }
 
-/// How far the valid batches of a log go.
+/// Where a log ends after the next start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CheckedLog {
     /// The offset after the last batch.

@@ -145,7 +145,8 @@ impl<'a, 'b> Spread<'a, 'b> {
         let gain_of = |kind: usize| self.factors[kind] * weight[kind] * (gap(kind) - weight[kind]);
         let gain: f64 = (0..3).map(gain_of).sum();
         let helps = weight[kind] > 0.0 && weight[kind] <= GAP_SHARE_MAX * gap(kind) && gain > 0.0;
-        if !helps && !(weight[kind] == 1.0 && sabotage::is_on(Sabotage::BalanceForEver)) {
+        let is_forced = weight[kind] == 1.0 && sabotage::is_on(Sabotage::BalanceForEver);
+        if !helps && !is_forced {
             return None;
         }
         let count = |host| self.topic_counts.get(&(placed.topic.id, host)).copied().unwrap_or(0);

@@ -157,8 +157,11 @@ impl CheckReport {
         // The same rule as at a start: if the log is complete without this file, the file was never
         // durable, or is void.
         let is_intact = self.is_intact_since(reported);
-        if let Some(Progress { next_offset, epoch }) = walked {
-            let (end, confirmed_epoch) = (Offset(next_offset), evidence.confirmed_epoch());
+        // A start keeps the end in the checkpoint, even if records before it are unreadable or deleted.
+        if let Some(end) = walked.as_ref().map(|it| it.next_offset).max(known.jumps_from) {
+            let known_epoch = known.epochs.epoch_at(Offset(end - 1));
+            let epoch = walked.map(|it| it.epoch).max(known_epoch).unwrap_or(LeaderEpoch(-1));
+            let (end, confirmed_epoch) = (Offset(end), evidence.confirmed_epoch());
             self.ends.insert(tp, CheckedLog { end, epoch, confirmed_epoch, is_intact });
         }
         let remedy = if is_intact { Remedy::NextStart } else { Remedy::RestoreLog };

@@ -13,7 +13,7 @@ use super::{
     create, data, order, others, produce, produce_all, produce_to, read_from, restart, start,
     varve, wait_for_voters,
 };
-use crate::files::{copy, restore};
+use crate::files::{copy, restore, segments};
 
 const TOPIC: &str = "ledger";
 
@@ -151,6 +151,23 @@ fn the_plan_prefers_a_later_epoch_to_a_longer_log() {
         (&partition["kept_by"], &partition["end_offset"]),
         (&json!(followers[0]), &json!(4))
     );
+}
+
+/// An election ranks such a log by its former end too.
+#[test]
+fn the_plan_has_the_end_of_a_log_that_has_lost_its_records() {
+    let mut cluster = Cluster::temporary(1, &[]);
+    create(&cluster, TOPIC, 1, &[]);
+    produce_all(&cluster, TOPIC, None, 0..10);
+    wait_for_labels(&cluster, 1);
+    cluster.terminate_all();
+    let directory = data(&cluster, 1);
+    std::fs::remove_dir_all(directory.join("metadata")).unwrap();
+    let segment = segments(&directory).next().unwrap();
+    std::fs::File::options().write(true).open(segment).unwrap().set_len(4_096).unwrap();
+    let planned = plan(&[&directory]);
+    let expected = "corrupt records; at worst also those from offset 10 on";
+    assert_eq!(planned["partitions"][0]["may_lose"], expected);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use varve_harness::cluster::{Cluster, PATIENCE};
 
 use super::advice::check_set_aside;
 use super::{data, order, order_json, produce_all, read_from, start, try_order, wait_for_voters};
+use crate::files::segments;
 
 const TOPIC: &str = "ledger";
 
@@ -102,10 +103,7 @@ fn a_removed_replica_sets_aside_what_an_unclean_election_has_lost() {
     assert!(run(&cluster, "cluster events").contains("acknowledged records may be lost"));
     cluster.broker(3).restart();
     let logs = data(&cluster, 3).join("p");
-    let has_records = |log: std::fs::DirEntry| log.path().join(format!("{:020}.log", 0)).exists();
-    wait_for("the removal of the log", PATIENCE, || {
-        (!std::fs::read_dir(&logs).unwrap().flatten().any(has_records)).then_some(())
-    });
+    wait_for("the removal of the log", PATIENCE, || (segments(&logs).count() == 0).then_some(()));
     check_set_aside(&data(&cluster, 3), 0..10);
 }
 
