@@ -159,7 +159,7 @@ impl Bug {
         core("finalize an upgrade early", Sabotage::FinalizeEarly, 50).only_if(|run| run.upgrades),
         core("keep the version of the directory", Sabotage::KeepDirectoryVersion, 100)
             .only_if(|run| run.upgrades),
-        core("accept any release", Sabotage::AcceptAnyRelease, 200).only_if(|run| run.upgrades),
+        core("accept any release", Sabotage::AcceptAnyRelease, 400).only_if(|run| run.upgrades),
         core("finish moves early", Sabotage::FinishMovesEarly, 50)
             .only_if(|run| run.balances && run.brokers > 3),
         core("move pinned partitions", Sabotage::MovePinned, 50).only_if(|run| run.balances),

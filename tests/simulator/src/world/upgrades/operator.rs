@@ -20,7 +20,10 @@ impl World {
         let wants_next = if self.upgrades.rejected.contains(&index) {
             true
         } else if self.profile.upgrades && may_change {
-            !self.random.one_in(5)
+            // A directory that has missed the end of the upgrade does not stop the old release.
+            let stored = directory_version(&self.machines[index].disk).ok().flatten();
+            let has_missed = stored < Some(self.invariants.newest.image.cluster_version());
+            !has_missed && !self.random.one_in(5)
         } else {
             return;
         };
@@ -47,6 +50,13 @@ impl World {
             let request = UpdateFeaturesRequest { feature_updates: vec![update], ..<_>::default() };
             let route = self.any_broker();
             self.submit(route, &request, |it| (it.error_code == 0).then_some(Branch::Finalized));
+            // The controller does not notice this before the request arrives.
+            let mut releases = self.machines.iter().map(|it| it.release.newest_version);
+            let may_succeed = releases.all(|newest| newest == NEXT);
+            let is_running = self.machines[index].broker.is_some();
+            if may_succeed && is_running && !self.is_healed && self.random.one_in(2) {
+                self.lose_power(index);
+            }
         }
     }
 
