@@ -21,6 +21,8 @@ const GAP_SHARE_MAX: f64 = 0.75;
 /// A step chooses among this many suitable partitions, or among those of [`SCANNED_MAX`].
 const CANDIDATES_MAX: usize = 16;
 const SCANNED_MAX: usize = 128;
+/// If none of this many partitions is suitable, two brokers have nothing to exchange.
+const UNSUITABLE_MAX: usize = 512;
 /// Steps for one kind of load can enable steps for another one. The next plan does the rest.
 const PASSES_MAX: usize = 8;
 
@@ -115,8 +117,9 @@ impl<'a, 'b> Spread<'a, 'b> {
     fn choose(&self, kind: usize, from: usize, to: usize) -> Option<usize> {
         let partitions = &self.movable[from];
         let start = scatter(self.step_count).checked_rem(partitions.len())?;
+        let positions = (start..partitions.len()).chain(0..start).take(UNSUITABLE_MAX);
         let (mut best, mut found_count) = (None, 0);
-        for (scanned, position) in (start..partitions.len()).chain(0..start).enumerate() {
+        for (scanned, position) in positions.enumerate() {
             if found_count == CANDIDATES_MAX || (found_count > 0 && scanned >= SCANNED_MAX) {
                 break;
             }
@@ -133,13 +136,6 @@ impl<'a, 'b> Spread<'a, 'b> {
     /// than `to` rank higher, so that each topic is spread too.
     fn rank(&self, kind: usize, index: usize, from: usize, to: usize) -> Option<f64> {
         let placed = &self.layout.partitions[index];
-        let is_allowed = match self.role {
-            Role::Replica => self.layout.may_relocate(index, from, to),
-            Role::Leader => placed.replicas.contains(&to),
-        };
-        if !is_allowed {
-            return None;
-        }
         let weight = weight_in(self.role, placed.weight);
         let gap = |kind: usize| self.loads[from][kind] - self.loads[to][kind];
         let gain_of = |kind: usize| self.factors[kind] * weight[kind] * (gap(kind) - weight[kind]);
@@ -147,6 +143,13 @@ impl<'a, 'b> Spread<'a, 'b> {
         let helps = weight[kind] > 0.0 && weight[kind] <= GAP_SHARE_MAX * gap(kind) && gain > 0.0;
         let is_forced = weight[kind] == 1.0 && sabotage::is_on(Sabotage::BalanceForEver);
         if !helps && !is_forced {
+            return None;
+        }
+        let is_allowed = match self.role {
+            Role::Replica => self.layout.may_relocate(index, from, to),
+            Role::Leader => placed.replicas.contains(&to),
+        };
+        if !is_allowed {
             return None;
         }
         let count = |host| self.topic_counts.get(&(placed.topic.id, host)).copied().unwrap_or(0);
