@@ -19,6 +19,7 @@
 //! check-quorum (§6.2), as implemented by TiKV's crate. `catch_up` adds the rules for disks that
 //! lose what they have confirmed.
 
+mod backoff;
 mod catch_up;
 mod convert;
 mod entry;

@@ -7,6 +7,7 @@ use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{INVALID_ID, ProgressState, RawNode, Ready, StateRole};
 use varve_protocol::vocabulary::BrokerId;
 
+use super::backoff::ElectionBackoff;
 use super::catch_up::CatchUp;
 use super::convert::conf_change;
 use super::entry::{MembershipChange, QuorumDoubt, QuorumSnapshot};
@@ -38,6 +39,7 @@ pub struct Quorum {
     pub(super) applied: u64,
     pub(super) applied_term: u64,
     pub(super) timeouts: ElectionTimeouts,
+    pub(super) backoff: ElectionBackoff,
     pub(super) next_campaign: Option<NextCampaign>,
     /// None once this broker has caught up.
     pub(super) catch_up: Option<CatchUp>,
@@ -86,6 +88,11 @@ impl Quorum {
     /// The clock has ticked.
     pub fn on_tick(&mut self) {
         self.tick_catch_up();
+        let raft = &mut self.node.raft;
+        if !self.backoff.on_tick(raft) {
+            // Raft's tick adds it again, and also sends the heartbeats.
+            raft.election_elapsed = raft.election_elapsed.saturating_sub(1);
+        }
         if self.node.raft.state == StateRole::Leader || self.may_campaign() {
             self.node.tick();
         } else {
@@ -174,6 +181,7 @@ impl Quorum {
         {
             message.commit = 0;
         }
+        self.backoff.on_message(&self.node.raft, &message);
         self.step_restricted(message);
         Ok(())
     }

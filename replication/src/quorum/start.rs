@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use raft::{Config, INVALID_ID, RawNode, eraftpb};
 use varve_protocol::vocabulary::BrokerId;
 
+use super::backoff::ElectionBackoff;
 use super::catch_up::CatchUp;
 use super::convert::raft_entry;
 use super::entry::{HardState, LogEntry, Membership, MembershipChange, Payload, QuorumDoubt};
@@ -64,6 +65,7 @@ impl Quorum {
             applied,
             applied_term,
             timeouts: ElectionTimeouts::new(options.seed, options.id),
+            backoff: ElectionBackoff::new(),
             next_campaign: None,
             saved_doubt: catch_up.as_ref().and_then(CatchUp::doubt),
             catch_up,

@@ -151,6 +151,26 @@ fn a_slow_broker_returns_at_once_where_it_is_needed() {
     });
 }
 
+/// A vote used to arrive after its election had timed out, so that no controller was ever elected.
+#[test]
+fn a_majority_that_needs_a_slow_voter_has_a_controller() {
+    let pairs = [[1, 2], [1, 3], [2, 1], [2, 3], [3, 1], [3, 2]].map(|it| it.map(BrokerId));
+    for ([slow, dead], delay_ms) in pairs.into_iter().flat_map(|it| [(it, 500), (it, 900)]) {
+        println!("slow {slow} by {delay_ms} ms, dead {dead}");
+        varve_test::run(async {
+            let mut load = Load::start(1).await;
+            let delay = Duration::from_millis(delay_ms);
+            load.cluster.delay_syncs(slow, delay, 6 * LASTING);
+            load.produce(10 * SECOND).await;
+            load.cluster.crash(dead);
+            let (pause, longest) = (load.produce(2 * LASTING).await, load.produce(LASTING).await);
+            assert!(pause < 25 * delay && longest < 3 * delay, "{pause:?} {longest:?}");
+            load.cluster.restart(dead);
+            load.finish().await;
+        });
+    }
+}
+
 /// It cannot apply the metadata, so it exits only when the others reject it.
 #[test]
 fn a_broker_with_a_hung_disk_is_decommissioned() {
