@@ -19,8 +19,10 @@ const REASONS: [MoveReason; 3] = [MoveReason::Bytes, MoveReason::Traffic, MoveRe
 /// A partition must not be larger than this share of the gap. Its move would only reverse the gap.
 const GAP_SHARE_MAX: f64 = 0.75;
 /// A step chooses among this many suitable partitions, or among those of [`SCANNED_MAX`].
-const CANDIDATES_MAX: usize = 16;
+const CANDIDATES_MAX: usize = 8;
 const SCANNED_MAX: usize = 128;
+/// The bound of [`Spread::topic_factor`].
+const TOPIC_FACTOR_MAX: f64 = 2.0;
 /// If none of this many partitions is suitable, two brokers have nothing to exchange.
 const UNSUITABLE_MAX: usize = 512;
 /// Steps for one kind of load can enable steps for another one. The next plan does the rest.
@@ -39,11 +41,18 @@ struct Spread<'a, 'b> {
     /// By broker.
     loads: Vec<Weight>,
     /// By broker: the partitions that it may give away, in no order.
-    movable: Vec<Vec<usize>>,
+    movable: Vec<Vec<Movable>>,
     /// How many partitions of a topic a broker has in this role.
     topic_counts: HashMap<(TopicId, usize), i32>,
     factors: Weight,
     step_count: usize,
+}
+
+/// Most partitions are unsuitable by their weight. With a copy of it, the search reads memory in order.
+#[derive(Clone, Copy)]
+struct Movable {
+    index: usize,
+    weight: Weight,
 }
 
 pub(super) fn even_out(layout: &mut Layout<'_>, role: Role) {
@@ -64,16 +73,17 @@ impl<'a, 'b> Spread<'a, 'b> {
         let mut topic_counts = HashMap::new();
         for (index, placed) in layout.partitions.iter().enumerate() {
             let is_movable = layout.is_movable(index);
+            let weight = weight_in(role, placed.weight);
             let count = if role == Role::Leader { 1 } else { usize::MAX };
             for host in placed.replicas.iter().take(count) {
-                add(&mut loads[*host], &weight_in(role, placed.weight), 1.0);
+                add(&mut loads[*host], &weight, 1.0);
                 *topic_counts.entry((placed.topic.id, *host)).or_default() += 1;
-                movable[*host].extend(is_movable.then_some(index));
+                movable[*host].extend(is_movable.then_some(Movable { index, weight }));
             }
         }
         for partitions in &mut movable {
             // Any few neighbours are then a sample of all topics.
-            partitions.sort_unstable_by_key(|index| scatter(*index));
+            partitions.sort_unstable_by_key(|it| scatter(it.index));
         }
         let factors = cost_factors(&layout.hosts, loads.iter());
         Self { layout, role, loads, movable, topic_counts, factors, step_count: 0 }
@@ -83,10 +93,8 @@ impl<'a, 'b> Spread<'a, 'b> {
         let host_count = self.loads.len();
         let mut is_exhausted = vec![false; host_count * host_count];
         let mut order: Vec<_> = (0..host_count).collect();
+        order.sort_by(|left, right| self.loads[*left][kind].total_cmp(&self.loads[*right][kind]));
         loop {
-            order.sort_by(|left, right| {
-                self.loads[*left][kind].total_cmp(&self.loads[*right][kind])
-            });
             let is_ready =
                 |host: &&usize| self.layout.hosts[**host].availability == Availability::Ready;
             let step = order.iter().filter(is_ready).find_map(|to| {
@@ -101,6 +109,11 @@ impl<'a, 'b> Spread<'a, 'b> {
             });
             let Some((position, from, to)) = step else { return };
             self.shift(position, from, to, REASONS[kind]);
+            order.retain(|host| ![from, to].contains(host));
+            for host in [from, to] {
+                let is_lower = |other: &usize| self.loads[*other][kind] < self.loads[host][kind];
+                order.insert(order.partition_point(is_lower), host);
+            }
             if sabotage::is_on(Sabotage::BalanceForEver) {
                 return;
             }
@@ -123,7 +136,14 @@ impl<'a, 'b> Spread<'a, 'b> {
             if found_count == CANDIDATES_MAX || (found_count > 0 && scanned >= SCANNED_MAX) {
                 break;
             }
-            let Some(rank) = self.rank(kind, partitions[position], from, to) else { continue };
+            let Movable { index, weight } = partitions[position];
+            let Some(gain) = self.gain(kind, weight, from, to) else { continue };
+            if best.is_some_and(|(best, _)| TOPIC_FACTOR_MAX * gain <= best) {
+                found_count += 1;
+                continue;
+            }
+            let Some(factor) = self.topic_factor(index, from, to) else { continue };
+            let rank = gain * factor;
             found_count += 1;
             if best.is_none_or(|(best, _)| rank > best) {
                 best = Some((rank, position));
@@ -132,19 +152,20 @@ impl<'a, 'b> Spread<'a, 'b> {
         best.map(|(_, position)| position)
     }
 
-    /// `None` if the step is not allowed, or does not help. Topics that `from` has much more of
-    /// than `to` rank higher, so that each topic is spread too.
-    fn rank(&self, kind: usize, index: usize, from: usize, to: usize) -> Option<f64> {
-        let placed = &self.layout.partitions[index];
-        let weight = weight_in(self.role, placed.weight);
+    /// By how much a step lowers the imbalance. `None` if it does not help.
+    fn gain(&self, kind: usize, weight: Weight, from: usize, to: usize) -> Option<f64> {
         let gap = |kind: usize| self.loads[from][kind] - self.loads[to][kind];
         let gain_of = |kind: usize| self.factors[kind] * weight[kind] * (gap(kind) - weight[kind]);
         let gain: f64 = (0..3).map(gain_of).sum();
         let helps = weight[kind] > 0.0 && weight[kind] <= GAP_SHARE_MAX * gap(kind) && gain > 0.0;
         let is_forced = weight[kind] == 1.0 && sabotage::is_on(Sabotage::BalanceForEver);
-        if !helps && !is_forced {
-            return None;
-        }
+        (helps || is_forced).then_some(gain)
+    }
+
+    /// `None` if the step is not allowed. Topics that `from` has much more of than `to` rank
+    /// higher, so that each topic is spread too.
+    fn topic_factor(&self, index: usize, from: usize, to: usize) -> Option<f64> {
+        let placed = &self.layout.partitions[index];
         let is_allowed = match self.role {
             Role::Replica => self.layout.may_relocate(index, from, to),
             Role::Leader => placed.replicas.contains(&to),
@@ -154,16 +175,16 @@ impl<'a, 'b> Spread<'a, 'b> {
         }
         let count = |host| self.topic_counts.get(&(placed.topic.id, host)).copied().unwrap_or(0);
         let surplus = f64::from(count(from) - count(to));
-        Some(gain * (1.0 + surplus / (surplus.abs() + 2.0)))
+        Some(1.0 + surplus / (surplus.abs() + 2.0))
     }
 
     fn shift(&mut self, position: usize, from: usize, to: usize, reason: MoveReason) {
-        let index = self.movable[from].swap_remove(position);
-        self.movable[to].push(index);
+        let Movable { index, weight } = self.movable[from].swap_remove(position);
+        self.movable[to].push(Movable { index, weight });
         self.step_count += 1;
         let placed = &self.layout.partitions[index];
         for (host, sign) in [(from, -1), (to, 1)] {
-            add(&mut self.loads[host], &weight_in(self.role, placed.weight), f64::from(sign));
+            add(&mut self.loads[host], &weight, f64::from(sign));
             *self.topic_counts.entry((placed.topic.id, host)).or_default() += sign;
         }
         match self.role {
