@@ -68,6 +68,23 @@ struct Target {
     has_positions: bool,
 }
 
+impl Target {
+    /// See [`FetchLimits::room`].
+    fn room(&self, limits: &FetchLimits) -> Option<usize> {
+        let log_bytes = || self.handle.reader().size_bytes();
+        limits.room(&self.handle.partition(), log_bytes, clock::monotonic)
+    }
+
+    /// Whether the follower lacks nothing but records.
+    fn may_wait(&self) -> bool {
+        self.has_positions && self.position.fetch_offset < self.handle.reader().log_end()
+    }
+
+    fn is_throttled(&self, limits: &FetchLimits) -> bool {
+        self.may_wait() && self.room(limits) == Some(0)
+    }
+}
+
 /// The result of reading one partition.
 pub(crate) enum ReadOutcome {
     /// There is nothing to send. The partition keeps waiting.
@@ -157,14 +174,19 @@ impl LeaderSession {
         }
         let limits = limits.clone();
         let reads_old_records = !targets.iter().all(is_hot);
-        let (targets, outcomes) = if reads_old_records {
+        // New records must not wait for another thread only because old ones are throttled.
+        let (throttled, targets): (Vec<_>, Vec<_>) =
+            targets.into_iter().partition(|it| reads_old_records && it.is_throttled(&limits));
+        let (targets, outcomes) = if reads_old_records && !targets.iter().all(is_hot) {
             spawn::blocking(move || read_all(targets, bytes_max, &limits)).await
         } else {
             read_all(targets, bytes_max, &limits)
         };
-        let is_throttled = outcomes.iter().any(|outcome| matches!(outcome, ReadOutcome::Throttled));
+        let is_throttled = !throttled.is_empty()
+            || outcomes.iter().any(|outcome| matches!(outcome, ReadOutcome::Throttled));
         let mut state = self.state.lock();
         state.reads_old_records = reads_old_records;
+        throttled.iter().rev().for_each(|target| state.session.put_back(target.slot));
         for (target, outcome) in targets.iter().zip(outcomes).rev() {
             match outcome {
                 ReadOutcome::Nothing => {}
@@ -313,10 +335,8 @@ fn read_throttled(
     limits: &FetchLimits,
 ) -> ReadOutcome {
     let tp = target.handle.partition();
-    let room = limits.room(&tp, || target.handle.reader().size_bytes(), clock::monotonic);
-    let Some(room) = room else { return read_target(target, bytes_max, is_first) };
-    let has_records = target.position.fetch_offset < target.handle.reader().log_end();
-    if room == 0 && has_records && target.has_positions {
+    let Some(room) = target.room(limits) else { return read_target(target, bytes_max, is_first) };
+    if room == 0 && target.may_wait() {
         return ReadOutcome::Throttled;
     }
     // A batch that exceeds the quota is sent, and the next one waits until the quota has recovered.
