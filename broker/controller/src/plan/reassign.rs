@@ -170,14 +170,6 @@ pub fn plan_move<'a>(
     let plan = |(name, target): (TopicIdPartition, &[BrokerId])| {
         let (topic, old) = image.topic_by_id(name.topic_id).zip(image.partition(&name))?;
         let (rule, mut next) = (planner.rule(topic), old.clone());
-        // A copy that has not arrived must not count as a replica while it is removed.
-        let is_dropped = |id: &BrokerId| {
-            old.adding.contains(id)
-                && !target.contains(id)
-                && !old.isr.contains(id)
-                && !old.elr.contains(id)
-        };
-        next.replicas.retain(|id| !is_dropped(id));
         begin(&mut next, target);
         let preferred = *target.first()?;
         let may_lead =
@@ -224,7 +216,11 @@ fn check_target(
 
 fn begin(next: &mut PartitionImage, target: &[BrokerId]) {
     // This replaces a running reassignment. Replicas that it was adding stay in `adding` if they
-    // are in the new target. Otherwise they are removed.
+    // are in the new target. Otherwise they are removed. A copy that has not arrived goes at once,
+    // because it would raise the replication factor, and with it the minimum of in-sync replicas.
+    let is_needed = |id| target.contains(id) || next.isr.contains(id) || next.elr.contains(id);
+    let abandoned: Vec<_> = next.adding.iter().filter(|id| !is_needed(id)).collect();
+    next.replicas.retain(|id| !abandoned.contains(&id));
     let is_new = |id: &BrokerId| !next.replicas.contains(id) || next.adding.contains(id);
     let adding: Vec<_> = target.iter().copied().filter(is_new).collect();
     let removing: Vec<_> =

@@ -70,6 +70,18 @@ fn an_ongoing_reassignment_can_be_changed_or_cancelled() {
     }
 }
 
+/// The abandoned targets counted as replicas. That raised the minimum, and stopped all producers.
+#[test]
+fn a_changed_target_keeps_the_replication_factor() {
+    let mut image = world(&[&[2]], &[]);
+    join(&mut image, 4, "r4");
+    reassign(&mut image, Some(&[1, 3])).unwrap();
+    reassign(&mut image, Some(&[4])).unwrap();
+    assert_eq!(partition(&image, 0).replicas, ids(&[4, 2]));
+    reassign(&mut image, None).unwrap();
+    assert_eq!(partition(&image, 0).replicas, ids(&[2]));
+}
+
 /// Registers another broker.
 fn join(image: &mut MetadataImage, id: i32, rack: &str) {
     let records = plan_register_member(image, &fixed(), &registration(id, Some(rack)));
