@@ -4,7 +4,7 @@
 //! its own directory. The broker with the newest metadata becomes the only voter. If none has
 //! any, the labels of the logs take its place.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use varve_controller::plan::{Label, SurvivingLog, plan_recovery};
@@ -136,8 +136,15 @@ fn choose_voter(survivors: &[Survivor]) -> Result<&Survivor, RecoveryError> {
     if let Some(pair) = survivors.windows(2).find(|pair| pair[0].broker == pair[1].broker) {
         return Err(RecoveryError::Twice(pair[0].broker));
     }
-    match survivors.iter().find(|it| !it.cluster_id.is_empty() && it.cluster_id != voter.cluster_id)
-    {
+    // Each recovery from labels gives them a new cluster ID, but the random IDs of topics stay.
+    let topics: BTreeSet<_> = voter.labels.iter().map(|label| label.topic_id).collect();
+    let is_related = |it: &Survivor| {
+        voter.metadata.is_empty() && it.labels.iter().any(|label| topics.contains(&label.topic_id))
+    };
+    let is_foreign = |it: &&Survivor| {
+        !it.cluster_id.is_empty() && it.cluster_id != voter.cluster_id && !is_related(it)
+    };
+    match survivors.iter().find(is_foreign) {
         Some(other) => Err(RecoveryError::OtherCluster(voter.broker, other.broker)),
         None => Ok(voter),
     }

@@ -209,6 +209,29 @@ fn all_voters_are_lost() {
     check_records(&cluster, 11);
 }
 
+/// The advice of the error did not help, because the labels kept the IDs of the two new clusters.
+#[test]
+fn survivors_that_were_recovered_separately_can_be_recovered_together() {
+    let mut cluster = start(TOPIC, 3, &[]);
+    produce_all(&cluster, TOPIC, None, 0..10);
+    wait_for_labels(&cluster, 3);
+    kill_together(&mut cluster, &[1, 2, 3]);
+    lose(&cluster, 1);
+    let directories = [2, 3].map(|id| data(&cluster, id));
+    let paths = directories.each_ref().map(PathBuf::as_path);
+    for path in paths {
+        std::fs::remove_dir_all(path.join("metadata")).unwrap();
+        assert!(recover("apply", &[path], &["--yes"]).0);
+    }
+    check_rejected(&paths, "move their directories 'metadata' away");
+    paths.iter().for_each(|path| std::fs::remove_dir_all(path.join("metadata")).unwrap());
+    let (has_succeeded, text) = recover("apply", &paths, &["--yes"]);
+    assert!(has_succeeded, "{text}");
+    restart(&mut cluster, &[1, 2, 3]);
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    check_records(&cluster, 10);
+}
+
 #[test]
 fn all_metadata_is_lost() {
     for (count, has_started) in [(3, false), (3, true), (1, false)] {
