@@ -69,7 +69,9 @@ pub fn plan_moves(situation: &Situation<'_>, balances: bool) -> Plan {
     if !sabotage::is_on(Sabotage::NeverEvacuate) {
         layout.evacuate();
     }
-    let factor = situation.settings().internal_replication_factor(situation.voters.len());
+    // There is one voter more while another one is replaced.
+    let voter_count = situation.voters.len().min(wanted_voter_count(situation));
+    let factor = situation.settings().internal_replication_factor(voter_count);
     for index in 0..layout.partitions.len() {
         let placed = &layout.partitions[index];
         if placed.topic.is_internal && placed.replicas.len() < factor {
