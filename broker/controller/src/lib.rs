@@ -48,4 +48,4 @@ pub use plan::{
 };
 pub use planning::{IdSource, Planning};
 pub use reports::{LogReports, ReportedLog};
-pub use voters::{VoterChange, VoterChanged, VoterError};
+pub use voters::{VoterAttempt, VoterChange, VoterChanged, VoterError};

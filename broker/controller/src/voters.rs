@@ -2,8 +2,11 @@
 //!
 //! One broker at a time, through the quorum's own log (Raft's single-server change, §4.1 of the
 //! thesis): two sets of voters that follow each other always share a majority.
+//!
+//! A disk that hangs shows only when something is written. So the controller first writes an entry,
+//! and counts only the brokers that have synced it.
 
-use varve_metadata::record::VoterRecord;
+use varve_metadata::record::{CauseRecord, VoterRecord};
 use varve_metadata::{BrokerIntent, MetadataImage};
 use varve_protocol::error_code::ErrorCode;
 use varve_protocol::vocabulary::{BrokerId, DirectoryId};
@@ -14,8 +17,6 @@ use super::planning::Planning;
 
 /// More voters make every change slower, and survive no failure that happens.
 const VOTERS_MAX: usize = 5;
-/// A broker that is further behind would hold up a quorum that needs it.
-const LAG_ENTRIES_MAX: u64 = 1_000;
 
 /// A request to add a broker to the quorum's voters, or to remove it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +30,16 @@ pub struct VoterChange {
     pub allow_even: bool,
     /// The controller replaces a voter, so there may be one more than the maximum.
     pub is_automatic: bool,
+}
+
+/// One of the two steps of a [`VoterChange`]. Both check all rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VoterAttempt {
+    pub change: VoterChange,
+    /// A broker counts as alive only if it has synced the log up to this entry.
+    pub synced_index: u64,
+    /// Writes an entry without effect instead of the change.
+    pub is_probe: bool,
 }
 
 /// Adds a [`VoterChange`] that was made to the list of events.
@@ -70,7 +81,9 @@ pub enum VoterError {
     #[error("broker {0} is fenced; start it before you make it a voter")]
     Fenced(BrokerId),
     /// It has not got the log yet.
-    #[error("broker {broker} is {entries} entries behind; try again when it has caught up")]
+    #[error(
+        "broker {broker} is {entries} entries behind; check it with varve cluster health, and try again when it has caught up"
+    )]
     Behind {
         broker: BrokerId,
         /// The number of entries that it lacks.
@@ -90,7 +103,7 @@ pub enum VoterError {
     /// Too few of the voters would live.
     #[error(
         "only {alive} of the {voters} voters would be alive and without a permit to stop, which is \
-         not a majority; start the other voters first, or release their permits"
+         not a majority; start or repair the other voters first, or release their permits"
     )]
     NoMajority {
         /// How many there would be.
@@ -123,29 +136,33 @@ impl VoterError {
     }
 }
 
-impl Change for VoterChange {
-    /// Whether the voters have changed.
-    type Outcome = Result<bool, VoterError>;
+impl Change for VoterAttempt {
+    /// The index of the entry that was written. `None` if there is nothing to change.
+    type Outcome = Result<Option<u64>, VoterError>;
 
     fn plan(self, planning: &mut Planning<'_>) -> Result<Self::Outcome, ChangeError> {
         let status = planning.quorum.status();
         let planned = plan_voter(&self, planning.image, &status, planning.broker);
-        Ok(planned.map(|change| {
-            planning.membership = change;
-            planning.membership.is_some()
-        }))
+        match planned {
+            Ok(Some(_)) if self.is_probe => planning.apply(vec![CauseRecord::default().into()]),
+            Ok(change) => planning.membership = change,
+            Err(_) => {}
+        }
+        Ok(planned.map(|change| change.map(|_| status.last + 1)))
     }
 }
 
 /// The change of the members that a request leads to on the controller `own`. `None` if the
 /// broker that should vote does so already.
 fn plan_voter(
-    request: &VoterChange,
+    attempt: &VoterAttempt,
     image: &MetadataImage,
     status: &QuorumStatus,
     own: BrokerId,
 ) -> Result<Option<MembershipChange>, VoterError> {
-    let id = request.broker;
+    let (request, id) = (&attempt.change, attempt.change.broker);
+    let matched = |id| status.matched.iter().find(|it| it.0 == id).map(|it| it.1);
+    let has_synced = |id| matched(id) >= Some(attempt.synced_index);
     let mut voters = status.membership.voters.clone();
     let registered = image.broker(id);
     let is_checked = request.directory != DirectoryId::ZERO;
@@ -163,9 +180,8 @@ fn plan_voter(
         if broker.is_fenced {
             return Err(VoterError::Fenced(id));
         }
-        let matched = status.matched.iter().find(|(member, _)| *member == id);
-        let entries = status.last - matched.map_or(0, |(_, matched)| (*matched).min(status.last));
-        if matched.is_none() || entries > LAG_ENTRIES_MAX {
+        if !has_synced(id) {
+            let entries = status.last.saturating_sub(matched(id).unwrap_or(0));
             return Err(VoterError::Behind { broker: id, entries });
         }
         if voters.len() >= VOTERS_MAX + usize::from(request.is_automatic) {
@@ -189,7 +205,7 @@ fn plan_voter(
     }
     let lives = |voter: &&BrokerId| {
         let broker = image.broker(**voter);
-        (**voter == own || broker.is_some_and(|broker| !broker.is_fenced))
+        (**voter == own || (has_synced(**voter) && broker.is_some_and(|it| !it.is_fenced)))
             && broker.is_none_or(|broker| broker.stop_permit.is_none())
     };
     let alive = voters.iter().filter(lives).count();
@@ -265,7 +281,8 @@ mod tests {
             allow_even,
             is_automatic: false,
         };
-        let planned = match plan_voter(&request, &image(alive, dead), &status, BrokerId(1)) {
+        let attempt = VoterAttempt { change: request, synced_index: 5_000, is_probe: false };
+        let planned = match plan_voter(&attempt, &image(alive, dead), &status, BrokerId(1)) {
             Ok(change) => format!("{change:?}"),
             Err(rejected) => rejected.to_string(),
         };
@@ -296,6 +313,7 @@ mod tests {
         check(&[1, 2, 3], some_dead, "+5 even", "is fenced");
         check(&[1, 2, 3], some_dead, "+9 even", "4990 entries behind");
         check(&[1, 2, 3], some_dead, "-2 even", "only 1 of the 2 voters would be alive");
+        check(&[1, 2, 9], some_dead, "-2 even", "only 1 of the 2 voters would be alive");
         check(&[1, 2, 3], some_dead, "-3 even", "AddLearner(BrokerId(3))");
         check(&[1, 2, 3, 5], some_dead, "-5", "AddLearner(BrokerId(5))");
         check(&[1, 2, 3], some_dead, "+4 even", "AddVoter(BrokerId(4))");
@@ -323,7 +341,8 @@ mod tests {
             allow_even: true,
             is_automatic: false,
         };
-        let plan = |directory| plan_voter(&request(directory), &image, &status, BrokerId(1));
+        let attempt = |it| VoterAttempt { change: request(it), synced_index: 0, is_probe: false };
+        let plan = |directory| plan_voter(&attempt(directory), &image, &status, BrokerId(1));
         assert_eq!(plan(DirectoryId(102)), Ok(Some(MembershipChange::AddVoter(broker))));
         assert_eq!(plan(DirectoryId(7)), Err(VoterError::OtherDirectory(broker)));
     }

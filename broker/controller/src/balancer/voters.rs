@@ -28,21 +28,26 @@ pub(super) fn wanted_voter_count(situation: &Situation<'_>) -> usize {
 pub(super) fn choose_voter_step(situation: &Situation<'_>, is_settled: bool) -> Option<VoterStep> {
     let Situation { image, voters, controller, .. } = *situation;
     let is_auto = situation.settings().broker_boolean(VOTERS_AUTO);
+    let is_fit = |broker: &BrokerImage| broker.is_ready() && broker.stop_permit.is_none();
+    let candidates = image.brokers().filter(|broker| {
+        !voters.contains(&broker.id)
+            && is_fit(broker)
+            && broker.intent != BrokerIntent::Decommission
+    });
+    let candidates: Vec<_> = candidates.collect();
+    let (count, wanted) = (voters.len(), wanted_voter_count(situation));
+    let is_replaceable = count >= wanted && count + candidates.len() > wanted;
     let why_leaving = |broker: &BrokerImage| match situation.availability(broker) {
         _ if broker.intent == BrokerIntent::Decommission => Some("decommissioned"),
         Availability::Gone if is_auto => Some("gone"),
+        _ if is_auto && is_settled && is_replaceable => broker.ejected_for.map(|_| "ejected"),
         _ => None,
     };
-    let is_fit = |broker: &BrokerImage| broker.is_ready() && broker.stop_permit.is_none();
     let members: Vec<&BrokerImage> =
         voters.iter().map(|id| Some(&**image.broker(*id)?)).collect::<Option<_>>()?;
     let staying_in_rack = |broker: &BrokerImage| {
         members.iter().filter(|it| it.rack == broker.rack && why_leaving(it).is_none()).count()
     };
-    let candidates = image.brokers().filter(|broker| {
-        !voters.contains(&broker.id) && is_fit(broker) && why_leaving(broker).is_none()
-    });
-    let candidates: Vec<_> = candidates.collect();
     let best =
         candidates.iter().min_by_key(|it| (staying_in_rack(it), it.intent != BrokerIntent::Serve));
     let worst = members.iter().max_by_key(|it| {
@@ -55,7 +60,6 @@ pub(super) fn choose_voter_step(situation: &Situation<'_>, is_settled: bool) -> 
             it.id != controller,
         )
     })?;
-    let (count, wanted) = (voters.len(), wanted_voter_count(situation));
     let add = |reason| best.map(|best| VoterStep { broker: best.id, votes: true, reason });
     let remove = |reason| Some(VoterStep { broker: worst.id, votes: false, reason });
 

@@ -93,7 +93,7 @@ impl Broker {
         if voters == [own] {
             return (self.metadata.image().brokers().count() >= 3).then_some(
                 "is the only voter, so the loss of its disk stops the cluster and can lose committed \
-                 offsets; the controller adds voters after balancer.delay.ms, or you do with `varve \
+                 offsets; set quorum.auto.voters.enable and wait for balancer.delay.ms, or run `varve \
                  cluster quorum add-voter`",
             );
         }

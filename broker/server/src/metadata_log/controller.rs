@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use varve_controller::{
-    ChangeError, Heartbeat, HeartbeatOutcome, VoterChange, VoterChanged, VoterError,
+    ChangeError, Heartbeat, HeartbeatOutcome, VoterAttempt, VoterChange, VoterChanged, VoterError,
 };
 use varve_metadata::record::VoterRecord;
 use varve_net::peers::LogExtent;
@@ -15,6 +15,9 @@ use varve_runtime::clock;
 
 use super::gateway::ControllerGateway;
 use super::handle::{Command, MetadataHandle, PriorityInput};
+
+/// A broker that needs longer to sync an entry does not count as alive when the voters change.
+const VOTER_SYNC_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 impl MetadataHandle {
     /// Sets how this broker sends its own requests to a controller on another broker. Called once,
@@ -130,8 +133,13 @@ impl MetadataHandle {
         change: VoterChange,
         reason: Option<String>,
     ) -> Result<Result<(), VoterError>, ChangeError> {
-        let outcome = self.submit(change).await?;
-        if outcome == Ok(true) {
+        let commit = self.quorum_status().commit;
+        let mut outcome =
+            self.attempt(VoterAttempt { change, synced_index: commit, is_probe: true }).await?;
+        if let Ok(Some(synced_index)) = outcome {
+            outcome = self.attempt(VoterAttempt { change, synced_index, is_probe: false }).await?;
+        }
+        if matches!(outcome, Ok(Some(_))) {
             if !change.is_automatic {
                 *self.shared.voters_edited_at.lock() = Some(clock::monotonic());
             }
@@ -142,6 +150,22 @@ impl MetadataHandle {
             self.resign_leadership();
         }
         Ok(outcome.map(drop))
+    }
+
+    /// Gives the running brokers that the attempt counts the time to sync.
+    async fn attempt(
+        &self,
+        attempt: VoterAttempt,
+    ) -> Result<Result<Option<u64>, VoterError>, ChangeError> {
+        let (image, mut status) = (self.committed(), self.shared.status.clone());
+        let synced = status.wait_for(|status| {
+            let counts = |id| id == attempt.change.broker || status.membership.voters.contains(&id);
+            let runs = |id| image.broker(id).is_some_and(|broker| !broker.is_fenced);
+            let mut behind = status.matched.iter().filter(|it| it.1 < attempt.synced_index);
+            !behind.any(|(id, _)| counts(*id) && runs(*id))
+        });
+        let _ = tokio::time::timeout(VOTER_SYNC_TIMEOUT, synced).await;
+        self.submit(attempt).await
     }
 
     /// Transfers the quorum's leadership to the live voter with the most of the log, if this broker

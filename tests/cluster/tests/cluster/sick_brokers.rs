@@ -171,6 +171,31 @@ fn a_majority_that_needs_a_slow_voter_has_a_controller() {
     }
 }
 
+/// Nothing is written to an idle broker, so nobody knows that its disk hangs. It used to get the vote.
+#[test]
+fn only_a_broker_that_syncs_becomes_or_stays_a_voter() {
+    varve_test::run(async {
+        let cluster = TestCluster::builder().brokers(8).start().await;
+        let admin = cluster.client().await.admin();
+        let voters = async || {
+            let voters = admin.describe_quorum().await.unwrap().voters;
+            Vec::from_iter(voters.iter().map(|voter| voter.id))
+        };
+        let hang = |id| cluster.delay_syncs(BrokerId(id), Duration::MAX, 600 * SECOND);
+        hang(6);
+        let change =
+            varve_client::PlacementChange::Decommission { broker: 1, allow_fewer_racks: true };
+        cluster.expect_exit(BrokerId(1));
+        admin.alter_placement(change, false).await.unwrap();
+        tokio::time::sleep(10 * SECOND).await;
+        assert_eq!(voters().await, [2, 3, 4, 5, 7]);
+        hang(2);
+        admin.create_topic(NewTopic::new("orders")).await.unwrap();
+        tokio::time::sleep(2 * LASTING).await;
+        assert_eq!(voters().await, [3, 4, 5, 7, 8]);
+    });
+}
+
 /// It cannot apply the metadata, so it exits only when the others reject it.
 #[test]
 fn a_broker_with_a_hung_disk_is_decommissioned() {
