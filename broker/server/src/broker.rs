@@ -60,7 +60,7 @@ pub struct Broker {
     pub(crate) lease: Lease,
     /// Guards the samples; held briefly, and never while the disk is used.
     pub(crate) health_samples: Mutex<HealthSamples>,
-    /// Whether clients are disconnected, because the disk hangs and other brokers have taken over.
+    /// Whether clients are disconnected, because the disk hangs or has failed.
     pub(crate) is_suspended: watch::Sender<bool>,
     /// Decides which operations clients may perform.
     pub(crate) authorizer: Box<dyn Authorizer>,

@@ -78,21 +78,21 @@ pub(super) async fn send_heartbeats(
     }
 }
 
-/// A broker with a hung disk cannot apply its ejection, so it would keep its clients waiting until
-/// their timeouts. It disconnects them instead, and they ask other brokers for the new leaders.
+/// A broker with a hung or failed disk cannot apply new metadata, so it would keep its clients waiting, or
+/// name old leaders. It disconnects them instead, and they ask other brokers for the new leaders.
 fn update_suspension(broker: &Broker, response: Option<&BrokerHeartbeatResponse>) {
     let was_suspended = *broker.is_suspended.borrow();
     let accepted = response.filter(|response| response.error_code == 0);
     let is_behind = accepted.map_or(was_suspended, |response| !response.is_caught_up);
     let is_hung = disk_fault(&broker.health_report()) == Some(BrokerFault::HungDisk);
     // Each sync of a very slow disk finishes at last, but the broker still has old leaders then.
-    let is_suspended = is_behind && (is_hung || was_suspended);
+    let is_suspended = is_behind && (is_hung || was_suspended || broker.must_hand_over());
     if is_suspended == was_suspended {
         return;
     }
     broker.is_suspended.send_replace(is_suspended);
     if is_suspended {
-        tracing::error!("disk hangs, disconnecting all clients until it works again");
+        tracing::error!("disk hangs or has failed, disconnecting all clients until it works again");
     } else {
         tracing::info!("disk works again, accepting clients");
     }
