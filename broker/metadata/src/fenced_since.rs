@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use varve_protocol::vocabulary::{BrokerId, MonotonicMs};
 
+use super::broker_fault::BrokerFault;
 use super::broker_image::BrokerImage;
 use super::image::MetadataImage;
 
@@ -16,7 +17,8 @@ use super::image::MetadataImage;
 /// replica (sarama) keep trying a dead one for as long as it is listed.
 const LISTED_MS: i64 = 3_000;
 
-/// Since when brokers are fenced, as this broker's metadata showed it.
+/// Since when brokers are fenced, as this broker's metadata showed it. A broker whose disk hangs
+/// counts as fenced, because it stores nothing either.
 #[derive(Clone, Debug, Default)]
 pub struct FencedSince {
     /// One entry for each fenced broker.
@@ -27,7 +29,8 @@ impl FencedSince {
     /// Takes note of the brokers of a new image.
     pub fn on_image(&mut self, image: &MetadataImage, now: MonotonicMs) {
         let mut fenced = BTreeMap::new();
-        for broker in image.brokers().filter(|broker| broker.is_fenced) {
+        let is_hung = |broker: &BrokerImage| broker.ejected_for == Some(BrokerFault::HungDisk);
+        for broker in image.brokers().filter(|broker| broker.is_fenced || is_hung(broker)) {
             let since = self.since.get(&broker.id).copied();
             fenced.insert(broker.id, since.unwrap_or(now));
         }

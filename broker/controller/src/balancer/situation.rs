@@ -49,7 +49,7 @@ impl<'a> Situation<'a> {
     pub(super) fn availability(&self, broker: &BrokerImage) -> Availability {
         let delay_ms = self.settings().broker_integer(REPLACEMENT_DELAY);
         let fenced_ms = self.fenced_since.fenced_ms(broker.id, self.now);
-        if broker.is_fenced && delay_ms >= 0 && fenced_ms >= Some(delay_ms) {
+        if !broker.is_ready() && delay_ms >= 0 && fenced_ms >= Some(delay_ms) {
             Availability::Gone
         } else if broker.intent != BrokerIntent::Serve {
             Availability::Drained
