@@ -151,6 +151,48 @@ fn a_slow_broker_returns_at_once_where_it_is_needed() {
     });
 }
 
+/// Markers and verifications used to wait for a hung broker until their timeouts of 15 and 5 s.
+#[test]
+fn transactions_continue_beside_a_hung_disk() {
+    let runs = (1..=3).flat_map(|id| (0..12).map(move |it| (BrokerId(id), it * SECOND / 1_000)));
+    for (sick, delay) in runs {
+        varve_test::run(async {
+            let Load { cluster, client, .. } = Load::start(1).await;
+            let producer = client.producer().transactional_id("billing").build().await.unwrap();
+            let transactions = async {
+                for _ in 0..20 {
+                    let began = cluster.now();
+                    let transaction = producer.begin().await.unwrap();
+                    for partition in 0..PARTITIONS {
+                        let record = ProducerRecord::new("orders", "1").partition(partition);
+                        transaction.send(record).await.unwrap();
+                    }
+                    transaction.commit().await.unwrap();
+                    let pause = cluster.now() - began;
+                    assert!(pause < 3 * SECOND, "broker {sick} after {delay:?}: {pause:?}");
+                }
+            };
+            let hang = async {
+                tokio::time::sleep(delay).await;
+                cluster.delay_syncs(sick, Duration::MAX, LASTING);
+            };
+            tokio::join!(transactions, hang);
+        });
+    }
+}
+
+#[test]
+fn a_broker_whose_disk_hangs_for_long_is_replaced() {
+    varve_test::run(async {
+        let cluster = TestCluster::builder().brokers(4).start().await;
+        let admin = cluster.client().await.admin();
+        admin.create_topic(NewTopic::new("orders").partitions(4)).await.unwrap();
+        cluster.delay_syncs(BrokerId(4), Duration::MAX, 2_000 * SECOND);
+        tokio::time::sleep(930 * SECOND).await;
+        (0..4).for_each(|it| assert_eq!(cluster.in_sync("orders", it).len(), 3));
+    });
+}
+
 /// A vote used to arrive after its election had timed out, so that no controller was ever elected.
 #[test]
 fn a_majority_that_needs_a_slow_voter_has_a_controller() {

@@ -29,6 +29,8 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The name of a topic, and the index of a partition.
 pub(crate) type PartitionName = (String, i32);
 
+const MOVE_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
+
 /// Groups the indexes of partitions by topic.
 pub(crate) fn group_by_topic(partitions: &[PartitionName]) -> BTreeMap<&str, Vec<i32>> {
     let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
@@ -45,6 +47,21 @@ pub(crate) fn coordinator_partition<'a>(
 ) -> Option<&'a PartitionImage> {
     let topic = image.topic(TRANSACTION_STATE).filter(|topic| topic.partition_count() > 0)?;
     topic.partition(PartitionIndex(partition_of(transactional_id, topic.partition_count())))
+}
+
+/// Returns once `has_moved` is true. Until then, a request to the leader of a partition may wait.
+/// A former leader whose disk hangs never responds.
+pub(crate) async fn until_moved(
+    metadata: &MetadataHandle,
+    has_moved: impl Fn(&MetadataImage) -> bool,
+) {
+    loop {
+        // Most requests end much earlier, and pay only for a timer.
+        tokio::time::sleep(MOVE_CHECK_INTERVAL).await;
+        if has_moved(&metadata.load()) {
+            return;
+        }
+    }
 }
 
 /// The epoch of the coordinator of a transactional ID; −1 if there is none.

@@ -24,7 +24,7 @@ use varve_runtime::spawn::{self, Tasks};
 use super::kind::Transactions;
 use crate::coordinator::runtime::CoordinatorRuntime;
 use crate::coordinator::transactions::marker_writer::{
-    MarkerWriter, PartitionName, group_by_topic,
+    MarkerWriter, PartitionName, group_by_topic, until_moved,
 };
 
 /// How long another broker may take to write markers. It waits for the in-sync replicas.
@@ -64,7 +64,16 @@ impl MarkerSender {
             };
             self.writer.write(marker, &work.id, partitions.clone()).await
         } else {
-            self.send(leader, &request(&work, &partitions)).await
+            let moved = until_moved(&self.writer.metadata, |image| {
+                let found = Destinations::find(image, partitions.clone());
+                found.leaders.keys().any(|other| *other != leader)
+            });
+            let request = request(&work, &partitions);
+            tokio::select! {
+                biased;
+                results = self.send(leader, &request) => results,
+                () = moved => Vec::new(),
+            }
         };
         let written = results.into_iter().filter(|(_, code)| is_written(*code));
         let written: BTreeSet<PartitionName> = written.map(|(name, _)| name).collect();

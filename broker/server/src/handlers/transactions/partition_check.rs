@@ -18,7 +18,7 @@ use varve_runtime::clock;
 
 use crate::broker::Broker;
 use crate::coordinator::transactions::marker_writer::{
-    PartitionName, coordinator_partition, group_by_topic,
+    PartitionName, coordinator_partition, group_by_topic, until_moved,
 };
 
 /// How long a coordinator on another broker may take to respond.
@@ -62,13 +62,21 @@ impl TransactionalProducer {
             topics: by_topic(partitions),
             topic_ids: topic_ids.to_vec(),
         };
-        let leader = coordinator_partition(&broker.metadata.load(), &self.transactional_id)
-            .and_then(|partition| partition.leader);
+        let leader_in = |image: &MetadataImage| {
+            coordinator_partition(image, &self.transactional_id).and_then(|it| it.leader)
+        };
+        let leader = leader_in(&broker.metadata.load());
         let found = match leader.ok_or(ErrorCode::CoordinatorNotAvailable) {
             Ok(leader) if leader == broker.metadata.broker_id() => {
                 Ok(check_locally(broker, request).await)
             }
-            Ok(leader) => ask(broker, leader, request).await,
+            Ok(asked) => tokio::select! {
+                biased;
+                found = ask(broker, asked, request) => found,
+                () = until_moved(&broker.metadata, |image| leader_in(image) != leader) => {
+                    Err(ErrorCode::CoordinatorNotAvailable)
+                }
+            },
             Err(error) => Err(error),
         };
         let found = match found {
