@@ -47,6 +47,9 @@ pub(crate) enum RecoverCommand {
     Apply {
         #[command(flatten)]
         sources: Sources,
+        /// ID that varve recover plan has printed; required with scans, so that all machines apply the same plan
+        #[arg(long = "plan", value_name = "ID")]
+        plan_id: Option<String>,
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
@@ -72,7 +75,7 @@ pub(crate) fn run(command: &RecoverCommand) -> Result<(), CliError> {
             ))
         }
         RecoverCommand::Plan { sources, output } => print_plan(&plan(sources)?.0, output.is_json()),
-        RecoverCommand::Apply { sources, yes } => apply(sources, *yes),
+        RecoverCommand::Apply { sources, plan_id, yes } => apply(sources, plan_id.as_deref(), *yes),
     }
 }
 
@@ -133,6 +136,7 @@ fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
     }
     if is_json {
         return print_json(&json!({
+            "id": recovery.id(),
             "voter": voter.0,
             "cluster_id": plan.image.cluster_id(),
             "is_metadata_intact": is_intact,
@@ -174,11 +178,34 @@ fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
             "\nWARNING: {count} logs belong to older topics or to removed replicas, and will be set aside."
         );
     }
-    print_text(&text)
+    print_text(&format!("{text}\nPlan ID: {}", recovery.id()))
 }
 
-fn apply(sources: &Sources, is_confirmed: bool) -> Result<(), CliError> {
+/// Survivors that apply different plans form different clusters, and one of them loses its logs.
+fn check_plan_id(
+    paths: &[PathBuf],
+    recovery: &Recovery,
+    expected: Option<&str>,
+) -> Result<(), CliError> {
+    match expected {
+        None if !paths.iter().all(|path| path.is_dir()) => {
+            Err(CliError::usage("--plan is required with scans; nothing was changed")
+                .help("run varve recover plan once, and pass its plan ID on every machine"))
+        }
+        Some(expected) if expected != recovery.id() => Err(CliError::failed(format!(
+            "the plan is not {expected}: a survivor is missing, or has changed since its scan; nothing was changed"
+        ))
+        .help(
+            "name the same survivors as for the plan. If you have, stop all brokers, and repeat scan, \
+             plan and apply for all survivors, also for those that are recovered already",
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn apply(sources: &Sources, plan_id: Option<&str>, is_confirmed: bool) -> Result<(), CliError> {
     let (paths, (recovery, brokers)) = (&sources.paths, &plan(sources)?);
+    check_plan_id(paths, recovery, plan_id)?;
     print_plan(recovery, false)?;
     // The new cluster would end brokers that still work.
     for (id, address) in &recovery.addresses {
@@ -210,8 +237,8 @@ fn apply(sources: &Sources, is_confirmed: bool) -> Result<(), CliError> {
     let address = recovery.addresses.get(&voter).map_or("HOST:PORT", String::as_str);
     print_text(&format!(
         "\nRecovered {} of {} surviving data directories. Next steps:\n\
-         1. Run this command on each other surviving machine, with the same survivors: its own directory, and \
-         the others' scans from before the recovery.\n\
+         1. Run this command on each other surviving machine, with the same plan ID, its own directory, and \
+         the others' scans from before the recovery. Start no broker before that.\n\
          2. On every broker, cluster.voters must include \"{voter}@{address}\". If not, put it in place of \
          a lost voter.\n\
          3. Start the survivors, then the lost brokers with empty data directories.\n\

@@ -177,6 +177,12 @@ impl MetadataImage {
         self.lost_directories.contains(&directory)
     }
 
+    /// Whether every directory that `other` excludes is excluded here too.
+    #[must_use]
+    pub fn has_lost_directories_of(&self, other: &Self) -> bool {
+        other.lost_directories.iter().all(|directory| self.is_lost(*directory))
+    }
+
     /// The dynamic values of one broker.
     #[must_use]
     pub fn broker_configs(&self, id: BrokerId) -> Option<&ConfigMap> {

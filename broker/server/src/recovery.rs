@@ -50,7 +50,11 @@ pub enum RecoveryError {
          from labels, move their directories 'metadata' away, and recover all survivors together"
     )]
     OtherCluster(BrokerId, BrokerId),
-    #[error("an earlier recovery has declared the data directory of broker {0} lost; leave it out")]
+    #[error(
+        "an earlier recovery has declared the data directory of broker {0} lost; leave it out. If that \
+         recovery has omitted it by mistake, move the directories 'metadata' of all survivors away, and \
+         recover them together"
+    )]
     AlreadyLost(BrokerId),
     #[error(
         "no recovery is needed: a majority of the voters ({}) is intact; start these brokers",
@@ -196,7 +200,12 @@ impl Recovery {
         }
         let voters = &snapshot.membership.voters;
         let intact = survivors.iter().filter(|it| it.is_intact && voters.contains(&it.broker));
-        if intact.count() > voters.len() / 2 {
+        // An earlier recovery that some survivors have not applied must be repeated.
+        let has_missed = |it: &Survivor| {
+            metadata_of(it).is_some_and(|(_, own)| !own.has_lost_directories_of(&image))
+        };
+        let is_unfinished = voters.len() == 1 && survivors.iter().any(has_missed);
+        if intact.count() > voters.len() / 2 && !is_unfinished {
             return Err(RecoveryError::NotNeeded(voters.clone()));
         }
         let plan = plan_recovery(image.clone(), snapshot.index, &survivors);
@@ -216,6 +225,15 @@ impl Recovery {
             persist,
             survivors,
         })
+    }
+
+    /// The same on all machines that would write the same metadata.
+    #[must_use]
+    pub fn id(&self) -> String {
+        let snapshot = self.persist.snapshot.as_ref().expect("a recovery writes a snapshot");
+        let crc =
+            crc32c::crc32c(&[&snapshot.encode_data()[..], &snapshot.term.to_be_bytes()].concat());
+        format!("{crc:08x}")
     }
 
     #[must_use]

@@ -51,7 +51,8 @@ pub enum HelloError {
     /// The cluster has continued without it.
     #[error(
         "broker {0} was decommissioned, or the cluster was recovered without it, so its data directory \
-         can never be used again; to add the broker again, start it with an empty data directory"
+         can never be used again; to add the broker again, start it with an empty data directory. Keep \
+         the old one if a recovery has omitted it by mistake, and run varve recover plan with all survivors"
     )]
     LostDirectory(BrokerId),
     /// It has been registered again since.

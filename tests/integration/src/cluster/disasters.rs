@@ -186,10 +186,14 @@ fn all_voters_are_lost() {
     for (id, scan) in (4..).zip(&scans) {
         assert!(recover("scan", &[&data(&cluster, id), scan], &[]).0);
     }
-    check_rejected(&[&scans[0], &scans[1]], "only scans are given");
-    assert_eq!(plan(&[&scans[0], &scans[1]])["voter"], 5);
-    assert!(recover("apply", &[&data(&cluster, 4), &scans[1]], &["--yes"]).0);
-    let (has_succeeded, text) = recover("apply", &[&data(&cluster, 5), &scans[0]], &["--yes"]);
+    let planned = plan(&[&scans[0], &scans[1]]);
+    assert_eq!(planned["voter"], 5);
+    let options = ["--yes", "--plan", planned["id"].as_str().unwrap()];
+    assert!(recover("apply", &[&scans[0], &scans[1]], &options).1.contains("only scans are given"));
+    check_rejected(&[&data(&cluster, 4), &scans[1]], "--plan is required");
+    assert!(recover("apply", &[&data(&cluster, 4)], &options).1.contains("a survivor is missing"));
+    assert!(recover("apply", &[&data(&cluster, 4), &scans[1]], &options).0);
+    let (has_succeeded, text) = recover("apply", &[&data(&cluster, 5), &scans[0]], &options);
     assert!(has_succeeded, "{text}");
 
     // The old voters come back before the new one. They must not take a survivor with them.
@@ -207,6 +211,40 @@ fn all_voters_are_lost() {
     cluster.wait_for_isr(TOPIC, 0, 5);
     assert_eq!(produce(&cluster, TOPIC, None, 10), 10);
     check_records(&cluster, 11);
+}
+
+/// The operator forgets the new voter, and starts the brokers. That changes its term. A late `apply`
+/// then wrote another plan, and the other survivor set its logs aside.
+#[test]
+fn a_recovery_that_has_missed_a_survivor_is_repeated() {
+    let mut cluster = Cluster::temporary(3, &[]);
+    assert_eq!(cluster.join(&[]), 4);
+    create(&cluster, TOPIC, 4, &[]);
+    produce_all(&cluster, TOPIC, None, 0..10);
+    kill_together(&mut cluster, &[1, 2, 3, 4]);
+    let _ = [1, 2].map(|id| lose(&cluster, id));
+    let directories = [3, 4].map(|id| data(&cluster, id));
+    let scans = [3, 4].map(|id| cluster.folder().join(format!("{id}.scan")));
+    (0..2).for_each(|it| assert!(recover("scan", &[&directories[it], &scans[it]], &[]).0));
+    let planned = plan(&[&scans[0], &scans[1]]);
+    let options = ["--yes", "--plan", planned["id"].as_str().unwrap()];
+    let voter = usize::from(planned["voter"] == 4);
+    assert!(recover("apply", &[&directories[1 - voter], &scans[voter]], &options).0);
+    let starting = [3, 4].map(|id| cluster.process(id).begin_restart());
+    sleep(Duration::from_secs(3));
+    drop(starting);
+
+    let (_, text) = recover("apply", &[&directories[voter], &scans[1 - voter]], &options);
+    assert!(text.contains("has changed since its scan"), "{text}");
+    let (has_succeeded, text) = recover("apply", &[&directories[0], &directories[1]], &["--yes"]);
+    assert!(has_succeeded, "{text}");
+    let voter = text.split('"').nth(1).unwrap();
+    let old = voters_setting((1..=2).zip(cluster.voters()));
+    let voters = old.replace('[', &format!("[\"{voter}\", "));
+    (1..=4).for_each(|id| cluster.broker(id).set("cluster.voters", &voters));
+    restart(&mut cluster, &[1, 2, 3, 4]);
+    cluster.wait_for_isr(TOPIC, 0, 4);
+    check_records(&cluster, 10);
 }
 
 /// The advice of the error did not help, because the labels kept the IDs of the two new clusters.
