@@ -10,9 +10,9 @@ use varve_metadata::events::list;
 use varve_metadata::is_internal_topic;
 use varve_metadata::topic_config::CLEANUP_PAUSED;
 use varve_protocol::release::ClusterVersion;
-use varve_protocol::vocabulary::{BrokerId, TimestampMs};
+use varve_protocol::vocabulary::TimestampMs;
 use varve_server::data_dir::{self, DataDir};
-use varve_server::recovery::{self, Loss, RecoveredPartition, Recovery, Survivor};
+use varve_server::recovery::{self, Loss, RecoveredPartition, Recovery, RecoveryError, Survivor};
 
 use crate::clock;
 use crate::exit::CliError;
@@ -74,7 +74,10 @@ pub(crate) fn run(command: &RecoverCommand) -> Result<(), CliError> {
                 logs.len()
             ))
         }
-        RecoverCommand::Plan { sources, output } => print_plan(&plan(sources)?.0, output.is_json()),
+        RecoverCommand::Plan { sources, output } => {
+            let recovery = Recovery::plan(read_all(sources)?).map_err(CliError::failed)?;
+            print_plan(&recovery, output.is_json())
+        }
         RecoverCommand::Apply { sources, plan_id, yes } => apply(sources, plan_id.as_deref(), *yes),
     }
 }
@@ -102,11 +105,8 @@ fn read(path: &Path) -> Result<Survivor, CliError> {
     })
 }
 
-/// Also returns the broker of each path.
-fn plan(Sources { paths }: &Sources) -> Result<(Recovery, Vec<BrokerId>), CliError> {
-    let survivors: Vec<_> = paths.iter().map(|path| read(path)).collect::<Result<_, _>>()?;
-    let brokers = survivors.iter().map(|survivor| survivor.broker).collect();
-    Ok((Recovery::plan(survivors).map_err(CliError::failed)?, brokers))
+fn read_all(Sources { paths }: &Sources) -> Result<Vec<Survivor>, CliError> {
+    paths.iter().map(|path| read(path)).collect()
 }
 
 fn describe_loss(partition: &RecoveredPartition) -> String {
@@ -182,30 +182,41 @@ fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
 }
 
 /// Survivors that apply different plans form different clusters, and one of them loses its logs.
-fn check_plan_id(
-    paths: &[PathBuf],
-    recovery: &Recovery,
-    expected: Option<&str>,
-) -> Result<(), CliError> {
-    match expected {
-        None if !paths.iter().all(|path| path.is_dir()) => {
-            Err(CliError::usage("--plan is required with scans; nothing was changed")
-                .help("run varve recover plan once, and pass its plan ID on every machine"))
+fn plan_with_id(survivors: Vec<Survivor>, id: &str) -> Result<Recovery, CliError> {
+    let cause = match Recovery::plan(survivors) {
+        Ok(recovery) if recovery.id() == id => return Ok(recovery),
+        Ok(_) | Err(RecoveryError::NotNeeded(_)) => {
+            "a survivor is missing, or has changed since its scan".to_owned()
         }
-        Some(expected) if expected != recovery.id() => Err(CliError::failed(format!(
-            "the plan is not {expected}: a survivor is missing, or has changed since its scan; nothing was changed"
-        ))
-        .help(
-            "name the same survivors as for the plan. If you have, stop all brokers, and repeat scan, \
-             plan and apply for all survivors, also for those that are recovered already",
-        )),
-        _ => Ok(()),
-    }
+        Err(error) => error.to_string(),
+    };
+    Err(CliError::failed(format!("the plan is not {id}, so nothing was changed: {cause}")).help(
+        "name the same survivors as for the plan. If you have, stop all brokers, and repeat scan, \
+         plan and apply for all survivors, also for those that are recovered already",
+    ))
 }
 
 fn apply(sources: &Sources, plan_id: Option<&str>, is_confirmed: bool) -> Result<(), CliError> {
-    let (paths, (recovery, brokers)) = (&sources.paths, &plan(sources)?);
-    check_plan_id(paths, recovery, plan_id)?;
+    let (paths, survivors) = (&sources.paths, read_all(sources)?);
+    let brokers: Vec<_> = survivors.iter().map(|survivor| survivor.broker).collect();
+    let local: Vec<_> = paths.iter().zip(&survivors).filter(|(path, _)| path.is_dir()).collect();
+    if local.is_empty() {
+        return Err(CliError::usage("only scans are given")
+            .help("replace the scan of this machine's broker by its data directory"));
+    }
+    let recovery = &match plan_id {
+        Some(id) if local.iter().all(|(_, survivor)| recovery::has_applied(survivor, id)) => {
+            return print_text(&format!("Plan {id} is applied here already."));
+        }
+        Some(id) => plan_with_id(survivors, id)?,
+        None if local.len() == paths.len() => {
+            Recovery::plan(survivors).map_err(CliError::failed)?
+        }
+        None => {
+            return Err(CliError::usage("--plan is required with scans; nothing was changed")
+                .help("run varve recover plan once, and pass its plan ID on every machine"));
+        }
+    };
     print_plan(recovery, false)?;
     // The new cluster would end brokers that still work.
     for (id, address) in &recovery.addresses {
@@ -221,12 +232,8 @@ fn apply(sources: &Sources, plan_id: Option<&str>, is_confirmed: bool) -> Result
     }
     let lock = |path| DataDir::lock(path, 1, ClusterVersion::NEWEST).map_err(CliError::failed);
     let local = paths.iter().zip(brokers).filter(|(path, _)| path.is_dir());
-    let directories = local.map(|(path, broker)| Ok((*broker, lock(path)?)));
+    let directories = local.map(|(path, broker)| Ok((broker, lock(path)?)));
     let directories = directories.collect::<Result<Vec<_>, CliError>>()?;
-    if directories.is_empty() {
-        return Err(CliError::usage("only scans are given")
-            .help("replace the scan of this machine's broker by its data directory"));
-    }
     confirm("Recover the cluster? This cannot be undone.", is_confirmed, true)?;
     for (broker, directory) in &directories {
         recovery

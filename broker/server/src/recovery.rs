@@ -167,6 +167,29 @@ fn metadata_of(survivor: &Survivor) -> Option<(QuorumSnapshot, MetadataImage)> {
     Some((snapshot, image))
 }
 
+/// Whether the survivors are at different stages of earlier recoveries, each of which leaves a sole
+/// voter. Started like that, some of them would set their logs aside.
+fn is_unfinished(survivors: &[Survivor], newest: &QuorumSnapshot, image: &MetadataImage) -> bool {
+    let all: Vec<_> =
+        survivors.iter().filter_map(|it| Some((it.broker, metadata_of(it)?))).collect();
+    let has_sole_voter = all.iter().any(|(_, (log, _))| log.membership.voters.len() == 1);
+    let has_missed = all.iter().any(|(broker, (log, own))| {
+        let is_behind = newest.membership.voters == [*broker] && log.index < newest.index;
+        is_behind || !newest.contains(log) || !own.has_lost_directories_of(image)
+    });
+    has_sole_voter && has_missed
+}
+
+fn plan_id(snapshot_data: &[u8], term: u64) -> String {
+    format!("{:08x}", crc32c::crc32c_append(crc32c::crc32c(snapshot_data), &term.to_be_bytes()))
+}
+
+/// Whether a survivor has applied the plan with this [`Recovery::id`], and has not run since.
+#[must_use]
+pub fn has_applied(survivor: &Survivor, id: &str) -> bool {
+    plan_id(&survivor.metadata, survivor.last_term) == id
+}
+
 /// A planned recovery.
 #[derive(Debug)]
 pub struct Recovery {
@@ -200,12 +223,7 @@ impl Recovery {
         }
         let voters = &snapshot.membership.voters;
         let intact = survivors.iter().filter(|it| it.is_intact && voters.contains(&it.broker));
-        // An earlier recovery that some survivors have not applied must be repeated.
-        let has_missed = |it: &Survivor| {
-            metadata_of(it).is_some_and(|(_, own)| !own.has_lost_directories_of(&image))
-        };
-        let is_unfinished = voters.len() == 1 && survivors.iter().any(has_missed);
-        if intact.count() > voters.len() / 2 && !is_unfinished {
+        if intact.count() > voters.len() / 2 && !is_unfinished(&survivors, &snapshot, &image) {
             return Err(RecoveryError::NotNeeded(voters.clone()));
         }
         let plan = plan_recovery(image.clone(), snapshot.index, &survivors);
@@ -231,9 +249,7 @@ impl Recovery {
     #[must_use]
     pub fn id(&self) -> String {
         let snapshot = self.persist.snapshot.as_ref().expect("a recovery writes a snapshot");
-        let crc =
-            crc32c::crc32c(&[&snapshot.encode_data()[..], &snapshot.term.to_be_bytes()].concat());
-        format!("{crc:08x}")
+        plan_id(&snapshot.encode_data(), snapshot.term)
     }
 
     #[must_use]

@@ -36,6 +36,12 @@ impl RecoveredQuorum {
 }
 
 impl QuorumSnapshot {
+    /// Whether this snapshot is known to continue the log of `other` (Raft §5.3).
+    #[must_use]
+    pub fn contains(&self, other: &Self) -> bool {
+        other.index == 0 || self.terms.term_at(other.index) == Some(other.term)
+    }
+
     /// The snapshot after this one, with these members and this state. `term` is the newest one of
     /// any survivor.
     ///

@@ -230,6 +230,8 @@ fn a_recovery_that_has_missed_a_survivor_is_repeated() {
     let options = ["--yes", "--plan", planned["id"].as_str().unwrap()];
     let voter = usize::from(planned["voter"] == 4);
     assert!(recover("apply", &[&directories[1 - voter], &scans[voter]], &options).0);
+    let (_, text) = recover("apply", &[&directories[1 - voter], &scans[voter]], &options);
+    assert!(text.contains("is applied here already"), "{text}");
     let starting = [3, 4].map(|id| cluster.process(id).begin_restart());
     sleep(Duration::from_secs(3));
     drop(starting);
@@ -238,6 +240,7 @@ fn a_recovery_that_has_missed_a_survivor_is_repeated() {
     assert!(text.contains("has changed since its scan"), "{text}");
     let (has_succeeded, text) = recover("apply", &[&directories[0], &directories[1]], &["--yes"]);
     assert!(has_succeeded, "{text}");
+    check_rejected(&[&directories[0], &directories[1]], "no recovery is needed");
     let voter = text.split('"').nth(1).unwrap();
     let old = voters_setting((1..=2).zip(cluster.voters()));
     let voters = old.replace('[', &format!("[\"{voter}\", "));
@@ -245,6 +248,25 @@ fn a_recovery_that_has_missed_a_survivor_is_repeated() {
     restart(&mut cluster, &[1, 2, 3, 4]);
     cluster.wait_for_isr(TOPIC, 0, 4);
     check_records(&cluster, 10);
+}
+
+/// Two machines had different recoveries, and the plan advised starting them.
+#[test]
+fn survivors_of_different_recoveries_need_another_one() {
+    let mut cluster = Cluster::temporary(3, &[]);
+    assert_eq!(cluster.join(&[]), 4);
+    create(&cluster, TOPIC, 4, &[]);
+    kill_together(&mut cluster, &[1, 2, 3, 4]);
+    let [third, fourth] = [3, 4].map(|id| data(&cluster, id));
+    let scan = cluster.folder().join("scan");
+    let apply_beside = |other: &Path, own: &Path| {
+        assert!(recover("scan", &[other, &scan], &[]).0);
+        let id = plan(&[own, &scan])["id"].as_str().unwrap().to_owned();
+        assert!(recover("apply", &[own, &scan], &["--yes", "--plan", &id]).0);
+    };
+    apply_beside(&fourth, &third);
+    apply_beside(&third, &fourth);
+    assert_eq!(plan(&[&third, &fourth])["voter"], 4);
 }
 
 /// The advice of the error did not help, because the labels kept the IDs of the two new clusters.
