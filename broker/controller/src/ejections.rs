@@ -28,6 +28,8 @@ pub const LEASE_WITHHELD_MS: i64 = 500;
 const SCAN_INTERVAL_MS: i64 = 1_000;
 /// An ejected broker returns after this time without a fault. Each further ejection doubles it.
 const QUIET_MS_MIN: i64 = 5_000;
+/// The quiet period of a broker that could take the place of a sick one.
+const NEEDED_QUIET_MS: i64 = 1_000;
 /// The limit for the doubling. A broker that is healthy for twice as long starts again at the minimum.
 pub const QUIET_MS_MAX: i64 = 160_000;
 
@@ -125,7 +127,9 @@ impl Ejections {
             let record = |fault| EjectionRecord { id: *id, epoch: broker.epoch, fault };
             let fault = found.or(broker.ejected_for);
             let has_work = || !plan_ejection(image, fixed, record(fault)).is_empty();
-            if broker.ejected_for.is_some() && (!is_enabled || observed.may_return(now)) {
+            let is_needed = || could_replace_a_sick_broker(image, *id, &self.faults);
+            if broker.ejected_for.is_some() && (!is_enabled || observed.may_return(now, is_needed))
+            {
                 observed.withheld_since = None;
                 due.push(record(None));
             } else if observed.is_ejection_due(broker, fault, has_work, now) {
@@ -140,6 +144,21 @@ impl Ejections {
     pub fn is_sick(&self, broker: &BrokerImage) -> bool {
         broker.ejected_for.is_some() || self.faults.contains_key(&broker.id)
     }
+}
+
+/// Whether a partition waits for a sick broker, while the replica on broker `id` is out of sync.
+fn could_replace_a_sick_broker(
+    image: &MetadataImage,
+    id: BrokerId,
+    faults: &BTreeMap<BrokerId, BrokerFault>,
+) -> bool {
+    let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
+    !faults.is_empty()
+        && partitions.any(|it| {
+            it.replicas.contains(&id)
+                && !it.isr.contains(&id)
+                && it.isr.iter().any(|member| faults.contains_key(member))
+        })
 }
 
 impl Observed {
@@ -164,9 +183,11 @@ impl Observed {
         }
     }
 
-    fn may_return(&self, now: MonotonicMs) -> bool {
-        now - self.sick_at >= self.quiet_ms.unwrap_or(QUIET_MS_MIN)
-            && !sabotage::is_on(Sabotage::NeverReadmit)
+    fn may_return(&self, now: MonotonicMs, is_needed: impl FnOnce() -> bool) -> bool {
+        let healthy_ms = now - self.sick_at;
+        let has_waited = healthy_ms >= self.quiet_ms.unwrap_or(QUIET_MS_MIN)
+            || (healthy_ms >= NEEDED_QUIET_MS && is_needed());
+        has_waited && !sabotage::is_on(Sabotage::NeverReadmit)
     }
 
     /// Withholds the lease while an ejection has something to change, and returns true when the

@@ -4,7 +4,7 @@
 
 use varve_metadata::record::{BrokerChangeRecord, EjectionRecord, MetadataRecord};
 use varve_metadata::topic_config::StaticConfig;
-use varve_metadata::{BrokerImage, MetadataImage};
+use varve_metadata::{BrokerFault, BrokerImage, MetadataImage};
 use varve_protocol::vocabulary::{BrokerEpoch, BrokerId};
 use varve_replication::choose_leader;
 use varve_replication::sabotage::{self, Sabotage};
@@ -173,6 +173,12 @@ pub fn plan_ejection(
             next.leader = successor.or_else(|| choose_leader(&old.replicas, &old.isr, is_healthy));
         }
         if next.leader.is_none() {
+            // A hung leader lets no follower join. As after its crash, the logs decide who leads.
+            let is_stuck = fault == Some(BrokerFault::HungDisk) && old.isr == [id];
+            if is_stuck && old.elr.iter().copied().any(is_healthy) {
+                planner.remove_from_isr(&mut next, &[id], rule);
+                records.extend(change(name, old, &next, false));
+            }
             return;
         }
         let rest: Vec<_> = old.isr.iter().copied().filter(|member| *member != id).collect();

@@ -151,6 +151,49 @@ fn a_slow_broker_returns_at_once_where_it_is_needed() {
     });
 }
 
+/// The minimum kept the hung broker in sync until the quiet period of the other one had ended.
+#[test]
+fn a_recovered_broker_takes_the_place_of_a_hung_one_at_once() {
+    varve_test::run(async {
+        let mut load = Load::start(1).await;
+        for quiet in [5, 10, 0] {
+            load.cluster.delay_syncs(BrokerId(3), SECOND / 4, 4 * SECOND);
+            load.produce((6 + quiet) * SECOND).await;
+        }
+        assert_eq!(load.ejected().await, [(BrokerId(3), "slow disk".to_owned())]);
+        load.cluster.delay_syncs(BrokerId(1), Duration::MAX, 2 * LASTING);
+        let pause = load.produce(LASTING).await;
+        assert!(pause < 5 * SECOND, "{pause:?}");
+        load.finish().await;
+    });
+}
+
+/// It stayed the leader, and let no follower join.
+#[test]
+fn an_eligible_replica_replaces_the_last_in_sync_one_if_that_hangs() {
+    varve_test::run(async {
+        let cluster = TestCluster::builder().brokers(5).start().await;
+        let client = cluster.client().await;
+        client.admin().create_topic(NewTopic::new("orders").partitions(1)).await.unwrap();
+        let producer = client.producer().build().await.unwrap();
+        let send = async || producer.send(ProducerRecord::new("orders", "1")).await.unwrap();
+        send().await;
+        let leader = cluster.leader_of("orders", 0).unwrap();
+        let followers = cluster.in_sync("orders", 0).into_iter().filter(|id| *id != leader);
+        let followers = Vec::from_iter(followers);
+        for id in &followers {
+            cluster.crash(*id);
+            tokio::time::sleep(2 * SECOND).await;
+        }
+        cluster.delay_syncs(leader, Duration::MAX, 30 * LASTING);
+        tokio::time::sleep(5 * SECOND).await;
+        followers.iter().for_each(|id| cluster.restart(*id));
+        let began = cluster.now();
+        assert_eq!(send().await.offset, 1);
+        assert!(cluster.now() - began < LASTING, "{:?}", cluster.now() - began);
+    });
+}
+
 /// Markers and verifications used to wait for a hung broker until their timeouts of 15 and 5 s.
 #[test]
 fn transactions_continue_beside_a_hung_disk() {

@@ -53,11 +53,15 @@ impl Ejections {
         new: &MetadataImage,
     ) -> CheckResult {
         let fixed = StaticConfig::default();
+        let is_hung = new.broker(id).and_then(|it| it.ejected_for) == Some(BrokerFault::HungDisk);
         for topic in new.topics() {
             let min = new.config_layers(None, &fixed).topic_values(&topic.configs).min_in_sync();
             for (tp, now) in topic.topic_id_partitions().zip(&topic.partitions) {
                 let before = old.partition(&tp).expect("an ejection creates no partition");
-                if now.isr.len() < before.isr.len().min(min.replicas(now.replication_factor())) {
+                let least = min.replicas(now.replication_factor());
+                // Such a partition acknowledges nothing, and gets a leader only by an election.
+                let is_stuck = is_hung && before.isr == [id] && least > 1 && !before.elr.is_empty();
+                if now.isr.len() < before.isr.len().min(least) && !is_stuck {
                     let what = format!("{tp}: {before:?}, {now:?}");
                     return violated("an ejection keeps the minimum of in-sync replicas", what);
                 }
