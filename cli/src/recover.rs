@@ -66,6 +66,13 @@ pub(crate) struct Sources {
 pub(crate) fn run(command: &RecoverCommand) -> Result<(), CliError> {
     match command {
         RecoverCommand::Scan { directory, file } => {
+            if std::fs::read(file)
+                .is_ok_and(|old| !old.is_empty() && recovery::decode_scan(&old).is_none())
+            {
+                return Err(
+                    failed_at(file)("the file exists, and is no scan").help("choose another name")
+                );
+            }
             let survivor = scan(directory)?;
             std::fs::write(file, recovery::encode_scan(&survivor)).map_err(failed_at(file))?;
             let Survivor { broker, last_term, last_index, logs, .. } = survivor;
@@ -165,6 +172,8 @@ fn print_plan(recovery: &Recovery, is_json: bool) -> Result<(), CliError> {
     }
     text += "\nIf the survivors were down or cut off before the disaster, everything since then is lost \
              too:\nrecords after each END-OFFSET, topics and settings.";
+    text += "\nA broker that was started empty after an earlier recovery is a survivor too. Name it, or its \
+             records are lost.";
     if !is_intact && !recovery.is_from_labels {
         text += "\nWARNING: this metadata is damaged or old. Recent topics and settings may be missing.";
     }
@@ -191,8 +200,9 @@ fn plan_with_id(survivors: Vec<Survivor>, id: &str) -> Result<Recovery, CliError
         Err(error) => error.to_string(),
     };
     Err(CliError::failed(format!("the plan is not {id}, so nothing was changed: {cause}")).help(
-        "name the same survivors as for the plan. If you have, stop all brokers, and repeat scan, \
-         plan and apply for all survivors, also for those that are recovered already",
+        "if the recovered cluster has served already, only start this broker. Otherwise name the same \
+         survivors as for the plan. If you have, stop all brokers, and repeat scan, plan and apply for \
+         every broker that has a data directory now",
     ))
 }
 

@@ -47,13 +47,14 @@ pub enum RecoveryError {
     Twice(BrokerId),
     #[error(
         "brokers {0} and {1} belong to different clusters. If separate recoveries have rebuilt them \
-         from labels, move their directories 'metadata' away, and recover all survivors together"
+         from labels, move their directories 'metadata' away, and recover all survivors together. \
+         Include those that were started empty since then"
     )]
     OtherCluster(BrokerId, BrokerId),
     #[error(
         "an earlier recovery has declared the data directory of broker {0} lost; leave it out. If that \
-         recovery has omitted it by mistake, move the directories 'metadata' of all survivors away, and \
-         recover them together"
+         was a mistake, stop all brokers, move the directory 'metadata' of each one away, and recover \
+         them together. Include those that were started empty since then"
     )]
     AlreadyLost(BrokerId),
     #[error(

@@ -186,6 +186,9 @@ fn all_voters_are_lost() {
     for (id, scan) in (4..).zip(&scans) {
         assert!(recover("scan", &[&data(&cluster, id), scan], &[]).0);
     }
+    let (_, text) =
+        recover("scan", &[&data(&cluster, 4), &data(&cluster, 5).join("varve.format")], &[]);
+    assert!(text.contains("is no scan"), "{text}");
     let planned = plan(&[&scans[0], &scans[1]]);
     assert_eq!(planned["voter"], 5);
     let options = ["--yes", "--plan", planned["id"].as_str().unwrap()];
