@@ -390,8 +390,15 @@ impl ClusterOverview {
             under_replicated: names(PartitionState::UnderReplicated),
             under_min_isr: names(PartitionState::UnderMinIsr),
         };
+        let sick = brokers(|broker| broker.is_fenced || broker.sickness().is_some());
+        let healthy = self.voters.iter().filter(|voter| !sick.contains(voter)).count();
         if health.controller.is_none() {
             health.reasons.push("no active controller".to_owned());
+        } else if self.voters.len() > 1 && healthy <= self.voters.len() / 2 {
+            // A controller whose disk hangs cannot even give up its role.
+            health
+                .reasons
+                .push("most voters are sick or down, so leaders may not change".to_owned());
         }
         health.reasons.extend(self.brokers.iter().filter_map(BrokerOverview::sickness));
         health.warnings.extend(self.voter_rack_warning());
@@ -547,7 +554,11 @@ mod tests {
         assert!(!overview.safe_to_stop(1).unwrap().is_safe());
         assert!(overview.safe_to_stop(2).unwrap().is_safe());
         overview.brokers[2].report.fault = Some("full disk".to_owned());
-        let reasons = ["broker 2 is ejected because of a slow disk", "broker 3 has a full disk"];
+        let reasons = [
+            "most voters are sick or down, so leaders may not change",
+            "broker 2 is ejected because of a slow disk",
+            "broker 3 has a full disk",
+        ];
         assert_eq!(overview.health().reasons, reasons);
     }
 
