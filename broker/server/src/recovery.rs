@@ -43,7 +43,9 @@ pub enum RecoveryError {
         "the scan of broker {0} has invalid metadata; scan its directory again with this release"
     )]
     InvalidScan(BrokerId),
-    #[error("broker {0} is given twice, with different contents; scan its directory again")]
+    #[error(
+        "broker {0} is given twice, with different contents; scan its directory again. If it has two directories, name the one whose records you want to keep"
+    )]
     Twice(BrokerId),
     #[error(
         "brokers {0} and {1} belong to different clusters. If separate recoveries have rebuilt them \
@@ -135,7 +137,12 @@ pub fn decode_scan(file: &[u8]) -> Option<Survivor> {
 /// The survivor with the newest metadata. `survivors` are sorted by broker.
 fn choose_voter(survivors: &[Survivor]) -> Result<&Survivor, RecoveryError> {
     // The lowest ID wins among equals, so that each machine makes the same choice.
-    let rank = |it: &&Survivor| (it.last_term, it.last_index, it.is_intact, -it.broker.0);
+    let rank = |it: &&Survivor| {
+        // A recovery that was planned with an old scan must not hide newer metadata.
+        let log = QuorumSnapshot::decode(it.last_index, it.last_term, it.metadata.clone());
+        let last = (it.last_term, it.last_index);
+        (log.map_or(last, |log| log.last_evidence()), last, it.is_intact, -it.broker.0)
+    };
     let newest = survivors.iter().filter(|it| !it.cluster_id.is_empty()).max_by_key(rank);
     let voter = newest.ok_or(RecoveryError::NoMetadata)?;
     if let Some(pair) = survivors.windows(2).find(|pair| pair[0].broker == pair[1].broker) {

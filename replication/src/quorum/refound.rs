@@ -36,6 +36,17 @@ impl RecoveredQuorum {
 }
 
 impl QuorumSnapshot {
+    /// The term and the index of the last entry that says something about the cluster. An entry that
+    /// only begins the term of a sole voter, as that of [`Self::refound`] does, is not counted.
+    #[must_use]
+    pub fn last_evidence(&self) -> (u64, u64) {
+        let previous = self.index.saturating_sub(1);
+        match self.terms.term_at(previous) {
+            Some(term) if term < self.term && self.membership.voters.len() == 1 => (term, previous),
+            _ => (self.term, self.index),
+        }
+    }
+
     /// Whether this snapshot is known to continue the log of `other` (Raft §5.3).
     #[must_use]
     pub fn contains(&self, other: &Self) -> bool {

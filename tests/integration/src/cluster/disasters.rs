@@ -253,6 +253,24 @@ fn a_recovery_that_has_missed_a_survivor_is_repeated() {
     check_records(&cluster, 10);
 }
 
+/// The recovery with the old scan outranked the newer metadata, and the plan promised no loss.
+#[test]
+fn a_plan_with_an_old_scan_hides_no_loss_from_the_next_one() {
+    let mut cluster = Cluster::temporary(3, &[]);
+    assert_eq!(cluster.join(&[]), 4);
+    create(&cluster, TOPIC, 4, &[]);
+    let [third, fourth] = [3, 4].map(|id| data(&cluster, id));
+    let scan = cluster.folder().join("scan");
+    kill_together(&mut cluster, &[3, 4]);
+    assert!(recover("scan", &[&fourth, &scan], &[]).0);
+    restart(&mut cluster, &[4]);
+    cluster.wait_for_isr(TOPIC, 0, 3);
+    kill_together(&mut cluster, &[1, 2, 4]);
+    let id = plan(&[&third, &scan])["id"].as_str().unwrap().to_owned();
+    assert!(recover("apply", &[&third, &scan], &["--yes", "--plan", &id]).0);
+    assert_eq!(plan(&[&third, &fourth])["voter"], 4);
+}
+
 /// Two machines had different recoveries, and the plan advised starting them.
 #[test]
 fn survivors_of_different_recoveries_need_another_one() {
