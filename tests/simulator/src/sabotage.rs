@@ -191,7 +191,7 @@ impl Bug {
         with_damage("vote before catching up", Sabotage::VoteBeforeCatchingUp, 500),
         core("try one address of a broker", Sabotage::TryOneAddress, 100)
             .only_if(|run| run.changes_addresses),
-        in_transactions("keep the epoch when a transaction ends", Sabotage::KeepEpochAtEnd, 50),
+        in_transactions("keep the epoch when a transaction ends", Sabotage::KeepEpochAtEnd, 300),
         in_transactions("do not fence the former producer", Sabotage::KeepEpochAtInit, 50),
         in_transactions("apply offsets before the commit", Sabotage::ApplyPendingOffsets, 50),
         in_transactions("keep markers of offsets in memory", Sabotage::KeepMarkersInMemory, 50),
