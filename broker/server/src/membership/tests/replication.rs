@@ -297,8 +297,10 @@ impl Node {
             proposing.await;
             drop(fetcher_manager);
         });
+        // The records are from 1970. Retention would move the start of each replica at another time.
+        let config = LogConfig { retention_ms: -1, ..LogConfig::default() };
         let logs = (0..PARTITIONS)
-            .map(|partition| HostedLog { partition: tp(partition), config: LogConfig::default() });
+            .map(|partition| HostedLog { partition: tp(partition), config: config.clone() });
         for created in partitions.create(logs.collect()).await {
             created.unwrap();
         }
@@ -395,7 +397,10 @@ fn check_same(nodes: &[&Node]) {
         let first = nodes[0].bytes(partition);
         assert!(!first.is_empty());
         for node in &nodes[1..] {
-            assert!(node.bytes(partition) == first, "broker {} partition {partition}", node.id);
+            let bytes = node.bytes(partition);
+            let same = bytes.iter().zip(&first).take_while(|(one, other)| one == other).count();
+            let (id, lengths) = (node.id, [first.len(), bytes.len()]);
+            assert!(bytes == first, "broker {id} partition {partition}: {same} of {lengths:?}");
         }
     }
 }
