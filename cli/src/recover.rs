@@ -69,9 +69,8 @@ pub(crate) fn run(command: &RecoverCommand) -> Result<(), CliError> {
             if std::fs::read(file)
                 .is_ok_and(|old| !old.is_empty() && recovery::decode_scan(&old).is_none())
             {
-                return Err(
-                    failed_at(file)("the file exists, and is no scan").help("choose another name")
-                );
+                return Err(failed_at(file)("the file exists, and is not a scan")
+                    .help("choose another name"));
             }
             let survivor = scan(directory)?;
             std::fs::write(file, recovery::encode_scan(&survivor)).map_err(failed_at(file))?;
@@ -200,8 +199,8 @@ fn plan_with_id(survivors: Vec<Survivor>, id: &str) -> Result<Recovery, CliError
         Err(error) => error.to_string(),
     };
     Err(CliError::failed(format!("the plan is not {id}, so nothing was changed: {cause}")).help(
-        "if the recovered cluster has served already, only start this broker. Otherwise name the same \
-         survivors as for the plan. If you have, stop all brokers, and repeat scan, plan and apply for \
+        "if the recovered cluster has served clients, start this broker without a recovery. Otherwise name \
+         the same survivors as for the plan. If the error stays, stop all brokers, and repeat scan, plan and apply for \
          every broker that has a data directory now",
     ))
 }

@@ -396,9 +396,7 @@ impl ClusterOverview {
             health.reasons.push("no active controller".to_owned());
         } else if self.voters.len() > 1 && healthy <= self.voters.len() / 2 {
             // A controller whose disk hangs cannot even give up its role.
-            health
-                .reasons
-                .push("most voters are sick or down, so leaders may not change".to_owned());
+            health.reasons.push("the quorum has no healthy majority".to_owned());
         }
         health.reasons.extend(self.brokers.iter().filter_map(BrokerOverview::sickness));
         health.warnings.extend(self.voter_rack_warning());
@@ -555,7 +553,7 @@ mod tests {
         assert!(overview.safe_to_stop(2).unwrap().is_safe());
         overview.brokers[2].report.fault = Some("full disk".to_owned());
         let reasons = [
-            "most voters are sick or down, so leaders may not change",
+            "the quorum has no healthy majority",
             "broker 2 is ejected because of a slow disk",
             "broker 3 has a full disk",
         ];

@@ -51,8 +51,8 @@ pub enum HelloError {
     /// The cluster has continued without it.
     #[error(
         "broker {0} was decommissioned, or the cluster was recovered without it, so its data directory \
-         can never be used again; to add the broker again, start it with an empty data directory. If a \
-         recovery has omitted it by mistake, do not: stop all brokers, and run varve recover plan with all of them"
+         can never be used again. If a recovery has omitted it by mistake, stop all brokers, and run varve \
+         recover plan with all of them. Otherwise, to add it again, start it with an empty data directory"
     )]
     LostDirectory(BrokerId),
     /// It has been registered again since.

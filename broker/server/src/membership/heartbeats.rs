@@ -92,7 +92,7 @@ fn update_suspension(broker: &Broker, response: Option<&BrokerHeartbeatResponse>
     }
     broker.is_suspended.send_replace(is_suspended);
     if is_suspended {
-        tracing::error!("disk hangs or has failed, disconnecting all clients until it works again");
+        tracing::error!("disconnecting all clients, because the disk hangs or has failed");
     } else {
         tracing::info!("disk works again, accepting clients");
     }

@@ -188,7 +188,7 @@ fn all_voters_are_lost() {
     }
     let (_, text) =
         recover("scan", &[&data(&cluster, 4), &data(&cluster, 5).join("varve.format")], &[]);
-    assert!(text.contains("is no scan"), "{text}");
+    assert!(text.contains("is not a scan"), "{text}");
     let planned = plan(&[&scans[0], &scans[1]]);
     assert_eq!(planned["voter"], 5);
     let options = ["--yes", "--plan", planned["id"].as_str().unwrap()];

@@ -29,7 +29,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// The name of a topic, and the index of a partition.
 pub(crate) type PartitionName = (String, i32);
 
-const MOVE_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
+const MOVE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Groups the indexes of partitions by topic.
 pub(crate) fn group_by_topic(partitions: &[PartitionName]) -> BTreeMap<&str, Vec<i32>> {
