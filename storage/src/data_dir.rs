@@ -147,10 +147,12 @@ impl DataDir {
 /// Whether the directory contains nothing but these names, what a new file system has, and what an
 /// interrupted start leaves.
 fn has_only(disk: &impl Disk, names: &[&str]) -> bool {
-    let scratch = format!("{FORMAT_FILE}.new");
-    let known = [&[LOCK_FILE, &scratch, "lost+found"], names].concat();
+    let known = [&[LOCK_FILE, "lost+found"], names].concat();
+    let is_unfinished = |name: &str| {
+        name.strip_suffix(".new").is_some_and(|it| it == FORMAT_FILE || known.contains(&it))
+    };
     let entries = disk.list("").unwrap_or_default();
-    entries.iter().all(|entry| known.contains(&entry.name.as_str()))
+    entries.iter().all(|entry| known.contains(&entry.name.as_str()) || is_unfinished(&entry.name))
 }
 
 /// The lock file has no content, so a damaged one is simply replaced.
@@ -213,6 +215,18 @@ impl Format {
     }
 }
 
+/// What a data directory without a shard may contain.
+const OWN_NAMES: [&str; 8] = [
+    RESERVE_FILE,
+    PROBE_FILE,
+    "metadata",
+    "metadata.synced",
+    "runtime",
+    PARTITIONS_DIR,
+    RESTORED_FILE,
+    SET_ASIDE_DIR,
+];
+
 /// The number of shards, and whether the format file is intact. `None` for an empty directory.
 fn read_format(
     disk: &impl Disk,
@@ -245,9 +259,7 @@ fn read_format(
     let metadata = disk.list("metadata").unwrap_or_default();
     let has_metadata =
         has("metadata.synced") || metadata.iter().any(|it| it.name.starts_with("entries-"));
-    let own_names =
-        [RESERVE_FILE, PROBE_FILE, "metadata", PARTITIONS_DIR, RESTORED_FILE, SET_ASIDE_DIR];
-    let is_ours = has(FORMAT_FILE) || has_metadata || has_only(disk, &own_names);
+    let is_ours = has(FORMAT_FILE) || has_metadata || has_only(disk, &OWN_NAMES);
     match shard_count {
         None if !is_ours => Err(DataDirError::Foreign { path: path.to_owned() }),
         found => Ok(found.map(|shard_count| (shard_count, false))),
@@ -392,9 +404,15 @@ mod tests {
     #[test]
     fn the_metadata_log_identifies_a_directory_without_a_format_file() {
         let dir = tempfile::tempdir().unwrap();
-        for name in ["metadata", "runtime"] {
+        for name in ["metadata", "runtime", "reserve.new"] {
             std::fs::create_dir(dir.path().join(name)).unwrap();
         }
+        assert_eq!(
+            read_format(&RealDisk::open(dir.path()).unwrap(), dir.path(), ClusterVersion::NEWEST)
+                .unwrap(),
+            None
+        );
+        std::fs::write(dir.path().join("notes.txt"), "mine").unwrap();
         assert!(matches!(lock(dir.path(), 2), Err(DataDirError::Foreign { .. })));
         std::fs::write(dir.path().join("metadata/entries-0"), "").unwrap();
         assert_eq!(lock(dir.path(), 2).unwrap().shard_count(), 2);
