@@ -103,8 +103,9 @@ impl Peers {
 
     /// Connects to new brokers, disconnects from removed ones, and updates addresses.
     pub fn on_image(&self, image: &MetadataImage) {
-        let addresses = self.links.addresses.lock().all(image);
+        // Locked first, so that a caller with older addresses cannot overtake one with newer ones.
         let mut links = self.links.open.write();
+        let addresses = self.links.addresses.lock().all(image);
         let known: BTreeSet<BrokerId> = addresses.keys().copied().collect();
         links.retain(|(peer, _), _| known.contains(peer));
         for (peer, addresses) in addresses {
