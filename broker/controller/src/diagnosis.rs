@@ -76,24 +76,27 @@ fn is_slower(sync_ms: i64, peers: &[&HealthReport]) -> bool {
     2 * peers.iter().filter(is_fast).count() > peers.len()
 }
 
-/// Few brokers without which no slow link is left. Those with the most slow links come first.
+/// Few brokers without which no slow link is left. Those with the most slow links come first. A
+/// single report may be chance, so it takes two: from both ends of a link, or about two links.
 fn diagnose_links<K: Ord>(reports: &Reports<'_>, blame: impl Fn(BrokerId) -> K) -> Vec<BrokerId> {
-    let mut slow_links: BTreeMap<BrokerId, BTreeSet<BrokerId>> = BTreeMap::new();
+    // By broker: the other end of its slow links, once for each report.
+    let mut slow_links: BTreeMap<BrokerId, Vec<BrokerId>> = BTreeMap::new();
     for (id, report) in reports {
-        for peer in report.slow_peers.iter().filter(|it| reports.contains_key(it) && *it != id) {
-            slow_links.entry(*id).or_default().insert(*peer);
-            slow_links.entry(*peer).or_default().insert(*id);
+        let peers: BTreeSet<_> = report.slow_peers.iter().collect();
+        for peer in peers.into_iter().filter(|it| reports.contains_key(it) && *it != id) {
+            slow_links.entry(*id).or_default().push(*peer);
+            slow_links.entry(*peer).or_default().push(*id);
         }
     }
     let mut sick = Vec::new();
-    while let Some((&worst, _)) = slow_links.iter().max_by_key(|(id, it)| (it.len(), blame(**id))) {
-        slow_links.retain(|id, peers| {
-            peers.remove(&worst);
-            *id != worst && !peers.is_empty()
-        });
+    loop {
+        slow_links.retain(|_, peers| peers.len() >= 2);
+        let worst = slow_links.iter().max_by_key(|(id, it)| (it.len(), blame(**id)));
+        let Some((&worst, _)) = worst else { return sick };
+        slow_links.remove(&worst);
+        slow_links.values_mut().for_each(|peers| peers.retain(|peer| *peer != worst));
         sick.push(worst);
     }
-    sick
 }
 
 #[cfg(test)]
@@ -162,7 +165,9 @@ mod tests {
     #[test]
     fn slow_links_are_blamed_on_a_minority_or_on_no_broker() {
         check(&[misses(&[2, 3]), misses(&[1]), misses(&[1])], &[(1, SlowLink)]);
-        check(&[misses(&[2]), healthy(), healthy()], &[(2, SlowLink)]);
+        check(&[misses(&[2]), misses(&[1]), healthy()], &[(2, SlowLink)]);
+        check(&[misses(&[2]), healthy(), misses(&[2])], &[(2, SlowLink)]);
+        check(&[misses(&[2]), healthy(), healthy()], &[]);
         check(&[misses(&[2, 3]), misses(&[1, 3]), misses(&[1, 2])], &[]);
         check(&[misses(&[2]), misses(&[1])], &[]);
         // Broker 4 is dead, and a broker with a hung disk may not respond either.
