@@ -130,7 +130,13 @@ impl World {
     pub(crate) fn check_placement(&mut self) -> CheckResult {
         let newest = &self.invariants.newest;
         let is_calm = newest.image.brokers().all(|broker| broker.is_ready());
-        if !is_calm || self.full_disks.is_under_way() {
+        // A request from before the end of the faults can take effect seconds later.
+        let count = newest
+            .image
+            .topic(TOPIC)
+            .map(|it| it.partitions.iter().map(|it| it.target_replicas().count()).sum());
+        let is_requested = std::mem::replace(&mut self.placement.replica_count, count) != count;
+        if !is_calm || is_requested || self.full_disks.is_under_way() {
             self.placement.balanced = None;
         }
         if self.placement.balanced.is_some_and(|(_, count)| count != newest.move_count) {
