@@ -1,6 +1,7 @@
 //! `varve recover`: forms a new quorum after most voters, or all metadata, are lost for good.
 
 use std::net::{TcpStream, ToSocketAddrs};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -205,6 +206,18 @@ fn plan_with_id(survivors: Vec<Survivor>, id: &str) -> Result<Recovery, CliError
     ))
 }
 
+/// The broker could not open files that another user has written.
+fn check_owner(directory: &Path) -> Result<(), CliError> {
+    let Ok(file) = std::fs::metadata(directory.join(data_dir::FORMAT_FILE)) else { return Ok(()) };
+    let owner = file.uid();
+    if owner == rustix::process::geteuid().as_raw() {
+        return Ok(());
+    }
+    Err(failed_at(directory)("the files belong to another user; nothing was changed").help(
+        format!("run this command as the broker's user: sudo -u '#{owner}' varve recover apply …"),
+    ))
+}
+
 fn apply(sources: &Sources, plan_id: Option<&str>, is_confirmed: bool) -> Result<(), CliError> {
     let (paths, survivors) = (&sources.paths, read_all(sources)?);
     let brokers: Vec<_> = survivors.iter().map(|survivor| survivor.broker).collect();
@@ -213,6 +226,7 @@ fn apply(sources: &Sources, plan_id: Option<&str>, is_confirmed: bool) -> Result
         return Err(CliError::usage("only scans are given")
             .help("replace the scan of this machine's broker by its data directory"));
     }
+    local.iter().try_for_each(|(path, _)| check_owner(path))?;
     let recovery = &match plan_id {
         Some(id) if local.iter().all(|(_, survivor)| recovery::has_applied(survivor, id)) => {
             return print_text(&format!("Plan {id} is applied here already."));

@@ -35,9 +35,9 @@ pub mod start_error;
 /// Checks and prints the files of a data directory; does not change them.
 pub mod data_dir {
     pub use varve_storage::{
-        CheckProgress, CheckReport, DataDir, DataDirError, DumpLine, Problem, RealDisk,
-        SET_ASIDE_DIR, SetAsideItem, Severity, check, dump, dump_records, inspect, is_in_use,
-        list_set_aside, mark_restored,
+        CheckProgress, CheckReport, DataDir, DataDirError, DumpLine, FORMAT_FILE, Problem,
+        RealDisk, SET_ASIDE_DIR, SetAsideItem, Severity, check, dump, dump_records, inspect,
+        is_in_use, list_set_aside, mark_restored,
     };
 
     pub use crate::metadata_log::METADATA_DIRECTORY;

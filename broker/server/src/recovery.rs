@@ -60,7 +60,7 @@ pub enum RecoveryError {
     )]
     AlreadyLost(BrokerId),
     #[error(
-        "no recovery is needed: a majority of the voters ({}) is intact; start these brokers",
+        "no recovery is needed: most voters are intact (brokers {}); start these brokers",
         list(.0)
     )]
     NotNeeded(Vec<BrokerId>),

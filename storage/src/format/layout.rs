@@ -8,7 +8,7 @@ use crate::format::fields::{GENERATION_MAX, topic_bytes, topic_from};
 /// The directory with the partitions of all shards.
 pub(crate) const PARTITIONS_DIR: &str = "p";
 /// Contains the format version of the data directory.
-pub(crate) const FORMAT_FILE: &str = "varve.format";
+pub const FORMAT_FILE: &str = "varve.format";
 /// Contains the checkpoints of all shards while their number changes.
 pub(crate) const RESHARD_FILE: &str = "reshard";
 /// Locked while a process uses the data directory.
